@@ -234,6 +234,14 @@ groups:
           summary: "more than a tenth of the nodes, and more than two, went down within 5 minutes"
           description: "A network between them and the servers, or servers that are overloaded."
 
+      - alert: HoldfastServiceDown
+        expr: max by (job, namespace, service) (holdfast_service_listed_instances) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "service {{ $labels.service }} in namespace {{ $labels.namespace }} has no listed instance"
+          description: "holdfast service info shows the reason for each instance."
+
       - alert: HoldfastWritesUnknown
         expr: increase(holdfast_forwarded_writes_unknown_total[15m]) > 0
         labels: { severity: info }

@@ -499,6 +499,21 @@ tests:
               summary: "the newest backup of holdfast is 2d 0h 10m 0s old"
               description: "A leader takes one each backup.every: holdfast-backup(7)."
 
+  - name: a service loses one instance, and then the other
+    interval: 30s
+    input_series:
+      - series: 'holdfast_service_listed_instances{job="holdfast", instance="hf1", namespace="shop", service="web"}'
+        values: '1x20 0x20'
+    alert_rule_test:
+      - { eval_time: 14m, alertname: HoldfastServiceDown, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: HoldfastServiceDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: holdfast, namespace: shop, service: web }
+            exp_annotations:
+              summary: "service web in namespace shop has no listed instance"
+              description: "holdfast service info shows the reason for each instance."
+
   - name: open files near the limit
     interval: 30s
     input_series:

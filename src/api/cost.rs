@@ -11,6 +11,7 @@ use crate::wire::body::query::has_filter;
 use crate::wire::patch::text_at;
 
 use super::outcome::{Finish, Resolved};
+use super::service::namespace_or_default;
 use super::{Method, Weight};
 
 /// Largest request body that is decoded on the event loop, in bytes of JSON or msgpack.
@@ -54,6 +55,13 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
             let mut rows = state.kv_under(text_at(body, &["Prefix"]).unwrap_or_default(), "");
             let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
             rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
+        }
+        // A lookup reads one service, however many others there are.
+        Weight::Heavy if method.name == "ServiceRegistration.GetService" => {
+            let namespace = namespace_or_default(text_at(body, &["Namespace"]).unwrap_or_default());
+            let service = text_at(body, &["ServiceName"]).map(|name| state.service(namespace, name));
+            let is_small = service.is_some_and(|found| found.is_none_or(|it| it.counts.all() <= SMALL_STATE_ROWS));
+            is_small && namespace != "*" && !has_filter(body)
         }
         Weight::Light => true,
         Weight::Heavy => {

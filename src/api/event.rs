@@ -3,7 +3,8 @@
 //! Source: Nomad `nomad/event_endpoint.go`.
 
 use crate::state::State;
-use crate::state::events::{TOPIC_NODE, TOPIC_VARIABLE};
+use crate::state::acl::rules::JobCapability;
+use crate::state::events::{TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 
 use super::answer::{PERMISSION_DENIED, arguments};
@@ -45,8 +46,14 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     StreamOutcome::Events(filter)
 }
 
+/// Returns whether a subscription to these topics goes on, after a gap, where others end and ask their clients to
+/// subscribe again. Traefik never does: once its stream of services has ended, it polls without a pause.
+pub(crate) fn is_persistent<'a>(mut topics: impl Iterator<Item = &'a String>) -> bool {
+    topics.next().is_some_and(|topic| topic == TOPIC_SERVICE) && topics.next().is_none()
+}
+
 /// Authorizes a subscription. Returns `None` if the caller may not read one of its topics. The inner value restricts
-/// the variables that the caller sees, and is `None` if no restriction is needed.
+/// the variables and services that the caller sees, and is `None` if no restriction is needed.
 fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<VariablePermissions>> {
     let acl = &access.acl;
     if acl.management {
@@ -56,9 +63,11 @@ fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<Vari
     let allowed = |topic: &str| match topic {
         TOPIC_NODE => acl.node_read(),
         TOPIC_VARIABLE => acl.has_variable_rules(namespace),
+        TOPIC_SERVICE if namespace == "*" => acl.allows_some_jobs(JobCapability::ReadJob),
+        TOPIC_SERVICE => acl.allows_jobs(namespace, JobCapability::ReadJob),
         "Operator" => acl.operator_read(),
         // These topics never have events, since holdfast has no such objects.
-        "Allocation" | "CSIVolume" | "Deployment" | "Evaluation" | "HostVolume" | "Job" | "Service" => {
+        "Allocation" | "CSIVolume" | "Deployment" | "Evaluation" | "HostVolume" | "Job" => {
             acl.sees_namespace(namespace)
         }
         _ => false,
@@ -66,8 +75,8 @@ fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<Vari
     if !filter.topics.iter().all(|(topic, _)| allowed(topic)) {
         return None;
     }
-    let of_variables = filter.topics.iter().any(|(topic, _)| topic == TOPIC_VARIABLE);
-    Some(of_variables.then(|| VariablePermissions::of(access.acl.clone())))
+    let is_filtered = |topic: &str| topic == TOPIC_VARIABLE || (topic == TOPIC_SERVICE && namespace == "*");
+    Some(filter.topics.iter().any(|(topic, _)| is_filtered(topic)).then(|| VariablePermissions::of(access.acl.clone())))
 }
 
 /// Authorizes an open subscription again. Called when tokens, policies or roles change, and when its token may have

@@ -8,13 +8,13 @@ use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
-use super::audit::Field::{MapKeys, Name};
+use super::audit::Field::{MapKeys, Name, Objects, Secret};
 use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, event, kv, namespace, search, session,
-    stubs, var,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, event, kv, namespace, search, service,
+    session, stubs, var,
 };
 use crate::state::State;
 use crate::wire::methods as protocol;
@@ -157,6 +157,12 @@ methods! {
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
     "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
+    "Holdfast.ServiceInstances" Heavy => service::read::instances,
+        "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.ServicePublish" Light of_node => service::write::publish,
+        "own secret" (nomad "no such call"), Audit::with(&[Secret("ServiceToken"), Objects("Services", &["Name"])]);
+    "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
+        "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
     "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
@@ -206,7 +212,9 @@ methods! {
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.List" Light => stubs::list, "namespace:read-job", COMMON;
+    "ServiceRegistration.DeleteByID" Light => service::write::delete, "namespace:submit-job, or own pool", NAMESPACED;
+    "ServiceRegistration.GetService" Heavy => service::read::get, "namespace:read-job", NAMESPACED;
+    "ServiceRegistration.List" Heavy => service::read::list, "namespace:read-job", NAMESPACED;
     "Session.Close" Light => session::close, "own session" (nomad "no such call"), SESSION;
     "Session.KeepAlive" Light => session::keep_alive, "own session" (nomad "no such call"), SESSION;
     "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;

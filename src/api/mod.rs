@@ -24,6 +24,7 @@ pub mod outcome;
 pub(crate) mod quotas;
 pub(crate) mod replay;
 mod search;
+mod service;
 pub mod session;
 pub(crate) mod stream_error;
 mod stubs;
@@ -202,6 +203,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
+        Finish::ServicePublish(refused) => service::write::finish_publish(refused, index),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply { result: result.clone(), effects: Vec::new() })),
     })
 }

@@ -27,6 +27,9 @@ const DEFAULT: &str = "default";
 /// Suffix of the state's error for deleting a namespace that is not empty.
 const HAS_VARIABLES: &str = "has variables associated with it";
 
+/// Suffix of that error for a namespace with instances of services.
+const HAS_SERVICES: &str = "has services associated with it";
+
 /// Namespace.ListNamespaces: those that the caller may see.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
@@ -136,10 +139,11 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
     })
 }
 
-/// Converts the state's refusal of Namespace.DeleteNamespaces to the caller's error. Either a variable was written
-/// meanwhile, or the namespace does not exist.
+/// Converts the state's refusal of Namespace.DeleteNamespaces to the caller's error. The namespace has services, has
+/// got a variable meanwhile, or does not exist.
 pub(super) fn refused(text: &str, ctx: &Ctx) -> String {
-    if text.ends_with(HAS_VARIABLES) { errors(&[with_region(text, ctx)]) } else { text.to_owned() }
+    let is_in_use = text.ends_with(HAS_VARIABLES) || text.ends_with(HAS_SERVICES);
+    if is_in_use { errors(&[with_region(text, ctx)]) } else { text.to_owned() }
 }
 
 fn with_region(text: &str, ctx: &Ctx) -> String {

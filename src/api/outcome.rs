@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use crate::base::id::Index;
 use crate::state::ApplyResult;
-use crate::state::acl::rules::{Acl, VarCapability};
-use crate::state::events::{Event, TOPIC_VARIABLE};
+use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
+use crate::state::events::{Event, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::watch::WatchKey;
+use crate::wire::body::service::RefusedService;
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
@@ -235,6 +236,8 @@ pub enum Finish {
     KvSessionCreated(Arc<str>),
     /// Holdfast.KVSessionRenew: the session's ID.
     KvSessionRenewed(Arc<str>),
+    /// Holdfast.ServicePublish: the instances that were refused.
+    ServicePublish(Vec<RefusedService>),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }
@@ -333,7 +336,8 @@ pub struct EventFilter {
     pub index: i64,
     /// The token that authorized the subscription. It is checked again when tokens or policies change.
     pub auth_token: String,
-    /// Limits events to the variables that the subscriber may list; `None` for no limit.
+    /// Limits events to the variables that the subscriber may list and the services that it may read; `None` for no
+    /// limit.
     pub variables: Option<VariablePermissions>,
 }
 
@@ -344,7 +348,7 @@ impl fmt::Debug for EventFilter {
     }
 }
 
-/// A subscriber's permissions on variables at the time of subscribing.
+/// A subscriber's permissions on variables and services at the time of subscribing.
 #[derive(Clone)]
 pub struct VariablePermissions(Acl);
 
@@ -380,8 +384,12 @@ impl EventFilter {
         if !namespace.is_empty() && self.namespace != "*" && self.namespace != namespace {
             return false;
         }
-        let hidden = |rights: &VariablePermissions| !rights.may_list(namespace, &event.key);
-        if event.topic == TOPIC_VARIABLE && self.variables.as_ref().is_some_and(hidden) {
+        let hidden = |rights: &VariablePermissions| match event.topic {
+            TOPIC_VARIABLE => !rights.may_list(namespace, &event.key),
+            TOPIC_SERVICE => !rights.0.allows_jobs(namespace, JobCapability::ReadJob),
+            _ => false,
+        };
+        if self.variables.as_ref().is_some_and(hidden) {
             return false;
         }
         // A key that ends with `*` is a prefix. Nomad knows only `*` alone.

@@ -73,7 +73,8 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         | Finish::VarTxn(_)
         | Finish::SessionOpen { .. }
         | Finish::SessionKept { .. }
-        | Finish::KvSessionRenewed(_) => {}
+        | Finish::KvSessionRenewed(_)
+        | Finish::ServicePublish(_) => {}
         Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {
             let is_register = matches!(finish, Finish::NodeRegister { .. });

@@ -25,7 +25,7 @@ pub struct Metric {
     pub prometheus: &'static str,
     /// Type of the metric.
     pub kind: Kind,
-    /// The name of its label, where it has one.
+    /// The name of its label, where it has one. The names of several labels, and their texts, are joined by commas.
     pub label: Option<&'static str>,
     /// Help text: what the metric measures, and its unit.
     pub help: &'static str,
@@ -232,6 +232,12 @@ metrics! {
         "Registered nodes.";
     NodesReady: Gauge "holdfast.nodes.ready" "holdfast_nodes_ready" None,
         "Registered nodes whose status is ready.";
+    ServiceInstances: Gauge "holdfast.service.instances" "holdfast_service_instances" Some("status"),
+        "Instances of services by status: passing, failing, node-down, draining.";
+    ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),
+        "Instances that are not listed, for up to 200 services that have any, first those without a listed one.";
+    ServiceListed: Gauge "holdfast.service.listed" "holdfast_service_listed_instances" Some("namespace,service"),
+        "Listed instances of the services that holdfast_service_unlisted_instances shows.";
     NodeConns: Gauge "holdfast.node_conns" "holdfast_node_connections" None,
         "Connections that lead to a node.";
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::api::event::RESUBSCRIBE;
+use crate::api::event::{RESUBSCRIBE, is_persistent};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::Class;
@@ -32,11 +32,14 @@ pub struct ResumableStream {
     wanted: i64,
     /// Whether the client forwards the stream in turn, and so needs to be told its starting index.
     is_passed_on: bool,
+    /// Whether the stream goes on where others end: see [`is_persistent`].
+    is_persistent: bool,
     /// Whether the client has been told that the stream has begun.
     has_begun: bool,
     /// Whether the current server has yet to send a message.
     is_fresh: bool,
-    /// Whether the current server's first message was a retryable error, such as that it knows no leader.
+    /// Whether the current server's last message was an error that another attempt may not get, such as that it knows
+    /// no leader.
     is_refused: bool,
     /// Whether the final message has arrived, so that the stream must not be resumed.
     is_over: bool,
@@ -51,14 +54,20 @@ impl ResumableStream {
     /// Creates the state for a stream with this request, before any message has arrived.
     pub fn new(argument: Arc<[u8]>) -> ResumableStream {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
-        let asked = EventStreamRequest::from_bytes(&argument).map_or(0, |asked| asked.index);
-        let wanted = if means_from_now(asked) { 0 } else { asked };
-        ResumableStream { argument, wanted, is_passed_on, is_fresh: true, ..ResumableStream::default() }
+        let asked = EventStreamRequest::from_bytes(&argument).unwrap_or_default();
+        let wanted = if means_from_now(asked.index) { 0 } else { asked.index };
+        let is_persistent = is_persistent(asked.topics.keys());
+        ResumableStream { argument, wanted, is_passed_on, is_persistent, is_fresh: true, ..ResumableStream::default() }
     }
 
     /// Returns whether another server can resume the stream.
     pub fn can_move(&self) -> bool {
         !self.is_over
+    }
+
+    /// Returns whether the stream waits for a server for as long as its client stays.
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.is_persistent
     }
 
     /// Returns the index of the last entry that the client has, or 0 if none is known.
@@ -127,7 +136,8 @@ impl ResumableStream {
         let EventStreamWrapper { error, event } = EventStreamWrapper::from_bytes(message)?;
         let document = event.unwrap_or_default().data.0;
         if let Some(error) = error {
-            self.is_refused = is_first && Class::of_text(&error.message).may_try_again(true);
+            self.is_refused = (is_first && Class::of_text(&error.message).may_try_again(true))
+                || (self.is_persistent && error.message == RESUBSCRIBE);
             self.is_over = !self.is_refused;
             return Ok(Some(message.into()));
         }
@@ -146,7 +156,8 @@ impl ResumableStream {
             return Ok(self.is_new_part(index).then(|| message.into()));
         }
         // A client that asked for an index in the future has received nothing yet, so it can start after the gap.
-        let starts_anew = gap_start(rest) == Some(0) && u64::try_from(wanted).is_ok_and(|wanted| wanted > index);
+        let is_ahead = u64::try_from(wanted).is_ok_and(|wanted| wanted > index);
+        let starts_anew = gap_start(rest) == Some(0) && (is_ahead || self.is_persistent);
         if self.seen.is_some_and(|seen| index <= seen) && !starts_anew {
             // A leader announces a gap from 0 to a subscriber whose index its cluster never reached. All of its events
             // would be dropped here as duplicates.
@@ -318,6 +329,31 @@ mod tests {
         let got = carriage.take(&gap, 1000).unwrap();
         assert_eq!(EventStreamWrapper::from_bytes(&got[0]).unwrap().error.unwrap().message, RESUBSCRIBE);
         assert!(!carriage.can_move());
+    }
+
+    fn of_services() -> ResumableStream {
+        let topics = [("Service".to_owned(), vec!["*".to_owned()])].into();
+        ResumableStream::new(EventStreamRequest { topics, ..EventStreamRequest::default() }.to_bytes().into())
+    }
+
+    #[test]
+    fn a_stream_of_services_starts_anew_in_a_cluster_that_never_reached_its_index() {
+        let mut stream = of_services();
+        stream.take(&entry(50), 1000).unwrap();
+        let gap = wrap(br#"{"Index":9,"Events":[],"Gap":{"From":0,"To":9}}"#.to_vec());
+        assert_eq!(stream.take(&[&gap[..], &entry(10)].concat(), 1000).unwrap(), [gap, entry(10).into()]);
+        assert_eq!((stream.can_move(), index_asked(&stream.go_on())), (true, 11));
+    }
+
+    #[test]
+    fn a_stream_of_services_subscribes_again_unless_it_is_denied() {
+        for (text, goes_on) in [(RESUBSCRIBE, true), ("Permission denied", false), ("ACL token expired", false)] {
+            let error = Some(StreamError { message: text.to_owned(), code: Some(500) });
+            let bytes = [entry(5), EventStreamWrapper { error, event: None }.to_bytes()].concat();
+            let (mut services, mut other) = (of_services(), carriage(0));
+            assert_eq!(services.take(&bytes, 1000).unwrap(), other.take(&bytes, 1000).unwrap());
+            assert_eq!((services.is_refused(), services.can_move(), other.can_move()), (goes_on, goes_on, false));
+        }
     }
 
     proptest! {

@@ -6,7 +6,10 @@ use smallvec::SmallVec;
 
 use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
+use crate::state::service::Instance;
 use crate::state::var::Var;
+use crate::wire::json::to_json;
+use crate::wire::msgpack::owned;
 
 /// The topic of node events.
 pub const TOPIC_NODE: &str = "Node";
@@ -37,6 +40,13 @@ pub const TOPIC_ACL_POLICY: &str = "ACLPolicy";
 pub const ACL_POLICY_UPSERTED: &str = "ACLPolicyUpserted";
 /// A policy was removed.
 pub const ACL_POLICY_DELETED: &str = "ACLPolicyDeleted";
+
+/// The topic of services.
+pub(crate) const TOPIC_SERVICE: &str = "Service";
+/// An instance became listed, or changed while it is listed.
+pub(crate) const SERVICE_REGISTRATION: &str = "ServiceRegistration";
+/// A listed instance was removed, or is no longer listed.
+pub(crate) const SERVICE_DEREGISTRATION: &str = "ServiceDeregistration";
 
 /// The events of one entry. There is usually one, which needs no allocation.
 pub type Events = SmallVec<[Event; 1]>;
@@ -71,6 +81,8 @@ pub enum Payload {
     Token(Arc<Token>),
     /// A policy.
     Policy(Arc<Policy>),
+    /// An instance of a service, as it was last listed.
+    Service(Arc<Instance>),
 }
 
 impl Payload {
@@ -96,6 +108,11 @@ impl Payload {
                 json.push_str("{\"ACLPolicy\":");
                 policy.write_json(&mut json);
             }
+            Payload::Service(instance) => {
+                json.push_str("{\"Service\":");
+                let written = to_json(&owned(|e| instance.encode_registration(e)), &mut json);
+                debug_assert!(written.is_ok(), "strings and numbers have a JSON form");
+            }
         }
         json.push('}');
         json
@@ -109,6 +126,7 @@ impl Payload {
             Payload::Variable(var, _) => 512 + var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len()),
             Payload::Token(_) => 1024,
             Payload::Policy(policy) => 1024 + 2 * policy.body.rules.len(),
+            Payload::Service(instance) => 512 + instance.spec.tag_bytes(),
         }
     }
 }
@@ -134,6 +152,19 @@ impl Event {
             filter_keys: Vec::new(),
             namespace: Arc::default(),
             payload: Payload::Token(Arc::clone(token)),
+        }
+    }
+
+    /// Creates a service event. As in Nomad, its filter keys are the job's ID, which is empty, and the service's name.
+    pub(super) fn of_instance(kind: &'static str, instance: &Arc<Instance>) -> Event {
+        let name = &instance.spec.name;
+        Event {
+            topic: TOPIC_SERVICE,
+            kind,
+            key: Arc::clone(&name.id),
+            filter_keys: vec![Arc::default(), Arc::clone(&name.service)],
+            namespace: Arc::clone(&name.namespace),
+            payload: Payload::Service(Arc::clone(instance)),
         }
     }
 

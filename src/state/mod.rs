@@ -22,6 +22,7 @@ pub(crate) mod retired_keys;
 mod secret;
 mod section;
 mod servers;
+pub(crate) mod service;
 pub(crate) mod session;
 pub mod snapshot;
 pub mod table;
@@ -52,6 +53,7 @@ use self::restore::Restore;
 use self::retired_keys::RetiredKeys;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
+use self::service::Services;
 use self::session::results::StoredResult;
 use self::session::{SequenceStatus, Sessions};
 use self::table::EntryPosition;
@@ -80,6 +82,7 @@ pub struct State {
     restore: Restore,
     offsets: Offsets,
     kv: Kv,
+    services: Services,
 }
 
 /// The effects of applying an entry.
@@ -163,10 +166,10 @@ impl State {
             time_unix_nanos: self.time_unix_nanos,
             date_unix_nanos: self.date_unix_nanos(),
         };
-        let Some(stamp) = &entry.session else { return self.apply_command(at, &entry.command) };
+        let Some(stamp) = &entry.session else { return self.apply_in_full(at, &entry.command) };
         let result = match self.sessions.admit(at, stamp, entry.command.tag()) {
             SequenceStatus::Free => {
-                let applied = self.apply_command(at, &entry.command);
+                let applied = self.apply_in_full(at, &entry.command);
                 self.sessions.store_result(at, stamp, &entry.command, &applied.result);
                 return applied;
             }
@@ -174,6 +177,12 @@ impl State {
             SequenceStatus::Refused(why) => ApplyResult::OutOfPlace(why),
         };
         Applied { result, ..Applied::default() }
+    }
+
+    /// Applies a command, and the changes to services that follow from it.
+    fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
+        let applied = self.apply_command(at, command);
+        self.follow_nodes(at, applied)
     }
 
     /// Passes a command to the table that it changes.
@@ -284,6 +293,9 @@ impl State {
                 self.vars.grace(at, *grace)
             }
             Command::KvReseal { items } => self.kv.reencrypt(items),
+
+            Command::ServicesUpdate(update) => self.update_services(at, update),
+            Command::ServiceDelete(name) => self.delete_instance(at, name),
         }
     }
 
@@ -336,7 +348,8 @@ impl State {
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
         let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes();
-        variables + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
+        let tags: u64 = self.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
+        variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.

@@ -122,6 +122,8 @@ impl State {
                 "namespace not found".to_owned()
             } else if self.has_vars_in(name) {
                 format!("namespace {name:?} has variables associated with it")
+            } else if self.service_usage(name).instances > 0 {
+                format!("namespace {name:?} has services associated with it")
             } else {
                 continue;
             };

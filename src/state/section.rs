@@ -88,6 +88,7 @@ pub(super) mod tag {
     pub(in crate::state) const OFFSETS: u64 = 14;
     pub(in crate::state) const RETIRED_KEYS: u64 = 15;
     pub(in crate::state) const KV: u64 = 16;
+    pub(in crate::state) const SERVICES: u64 = 17;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

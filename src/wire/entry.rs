@@ -18,6 +18,7 @@ pub mod kv;
 pub mod object;
 pub mod restore;
 pub mod server;
+pub mod service;
 pub mod session;
 pub mod var;
 
@@ -27,6 +28,7 @@ use self::kv::{KvOp, KvSessionSpec, ReencryptedKey};
 use self::object::ObjectWrite;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
+use self::service::{InstanceName, ServicesUpdate};
 use self::session::{SessionOpen, SessionStamp};
 use self::var::{LockName, ReencryptedVar, VarApply};
 
@@ -346,6 +348,11 @@ commands! {
         /// The re-encrypted values.
         items: Vec<ReencryptedKey>,
     },
+    /// Adds, replaces and removes instances of one node (Holdfast.ServicePublish). Refused if the node's set has changed
+    /// since the difference was computed.
+    58 "ServiceRegistrationUpsertRequestType" ServicesUpdate(body: ServicesUpdate),
+    /// Removes an instance of a service (ServiceRegistration.DeleteByID).
+    59 "ServiceRegistrationDeleteByIDRequestType" ServiceDelete(body: InstanceName),
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

@@ -121,6 +121,9 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.SecretRotate"),
     local("Holdfast.ServerConditions"),
     local("Holdfast.Servers"),
+    read("Holdfast.ServiceInstances"),
+    unstamped_write("Holdfast.ServicePublish"),
+    read("Holdfast.ServiceSummaries"),
     write("Holdfast.VariablesTxn"),
     read("HostVolume.List"),
     read("Job.List"),
@@ -168,6 +171,8 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     local("Region.List"),
     read("Scaling.ListPolicies"),
     read("Search.PrefixSearch"),
+    write("ServiceRegistration.DeleteByID"),
+    read("ServiceRegistration.GetService"),
     read("ServiceRegistration.List"),
     unstamped_write("Session.Close"),
     unstamped_write("Session.KeepAlive"),
@@ -216,7 +221,8 @@ const fn write(name: &'static str) -> MethodSpec {
     MethodSpec { name, access: Access::Write, takes_stamp: true }
 }
 
-/// Defines a write that changes the cluster rather than the state, manages sessions, or needs more than a log entry.
+/// Defines a write that changes the cluster rather than the state, manages sessions, needs more than a log entry, or
+/// may be repeated freely.
 const fn unstamped_write(name: &'static str) -> MethodSpec {
     MethodSpec { name, access: Access::Write, takes_stamp: false }
 }

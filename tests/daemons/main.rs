@@ -48,6 +48,7 @@ mod postgres_history;
 mod proxy;
 mod regions;
 mod relay_operators;
+mod services;
 mod small_log;
 mod stopped_holders;
 mod unread;

@@ -91,7 +91,6 @@ const NOMAD_USER_METHODS: &[(&str, &[&str])] = &[
     ("Periodic", &["Force"]),
     ("Scaling", &["GetPolicy"]),
     ("Search", &["FuzzySearch"]),
-    ("ServiceRegistration", &["DeleteByID", "GetService"]),
     ("System", &["ReconcileJobSummaries"]),
     ("TaskGroupHostVolumeClaim", &["Delete", "List"]),
 ];

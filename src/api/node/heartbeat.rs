@@ -22,7 +22,7 @@ use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
 
 /// Error text that makes an agent register again.
-pub(super) const NODE_NOT_FOUND: &str = "node not found";
+pub(in crate::api) const NODE_NOT_FOUND: &str = "node not found";
 
 /// Node.UpdateStatus.
 pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {

@@ -17,6 +17,7 @@ mod operators;
 mod permissions;
 mod policies;
 mod quotas;
+mod services;
 mod streams;
 mod subscriptions;
 mod tokens;

@@ -138,13 +138,11 @@ impl Metrics {
                 };
                 let _ = writeln!(out, "# HELP {last} {}\n# TYPE {last} {kind}", metric.help);
             }
-            let pair = match (metric.label, label) {
-                (Some(name), Some(text)) => {
-                    let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-                    format!("{name}=\"{text}\"")
-                }
-                _ => String::new(),
-            };
+            let pairs = label_pairs(metric, label).map(|(name, text)| {
+                let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+                format!("{name}=\"{text}\"")
+            });
+            let pair = pairs.collect::<Vec<_>>().join(",");
             let braces = if pair.is_empty() { String::new() } else { format!("{{{pair}}}") };
             match value {
                 Value::Count(n) => {
@@ -172,9 +170,10 @@ impl Metrics {
     ///
     /// `timestamp` is the calendar as Go prints it (`2026-11-21 11:51:50 +0000 UTC`).
     pub fn json(&self, timestamp: &str) -> serde_json::Value {
-        let labels = |metric: &Metric, label: Option<&str>| match (metric.label, label) {
-            (Some(name), Some(text)) => serde_json::json!({ name: text }),
-            _ => serde_json::json!({}),
+        let labels = |metric: &Metric, label: Option<&str>| {
+            serde_json::Value::Object(
+                label_pairs(metric, label).map(|(name, text)| (name.into(), text.into())).collect(),
+            )
         };
         let (mut counters, mut gauges, mut samples) = (Vec::new(), Vec::new(), Vec::new());
         for (metric, label, value) in self.values() {
@@ -206,6 +205,12 @@ impl Metrics {
             "Timestamp": timestamp,
         })
     }
+}
+
+/// Returns the name and the text of each label of a value.
+fn label_pairs<'a>(metric: &Metric, label: Option<&'a str>) -> impl Iterator<Item = (&'static str, &'a str)> + use<'a> {
+    let joined = metric.label.zip(label).into_iter();
+    joined.flat_map(|(names, texts)| names.split(',').zip(texts.splitn(names.split(',').count(), ',')))
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ fn bulk_bytes(command: &Command) -> usize {
     match command {
         Command::NodeRegister { node } => node.0.len(),
         Command::NodeEmitEvents { events } => events.values().flatten().map(|event| event.message.len()).sum(),
+        Command::ServicesUpdate(update) => update.put.iter().map(|spec| spec.tag_bytes()).sum(),
         Command::VarApply(apply) => apply.ops.iter().flat_map(|op| &op.sealed).map(|items| items.bytes.0.len()).sum(),
         _ => 0,
     }

@@ -7,6 +7,24 @@ use crate::server::Server;
 use crate::server::context::context;
 use crate::server::io::ProcessStats;
 use crate::server::report::stats;
+use crate::state::State;
+use crate::state::service::Status;
+
+/// Maximum number of services that have series of their own.
+const SERVICE_SERIES_MAX: usize = 200;
+
+fn set_service_gauges(metrics: &mut Metrics, state: &State) {
+    for status in Status::ALL {
+        metrics.set_labelled(Id::ServiceInstances, status.as_str(), state.instance_count(status) as f64);
+    }
+    metrics.clear_labelled(Id::ServiceUnlisted);
+    metrics.clear_labelled(Id::ServiceListed);
+    for service in state.impaired_services().take(SERVICE_SERIES_MAX) {
+        let labels = format!("{},{}", service.namespace, service.name);
+        metrics.set_labelled(Id::ServiceUnlisted, &labels, service.counts.unlisted as f64);
+        metrics.set_labelled(Id::ServiceListed, &labels, service.counts.listed as f64);
+    }
+}
 
 impl Server {
     pub(super) fn on_process(&mut self, now: Instant, facts: &ProcessStats) {
@@ -49,6 +67,9 @@ impl Server {
             (Id::RelayNodes, self.node_sessions.len()),
         ] {
             self.outputs.metrics.set(id, value as f64);
+        }
+        if !self.settings.is_relay() {
+            set_service_gauges(&mut self.outputs.metrics, &state);
         }
         self.outputs.metrics.set(Id::KvKeys, state.kv_usage().variables as f64);
         self.outputs.metrics.set(Id::KvBytes, state.kv_usage().bytes as f64);

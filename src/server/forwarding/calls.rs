@@ -492,5 +492,8 @@ fn kind_of(active: &ActiveCall, settings: &Settings, servers: &Servers) -> Idemp
 /// keepalive is harmless.
 pub(in crate::server) fn is_repeatable(method: &Method) -> bool {
     matches!(method.access, Access::Read | Access::LocalRegion | Access::Local)
-        || matches!(method.name, "Session.Open" | "Session.KeepAlive" | "Holdfast.KVSessionRenew")
+        || matches!(
+            method.name,
+            "Session.Open" | "Session.KeepAlive" | "Holdfast.KVSessionRenew" | "Holdfast.ServicePublish"
+        )
 }

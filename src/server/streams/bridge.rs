@@ -255,11 +255,15 @@ impl ServedStreams {
                 Some(carriage) => {
                     let taken = carriage.take(&bytes, cx.settings.conn.max_message_bytes);
                     // The server cannot serve the stream at present, or sent something undecodable: try another.
-                    if (carriage.is_refused() || taken.is_err()) && self.resume_elsewhere(cx, key) {
-                        return;
+                    let tries_another = carriage.is_refused() || taken.is_err();
+                    let mut messages = taken.unwrap_or_default();
+                    let error = messages.pop_if(|_| tries_another);
+                    source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                    if tries_another && self.resume_elsewhere(cx, key) {
+                        return self.pump(cx, key);
                     }
                     let Some(source) = self.by_key.get_mut(key) else { return };
-                    source.unsent.extend(taken.into_iter().flatten().map(|message| (message, 0)));
+                    source.unsent.extend(error.map(|message| (message, 0)));
                     if source.resumable.as_ref().is_some_and(|resumable| !resumable.can_move()) {
                         source.take_move(cx);
                         self.set_source_timer(key, None);

@@ -2,7 +2,8 @@
 //!
 //! A move opens a stream at a *candidate* server while the old stream, if there still is one, keeps serving the client.
 //! The candidate takes over once it has acknowledged the stream and shown that it can continue where the client is.
-//! Otherwise the next server is tried after a backoff, until the transfer timeout ends the move.
+//! Otherwise the next server is tried after a backoff, until the transfer timeout ends the move. A stream of services
+//! that has lost its server keeps trying for as long as its client stays.
 //!
 //! **Invariant:** the client gets no byte from a candidate, and the stream's timer belongs to the move while it lasts.
 
@@ -20,7 +21,7 @@ use crate::wire::class::NO_LEADER;
 
 use super::bridge::Bridge;
 use super::context::StreamContext;
-use super::{ServedStream, ServedStreams, StreamAction, StreamKind};
+use super::{ServedStream, ServedStreams, StreamAction, StreamKind, events};
 
 /// Bounds of the exponential backoff between two attempts.
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -37,7 +38,7 @@ pub(in crate::server) enum MoveReason {
     Opening,
     /// The old server works, and keeps the stream if the move fails.
     Voluntary,
-    /// The old server has failed, so the stream ends with an error if the move fails.
+    /// The old server has failed, so the stream ends with an error if the move fails, unless it is persistent.
     Forced,
 }
 
@@ -306,6 +307,15 @@ impl ServedStreams {
                 Verdict::Accept => return self.accept(cx, key),
                 Verdict::Reject(defect) => return self.reject(cx, key, &defect),
             },
+            _ if moving.deadline <= cx.now && moving.reason == MoveReason::Forced && resumable.is_persistent() => {
+                moving.deadline = cx.now + cx.settings.transfer_timeout();
+                // The heartbeat keeps proxies from closing the connection, and reveals a client that has gone.
+                if source.unsent.is_empty() {
+                    source.unsent.push_back((events::heartbeat_message(), 0));
+                }
+                self.pump(cx, key);
+                cx.now
+            }
             _ if moving.deadline <= cx.now => return self.refuse(cx, key, NO_LEADER),
             Step::Backoff(until) if cx.now < *until => moving.deadline.min(*until),
             Step::Backoff(_) => {

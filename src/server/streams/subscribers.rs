@@ -1,7 +1,7 @@
 //! Delivers new events to subscribers, and ends the subscriptions that have lost their permission or their state.
 
 use crate::api::Ctx;
-use crate::api::event::still_allowed;
+use crate::api::event::{is_persistent, still_allowed};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::state::State;
@@ -46,19 +46,21 @@ impl ServedStreams {
     }
 
     /// Closes the subscriptions to the state that the entry at `index` replaced, so that their clients resubscribe.
-    /// Those that began on the new state continue, after a gap for the events that they asked for and cannot get.
+    /// Persistent ones, and those that began on the new state, continue after a gap for the events that they cannot get.
     pub(in crate::server) fn close_subscribers(&mut self, cx: &mut StreamContext<'_>, index: u64) {
         let end = self.events.end();
         for key in self.by_key.keys() {
             let Some(source) = self.by_key.get_mut(key) else { continue };
             let StreamKind::Events { filter, since, position, seen, .. } = &mut source.kind else { continue };
-            if *since < index {
+            let is_outdated = *since < index;
+            if is_outdated && !is_persistent(filter.topics.iter().map(|(topic, _)| topic)) {
                 self.close_subscription(cx, key, SUBSCRIPTION_CLOSED);
                 continue;
             }
             // Index 0 asks for the oldest buffered events, so nothing is missing unless some were read already.
             let wanted = u64::try_from(filter.index).ok().filter(|wanted| *wanted > 0 || *seen > 0);
             let missing = wanted.map(|wanted| wanted.max(*seen + 1)).filter(|from| *from <= index);
+            let missing = if is_outdated { Some(index.min(*seen + 1)) } else { missing };
             (*position, *seen) = (end, index);
             if let Some(from) = missing {
                 cx.outputs.metrics.count(Id::EventsGap);

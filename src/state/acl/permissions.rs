@@ -47,8 +47,12 @@ pub enum OperatorCapability {
 pub enum JobCapability {
     /// Listing jobs.
     ListJobs,
-    /// Listing and reading allocations, evaluations and deployments.
+    /// Listing and reading allocations, evaluations, deployments and services.
     ReadJob,
+    /// Publishing and deleting the instances of services.
+    SubmitJob,
+    /// Deleting the instances of services.
+    DeleteServiceRegistration,
 }
 
 /// Capabilities as bits. A set with [`DENY`] allows nothing.
@@ -92,6 +96,8 @@ impl JobCapability {
         match self {
             JobCapability::ListJobs => 1,
             JobCapability::ReadJob => 1 << 1,
+            JobCapability::SubmitJob => 1 << 2,
+            JobCapability::DeleteServiceRegistration => 1 << 3,
         }
     }
 }
@@ -100,6 +106,8 @@ fn namespace_bits(word: &str) -> Bits {
     match word {
         "list-jobs" => SEES | JobCapability::ListJobs.bit(),
         "read-job" => SEES | JobCapability::ReadJob.bit(),
+        "submit-job" => SEES | JobCapability::SubmitJob.bit(),
+        "delete-service-registration" => SEES | JobCapability::DeleteServiceRegistration.bit(),
         capabilities::DENY => DENY,
         _ => SEES,
     }
@@ -348,6 +356,12 @@ impl Acl {
     /// Whether a capability on the jobs of a namespace is allowed.
     pub fn allows_jobs(&self, namespace: &str, capability: JobCapability) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), capability.bit())
+    }
+
+    /// Whether the rule of some namespace grants a capability on its jobs.
+    pub(crate) fn allows_some_jobs(&self, capability: JobCapability) -> bool {
+        let grants = |policy: &CompiledPolicy| policy.namespaces.all_bits().any(|bits| has(bits, capability.bit()));
+        self.management || self.policies().any(grants)
     }
 
     /// Whether a node pool may be read.

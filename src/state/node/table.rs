@@ -23,9 +23,12 @@ use crate::state::{Applied, ApplyResult};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
 use crate::wire::msgpack::Bytes;
 
-const NOT_FOUND: &str = "node not found";
+pub(in crate::state) const NOT_FOUND: &str = "node not found";
 const CLUSTER: &str = "Cluster";
-const DRAIN: &str = "Drain";
+/// Subsystem of the events of a drain.
+pub(in crate::state) const DRAIN: &str = "Drain";
+/// Message of the event for an eligible node that an operator makes ineligible.
+pub(in crate::state) const MARKED_INELIGIBLE: &str = "Node marked as ineligible for scheduling";
 
 impl EntryPosition {
     fn unix_seconds(self) -> i64 {
@@ -264,11 +267,7 @@ impl Nodes {
             return Applied::default();
         }
         let mut node = Node::clone(stored);
-        let message = if eligible {
-            "Node marked as eligible for scheduling"
-        } else {
-            "Node marked as ineligible for scheduling"
-        };
+        let message = if eligible { "Node marked as eligible for scheduling" } else { MARKED_INELIGIBLE };
         push_event(&mut node, at, at.event(CLUSTER, message));
         node.eligible = eligible;
         node.status_updated_at = at.unix_seconds();

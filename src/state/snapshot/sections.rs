@@ -14,7 +14,9 @@ use crate::state::acl;
 use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
-use crate::state::{State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, servers, session, var};
+use crate::state::{
+    State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, servers, service, session, var,
+};
 
 /// Maximum number of sections that a snapshot's header may list.
 pub(super) const MAX_SECTIONS: usize = 64;
@@ -51,6 +53,7 @@ sections! {
     offsets::SECTION => offsets,
     retired_keys::SECTION => retired_keys,
     kv::rows::SECTION => kv,
+    service::rows::SECTION => services,
 }
 
 // Checks the list at compile time.

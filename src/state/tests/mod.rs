@@ -13,6 +13,7 @@ mod pools_and_once;
 mod random;
 mod restores;
 mod sections;
+mod services;
 mod sessions;
 mod snapshots;
 mod var_model;
@@ -172,6 +173,7 @@ impl World {
         let applied = self.state.apply(Index(self.state.index().0 + 1), Term(1), &entry);
         self.state.nodes.check_invariants();
         self.state.vars.check_invariants();
+        self.state.check_service_invariants();
         applied
     }
 

@@ -15,7 +15,7 @@ const MIN_INDEX: u64 = 1 << 40;
 const YEAR: i64 = 365 * 86_400 * SECOND;
 
 impl World {
-    fn restore(&mut self, saved: &State, min_index: u64) -> ApplyResult {
+    pub(super) fn restore(&mut self, saved: &State, min_index: u64) -> ApplyResult {
         let mut commands = restore_of(1, &bytes(saved), 1000);
         let Some(Command::RestoreEnd(end)) = commands.pop() else { panic!("no end") };
         commands.into_iter().for_each(|command| drop(self.apply(command)));

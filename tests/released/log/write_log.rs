@@ -27,6 +27,7 @@ use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use holdfast::wire::entry::server::ServerRecord;
+use holdfast::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
 use holdfast::wire::entry::var::{LockName, Resealed, Sealed, VarApply, VarOp, VarOpKind};
 use holdfast::wire::entry::{Command, Entry};
@@ -129,6 +130,7 @@ pub fn entries() -> Vec<Entry> {
     check_and_set(&mut log);
     retired_keys(&mut log);
     consul(&mut log);
+    services(&mut log);
     log.entries
 }
 
@@ -440,6 +442,51 @@ fn consul(log: &mut Log) {
     log.push(Command::KvSessionDestroy { id: "destroyed".into() });
     log.push(Command::KvSessionsExpire { ids: vec!["long".into(), "short".into()] });
     log.push(Command::KvGrace { grace: 900 * SECOND });
+}
+
+/// Instances of services, and the commands of nodes and namespaces that affect them.
+fn services(log: &mut Log) {
+    let name = |id: &str| InstanceName { namespace: "shop".into(), service: "web".into(), id: id.into() };
+    let spec = |id: &str, failure: Option<&str>| InstanceSpec {
+        address: "192.0.2.1".into(),
+        port: 8080,
+        tags: vec!["blue".into(), id.into()],
+        failure: failure.map(Into::into),
+        name: name(id),
+    };
+    log.push(upsert_namespace("shop"));
+    for node_id in ["kept", "removed"] {
+        log.push(register(node_id));
+        let node_index = log.state.api_index().0;
+        let [first, second, third] = [1, 2, 3].map(|nth| format!("web-{node_id}{nth}"));
+        let put = vec![spec(&first, None), spec(&second, Some("connection refused")), spec(&third, None)];
+        let update = ServicesUpdate { node_id: node_id.into(), node_index, revision: 0, put, remove: Vec::new() };
+        log.push(Command::ServicesUpdate(update.clone()));
+        let revision = log.state.api_index().0;
+        log.push(Command::ServicesUpdate(update.clone()));
+        log.push(Command::NodeUpdateStatus {
+            node_id: node_id.into(),
+            status: "ready".into(),
+            event: None,
+            updated_at: 0,
+            identity_signing_key_id: String::new(),
+            expected_modify_index: None,
+        });
+        let (put, remove) = (vec![spec(&first, Some("HTTP 503")), spec(&second, None)], vec![name(&third)]);
+        log.push(Command::ServicesUpdate(ServicesUpdate { revision, put, remove, ..update }));
+    }
+    log.push(Command::ServiceDelete(name("web-removed1")));
+    log.push(Command::ServiceDelete(name("web-unknown")));
+    log.push(Command::NodeDeregister { node_ids: names(&["removed"]) });
+    log.push(Command::NodeUpdateDrain {
+        node_id: "kept".into(),
+        strategy: Some(DrainStrategy::default()),
+        mark_eligible: false,
+        meta: BTreeMap::new(),
+        accessor_id: "a".into(),
+    });
+    log.push(Command::NodeDrainComplete { node_id: "kept".into() });
+    log.push(Command::NamespaceDelete { names: names(&["shop"]) });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

@@ -24,10 +24,6 @@ pub(super) static EVALUATIONS: &[Route] = &[Route { pattern: "", plan: evaluatio
 pub(super) static DEPLOYMENTS: &[Route] =
     &[Route { pattern: "", plan: |ask| plain_list(ask, "Deployment.List", "Deployments") }];
 
-/// Below `/v1/services`.
-pub(super) static SERVICES: &[Route] =
-    &[Route { pattern: "", plan: |ask| plain_list(ask, "ServiceRegistration.List", "Services") }];
-
 /// Below `/v1/volumes`.
 pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
 

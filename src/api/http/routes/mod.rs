@@ -12,6 +12,7 @@ mod nearest;
 mod nodes;
 mod operator;
 mod others;
+mod services;
 mod sessions;
 mod vars;
 
@@ -70,7 +71,8 @@ static GROUPS: &[RouteGroup] = &[
     RouteGroup { segment: "allocations", paths: jobs::ALLOCATIONS },
     RouteGroup { segment: "evaluations", paths: jobs::EVALUATIONS },
     RouteGroup { segment: "deployments", paths: jobs::DEPLOYMENTS },
-    RouteGroup { segment: "services", paths: jobs::SERVICES },
+    RouteGroup { segment: "service", paths: services::SERVICE },
+    RouteGroup { segment: "services", paths: services::SERVICES },
     RouteGroup { segment: "volumes", paths: jobs::VOLUMES },
     RouteGroup { segment: "plugins", paths: jobs::PLUGINS },
     RouteGroup { segment: "scaling", paths: jobs::SCALING },
@@ -90,7 +92,6 @@ const NOMAD_ONLY: &[&str] = &[
     "recommendation",
     "recommendations",
     "sentinel",
-    "service",
     "validate",
     "volume",
 ];

@@ -7,7 +7,7 @@ use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
 use super::{PlanResult, Route, RouteRequest};
-use super::{agent, check_and_set, nodes, sessions, vars};
+use super::{agent, check_and_set, nodes, services, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
@@ -30,6 +30,8 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "connections", plan: connections },
     Route { pattern: "health", plan: agent::conditions },
     Route { pattern: "health/servers", plan: agent::server_conditions },
+    Route { pattern: "services", plan: services::summaries },
+    Route { pattern: "service-instances", plan: services::instances },
     Route { pattern: "session", plan: sessions::open },
     Route { pattern: "session/:", plan: sessions::one },
     Route { pattern: "session/:/outcome/:", plan: sessions::outcome },

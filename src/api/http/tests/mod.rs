@@ -229,6 +229,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.Relay",
     "Holdfast.RelayMove",
     "Holdfast.Servers",
+    "Holdfast.ServicePublish",
     "Namespace.GetNamespaces",
     "Node.BatchDeregister",
     "Node.EmitEvents",

@@ -5,6 +5,7 @@ use crate::api::outcome::Finish;
 use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
+use crate::wire::entry::service::InstanceSpec;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
@@ -35,6 +36,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::SessionClose { .. }
         | Command::LockBreak { .. }
         | Command::KvSessionDestroy { .. }
+        | Command::ServiceDelete(_)
         | Command::FencesForget { .. }
         | Command::NodeDeregister { .. }
         | Command::NodePoolDelete { .. }
@@ -59,10 +61,13 @@ fn kv_refused_from(op: &KvOp) -> Shortage {
 }
 
 /// Like [`refused_from`], for a call. An agent that restarts must register again before it can send heartbeats, so the
-/// registration of a known node counts as a heartbeat.
+/// registration of a known node counts as a heartbeat. So does a publish without new instances, or traffic would keep
+/// going to those that have failed.
 pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finish, state: &State) -> Shortage {
-    match finish {
-        Finish::NodeRegister { node_id, .. } if state.node(node_id).is_some() => Shortage::Critical,
+    let is_stored = |spec: &InstanceSpec| state.instance(&spec.name).is_some();
+    match (command, finish) {
+        (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
+        (Command::ServicesUpdate(update), _) if update.put.iter().all(is_stored) => Shortage::Critical,
         _ => refused_from(command),
     }
 }

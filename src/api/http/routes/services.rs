@@ -1,0 +1,68 @@
+//! Routes for services and their instances.
+
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::service::{ServiceByNameRequest, ServiceDeleteRequest, ServiceInstancesRequest};
+
+use super::{PlanResult, Route, RouteRequest};
+use crate::api::http::render::{MetaHeaders, Rendering};
+use crate::api::http::reply::{INVALID_METHOD, refusal};
+
+/// Below `/v1/services`.
+pub(super) static SERVICES: &[Route] = &[Route { pattern: "", plan: list }];
+
+/// Below `/v1/service`.
+pub(super) static SERVICE: &[Route] = &[
+    Route { pattern: ":", plan: get },
+    Route { pattern: ":/:", plan: delete },
+    Route { pattern: "*", plan: malformed },
+];
+
+fn list(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call("ServiceRegistration.List", &GenericRequest { query: ask.read()? }, Rendering::List("Services"))
+}
+
+fn get(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    let arguments = ServiceByNameRequest {
+        service_name: ask.part(0).to_owned(),
+        choose: ask.query.text("choose"),
+        query: ask.read()?,
+    };
+    ask.call("ServiceRegistration.GetService", &arguments, Rendering::List("Services"))
+}
+
+/// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored.
+fn delete(ask: &RouteRequest<'_>) -> PlanResult {
+    if ask.method() != "DELETE" {
+        return Err(refusal(405, INVALID_METHOD));
+    }
+    let arguments = ServiceDeleteRequest { id: ask.part(1).to_owned(), write: ask.write() };
+    ask.call("ServiceRegistration.DeleteByID", &arguments, Rendering::Empty(MetaHeaders::Write))
+}
+
+fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
+    let text = match ask.part(0).matches('/').count() {
+        0 => "missing service name",
+        1 => "missing service id",
+        _ => "invalid URI",
+    };
+    Err(refusal(400, text))
+}
+
+/// GET `/v1/holdfast/services`.
+pub(super) fn summaries(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call("Holdfast.ServiceSummaries", &GenericRequest { query: ask.read()? }, Rendering::List("Services"))
+}
+
+/// GET `/v1/holdfast/service-instances`.
+pub(super) fn instances(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    let arguments = ServiceInstancesRequest {
+        service_name: ask.query.text("name"),
+        node_id: ask.query.text("node"),
+        query: ask.read()?,
+    };
+    ask.call("Holdfast.ServiceInstances", &arguments, Rendering::List("Instances"))
+}

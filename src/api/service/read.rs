@@ -1,0 +1,221 @@
+//! Handlers that read services and their instances.
+//!
+//! Every reply has the index of the last change to any instance, so that it never falls. A blocking query still waits
+//! for a change in its own scope.
+
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body};
+use crate::api::auth::access::{Authorization, access};
+use crate::api::list::filter::Filter;
+use crate::api::list::page;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::rules::JobCapability;
+use crate::state::service::{Instance, Scope, Service, instance_key, service_key};
+use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
+use crate::wire::body::service::{
+    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
+    ServiceSummariesResponse, ServiceSummary,
+};
+use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
+
+use super::choose::Choice;
+use super::namespace_or_default;
+
+/// An authorized query.
+struct Reader<'a> {
+    query: &'a QueryOptions,
+    state: &'a State,
+    access: Authorization,
+    /// The requested namespace, or `*`.
+    namespace: &'a str,
+}
+
+impl<'a> Reader<'a> {
+    /// Requires `read-job` in the query's namespace. The namespace `*` needs no permission, since it is filtered.
+    fn new(query: &'a QueryOptions, request: &Request<'_>, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
+        let access = access(&query.auth_token, request, state, ctx)?;
+        let namespace = namespace_or_default(&query.namespace);
+        access.require(namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ReadJob))?;
+        Ok(Reader { query, state, access, namespace })
+    }
+
+    /// Returns the namespaces to read, in order.
+    fn namespaces(&self) -> Vec<&'a str> {
+        if self.namespace != "*" {
+            return vec![self.namespace];
+        }
+        let all = self.state.service_namespaces().map(|(namespace, _)| namespace);
+        all.filter(|namespace| self.access.acl.allows_jobs(namespace, JobCapability::ReadJob)).collect()
+    }
+
+    /// Answers the query, or parks it until the scope or the set of readable namespaces changes.
+    fn blocking(
+        &self,
+        request: &Request<'_>,
+        ctx: &Ctx,
+        scope: &Scope,
+        answer: impl FnOnce(QueryMeta) -> HandlerResult,
+    ) -> HandlerResult {
+        let granted = if self.namespace == "*" { self.access.changed_at(self.state) } else { Index(0) };
+        let index = self.state.services_index().max(granted);
+        let has_changed = |seen| granted > seen || self.state.services_changed(scope, seen);
+        blocking_on_part(request, ctx, self.query, (index, has_changed), || vec![scope.watch_key()], answer)
+    }
+
+    /// Returns a namespace's services that have the query's prefix, starting at the key `from` if that is later.
+    fn services(&self, namespace: &'a str, from: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
+        let prefix = self.query.prefix.as_str();
+        let services = self.state.services_from(from.max(service_key(namespace, prefix).as_str()));
+        services.take_while(move |service| *service.namespace == *namespace && service.name.starts_with(prefix))
+    }
+
+    /// Returns a namespace's instances of the service `name`, or of all services with the query's prefix for `None`.
+    /// Starts at the key `from` if that is later.
+    fn instances(
+        &self,
+        namespace: &'a str,
+        name: Option<&'a str>,
+        from: &str,
+    ) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        let prefix = self.query.prefix.as_str();
+        let instances = self.state.instances_from(from.max(service_key(namespace, name.unwrap_or(prefix)).as_str()));
+        instances.take_while(move |instance| {
+            let stored = &instance.spec.name;
+            *stored.namespace == *namespace
+                && name.map_or_else(|| stored.service.starts_with(prefix), |name| *stored.service == *name)
+        })
+    }
+
+    /// Returns the key that the query's page token names, and the key at which to start reading in ascending order.
+    fn page_keys(&self) -> (String, String) {
+        let key = self.query.next_token.replace('.', "\0");
+        let from = if self.query.reverse { String::new() } else { key.clone() };
+        (key, from)
+    }
+}
+
+/// Returns the page token for a key. No part of a key has a dot.
+fn token_of(key: &str) -> String {
+    key.replace('\0', ".")
+}
+
+/// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: GenericRequest = arguments(request)?;
+    let reader = Reader::new(&args.query, request, state, ctx)?;
+    let stub = |service: &Service| ServiceStub {
+        service_name: service.name.to_string(),
+        tags: service.tags.iter().filter(|(_, counts)| counts.listed > 0).map(|(tag, _)| tag.to_string()).collect(),
+    };
+    reader.blocking(request, ctx, &Scope::listed(reader.namespace, ""), |meta| {
+        let all = reader.namespaces().into_iter().map(|namespace| NamespaceServices {
+            namespace: namespace.to_owned(),
+            services: reader.services(namespace, "").filter(|service| service.counts.listed > 0).map(stub).collect(),
+        });
+        Ok(body(&ServiceListResponse { services: all.filter(|one| !one.services.is_empty()).collect(), meta }))
+    })
+}
+
+/// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
+pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: ServiceByNameRequest = arguments(request)?;
+    let reader = Reader::new(&args.query, request, state, ctx)?;
+    let (filter, choice) = (page::filter(&args.query)?, Choice::parse(&args.choose)?);
+    let name = args.service_name.as_str();
+    reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
+        let token = args.query.next_token.as_str();
+        let (first_namespace, first_id) = token.split_once('.').unwrap_or((token, ""));
+        let from = [first_namespace, name, first_id].join("\0");
+        let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, Some(name), &from));
+        let (mut rows, next) = page::page(&args.query, rows.filter(|instance| instance.is_listed()), |instance| {
+            passes(filter.as_ref(), || owned(|e| instance.encode_registration(e)))
+        })?;
+        if let Some(next) = next {
+            meta.next_token = format!("{}.{}", next.spec.name.namespace, next.spec.name.id);
+        }
+        if let Some(choice) = choice {
+            choice.apply(&mut rows, |instance| &instance.spec);
+        }
+        Ok(instances_reply("Services", &rows, Instance::encode_registration, &meta))
+    })
+}
+
+/// Holdfast.ServiceInstances.
+pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
+    let reader = Reader::new(&query, request, state, ctx)?;
+    let filter = page::filter(&query)?;
+    let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
+    let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };
+    reader.blocking(request, ctx, &scope, |mut meta| {
+        let (namespaces, (first, from)) = (reader.namespaces(), reader.page_keys());
+        let rows: Box<dyn Iterator<Item = &Arc<Instance>> + '_> = if node_id.is_empty() {
+            Box::new(namespaces.iter().flat_map(|namespace| reader.instances(namespace, name, &from)))
+        } else {
+            Box::new(state.instances_on(&node_id).filter(|instance| {
+                let stored = &instance.spec.name;
+                namespaces.contains(&&*stored.namespace)
+                    && name.is_none_or(|name| *stored.service == *name)
+                    && instance_key(stored) >= from
+            }))
+        };
+        let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
+        let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
+        let (rows, next) =
+            page::page(&query, rows, |row| passes(filter.as_ref(), || owned(|e| row.encode_with_health(e))))?;
+        meta.next_token = next.map_or_else(String::new, |next| token_of(&instance_key(&next.spec.name)));
+        Ok(instances_reply("Instances", &rows, Instance::encode_with_health, &meta))
+    })
+}
+
+/// Holdfast.ServiceSummaries.
+pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = arguments(request)?;
+    let reader = Reader::new(&query, request, state, ctx)?;
+    let filter = page::filter(&query)?;
+    let key_of = |service: &Service| service_key(&service.namespace, &service.name);
+    reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |mut meta| {
+        let (first, from) = reader.page_keys();
+        let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, &from));
+        let rows = page::in_order(&query, rows, |service| key_of(service) > first);
+        let (rows, next) = page::page(&query, rows, |row| passes(filter.as_ref(), || summary(row).to_bytes()))?;
+        meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
+        Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
+    })
+}
+
+fn summary(service: &Service) -> ServiceSummary {
+    ServiceSummary {
+        namespace: service.namespace.to_string(),
+        service_name: service.name.to_string(),
+        listed: service.counts.listed as u64,
+        unlisted: service.counts.unlisted as u64,
+        tags: service.tags.keys().map(|tag| tag.to_string()).collect(),
+    }
+}
+
+/// Returns whether a row passes the filter. The row is encoded only if there is one.
+fn passes(filter: Option<&Filter>, encode: impl FnOnce() -> Vec<u8>) -> Result<bool, HandlerError> {
+    filter.map_or(Ok(true), |filter| filter.matches_row(&encode()).map_err(page::unreadable))
+}
+
+/// Builds a reply with a list of instances in `field`, without copying them first.
+fn instances_reply(
+    field: &str,
+    rows: &[&Arc<Instance>],
+    encode: fn(&Instance, &mut Encoder),
+    meta: &QueryMeta,
+) -> Outcome {
+    let bytes = shared(|e| {
+        e.map(1 + QueryMeta::COUNT);
+        e.str(field);
+        e.array(rows.len());
+        rows.iter().for_each(|row| encode(row, e));
+        meta.encode_fields(e);
+    });
+    Outcome::Reply(Reply { result: ReplyResult::Body(bytes), effects: Vec::new() })
+}

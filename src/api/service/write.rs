@@ -1,0 +1,237 @@
+//! Handlers that publish and delete the instances of services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+
+use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
+use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
+use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
+use crate::api::node::heartbeat::NODE_NOT_FOUND;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::base::service::{REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_name, check_tags, parse_address};
+use crate::state::State;
+use crate::state::acl::rules::JobCapability;
+use crate::state::node::Node;
+use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
+use crate::wire::body::query::WriteMeta;
+use crate::wire::body::service::{
+    PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishRequest, ServicePublishResponse,
+};
+use crate::wire::entry::Command;
+use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
+
+use super::namespace_or_default;
+
+/// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
+const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
+/// Least time between two writes of a failing instance that change only the reason, in nanoseconds.
+const REASON_INTERVAL_NANOS: u64 = 300 * 1_000_000_000;
+/// Number of bytes of the digest in an instance's ID.
+const ID_DIGEST_BYTES: usize = 12;
+/// Maximum number of characters of a namespace that an error quotes.
+const QUOTED_CHARS_MAX: usize = 128;
+/// The reason for a new instance whose check has no result.
+const NO_RESULT: &str = "the check has no result yet";
+
+/// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
+pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: ServicePublishRequest = arguments(request)?;
+    require_tls_name(request, ctx)?;
+    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    match prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) {
+        Proof::Proven => {}
+        // As for a heartbeat, the agent proves itself by registering again.
+        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
+        Proof::Wrong => return Err(PERMISSION_DENIED.into()),
+    }
+    let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);
+    let mut refused = Vec::new();
+    for (position, service) in (0..).zip(&args.services) {
+        if let Err(reason) = difference.add(service) {
+            refused.push(RefusedService { position, reason });
+        }
+    }
+    let update = difference.into_update();
+    if update.put.is_empty() && update.remove.is_empty() {
+        return finish_publish(&refused, Index(0));
+    }
+    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish: Finish::ServicePublish(refused) })
+}
+
+/// Builds the reply of Holdfast.ServicePublish.
+pub(in crate::api) fn finish_publish(refused: &[RefusedService], index: Index) -> HandlerResult {
+    Ok(body(&ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } }))
+}
+
+/// Compares the instances that a node publishes with the stored ones.
+struct Difference<'a> {
+    node: &'a Node,
+    /// The permissions of the service token.
+    grant: Result<Authorization, AuthError>,
+    state: &'a State,
+    now_unix_nanos: i64,
+    /// IDs of the accepted instances.
+    accepted: BTreeSet<Arc<str>>,
+    /// The usage of each namespace that the accepted instances enlarge.
+    usage: BTreeMap<Arc<str>, ServiceUsage>,
+    put: Vec<InstanceSpec>,
+}
+
+impl<'a> Difference<'a> {
+    fn new(node: &'a Node, grant: Result<Authorization, AuthError>, state: &'a State, ctx: &Ctx) -> Difference<'a> {
+        let (accepted, usage, put) = Default::default();
+        Difference { node, grant, state, now_unix_nanos: ctx.wall.unix_nanos(), accepted, usage, put }
+    }
+
+    /// Accepts an instance, or returns the reason for refusing it.
+    fn add(&mut self, service: &PublishedService) -> Result<(), String> {
+        if self.accepted.len() >= SERVICES_PER_NODE_MAX {
+            return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
+        }
+        let mut spec = spec_of(&self.node.id, service)?;
+        self.check_namespace(&spec.name.namespace)?;
+        if self.accepted.contains(&spec.name.id) {
+            return Err("an earlier instance has the same namespace, name, address and port".to_owned());
+        }
+        let stored = self.state.instance(&spec.name).map(Arc::as_ref);
+        if let (Some(stored), None) = (stored, service.passing) {
+            spec.failure.clone_from(&stored.spec.failure);
+        }
+        self.reserve(&spec, stored)?;
+        self.accepted.insert(Arc::clone(&spec.name.id));
+        if stored.is_none_or(|stored| is_worth_writing(&spec, stored, self.now_unix_nanos)) {
+            self.put.push(spec);
+        }
+        Ok(())
+    }
+
+    /// Checks that the service token may publish in a namespace, and that the namespace exists.
+    fn check_namespace(&self, namespace: &str) -> Result<(), String> {
+        let quoted = || namespace.chars().take(QUOTED_CHARS_MAX).collect::<String>();
+        let cause = match &self.grant {
+            Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => {
+                return match self.state.namespace(namespace) {
+                    Some(_) => Ok(()),
+                    None => Err(format!("namespace {:?} does not exist; create it or name another", quoted())),
+                };
+            }
+            Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
+            Ok(_) => "the node's token lacks the permission",
+            Err(AuthError::Expired) => "the node's token has expired",
+            Err(_) => "the node's token is unknown",
+        };
+        Err(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted()))
+    }
+
+    /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
+    fn reserve(&mut self, spec: &InstanceSpec, stored: Option<&Instance>) -> Result<(), String> {
+        let instances = usize::from(stored.is_none());
+        let tag_bytes = spec.tag_bytes().saturating_sub(stored.map_or(0, |stored| stored.spec.tag_bytes()));
+        if instances == 0 && tag_bytes == 0 {
+            return Ok(());
+        }
+        let namespace = &spec.name.namespace;
+        let usage = self.usage.entry(Arc::clone(namespace)).or_insert_with(|| self.state.service_usage(namespace));
+        let after = ServiceUsage { instances: usage.instances + instances, tag_bytes: usage.tag_bytes + tag_bytes };
+        if after.instances > NAMESPACE_MAX.instances || after.tag_bytes > NAMESPACE_MAX.tag_bytes {
+            let ServiceUsage { instances, tag_bytes } = NAMESPACE_MAX;
+            return Err(format!(
+                "namespace {namespace:?} is full: it may have {instances} instances with {tag_bytes} bytes of tags; \
+                 remove some or use another namespace"
+            ));
+        }
+        *usage = after;
+        Ok(())
+    }
+
+    fn into_update(self) -> ServicesUpdate {
+        let stored = self.state.instances_on(&self.node.id).map(|instance| &instance.spec.name);
+        ServicesUpdate {
+            node_id: Arc::clone(&self.node.id),
+            node_index: self.node.create_index,
+            revision: self.state.services_revision(&self.node.id),
+            remove: stored.filter(|name| !self.accepted.contains(&name.id)).cloned().collect(),
+            put: self.put,
+        }
+    }
+}
+
+/// Validates a published instance, and derives its ID.
+fn spec_of(node_id: &str, service: &PublishedService) -> Result<InstanceSpec, String> {
+    check_name(&service.name)?;
+    let address = parse_address(&service.address)?.to_string();
+    let port = u16::try_from(service.port).ok().filter(|port| *port > 0).ok_or("the port must be from 1 to 65535")?;
+    check_tags(&service.tags)?;
+    let namespace = namespace_or_default(&service.namespace);
+    let id = instance_id(node_id, namespace, &service.name, &address, port);
+    Ok(InstanceSpec {
+        address: address.into(),
+        port,
+        tags: service.tags.iter().map(|tag| tag.as_str().into()).collect(),
+        failure: match service.passing {
+            Some(true) => None,
+            Some(false) => Some(printable_reason(&service.reason).into()),
+            None => Some(NO_RESULT.into()),
+        },
+        name: InstanceName { namespace: namespace.into(), service: service.name.as_str().into(), id: id.into() },
+    })
+}
+
+/// Returns the service's name, a hyphen, and a digest in hexadecimal.
+///
+/// IDs differ in letters and digits, because Traefik merges instances whose IDs differ only in punctuation.
+fn instance_id(node_id: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
+    let sum = digest(&SHA256, format!("{node_id}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
+    let mut id = format!("{name}-");
+    for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {
+        let _ = write!(id, "{byte:02x}");
+    }
+    id
+}
+
+/// Truncates the reason of a failed check, and replaces its control characters: it may quote the checked program.
+fn printable_reason(reason: &str) -> String {
+    if reason.is_empty() {
+        return "the check fails".to_owned();
+    }
+    let kept = reason.char_indices().take_while(|(at, one)| at + one.len_utf8() <= REASON_BYTES_MAX);
+    kept.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
+}
+
+/// Returns whether an instance differs enough from the stored one. The order of tags does not count, and a reason that
+/// changes with every probe is written only now and then.
+fn is_worth_writing(spec: &InstanceSpec, stored: &Instance, now_unix_nanos: i64) -> bool {
+    let (old, new) = (&stored.spec.tags, &spec.tags);
+    if old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>() {
+        return true;
+    }
+    match (&stored.spec.failure, &spec.failure) {
+        (Some(old), Some(new)) => {
+            old != new && (**old == *NO_RESULT || now_unix_nanos.abs_diff(stored.reported_at) >= REASON_INTERVAL_NANOS)
+        }
+        (old, new) => old != new,
+    }
+}
+
+/// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: ServiceDeleteRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let namespace = namespace_or_default(&args.write.namespace);
+    let service = args.id.rsplit_once('-').map_or("", |(service, _)| service);
+    let name = InstanceName { namespace: namespace.into(), service: service.into(), id: args.id.as_str().into() };
+    let owner = state.instance(&name).and_then(|instance| state.node(&instance.node.id));
+    // A node may delete the instances of its own pool.
+    let own_pool = access.node(state).is_some_and(|node| owner.is_none_or(|owner| owner.node_pool == node.node_pool));
+    let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
+    access.require(own_pool || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
+    if owner.is_none() {
+        return Err(NOT_FOUND.into());
+    }
+    Ok(Outcome::Propose { command: Command::ServiceDelete(name), finish: Finish::WriteMeta })
+}

@@ -1,0 +1,146 @@
+//! An instance of a service, its status, and its encodings for clients.
+
+use std::sync::Arc;
+
+use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
+use crate::state::node::{Node, NodeStatus};
+use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceRegistration};
+use crate::wire::entry::service::InstanceSpec;
+use crate::wire::msgpack::{Encoder, Fields, Msg};
+
+/// The status of an instance. Only a passing one is listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    Passing,
+    Failing,
+    NodeDown,
+    Draining,
+}
+
+impl Status {
+    /// All statuses, in the order of their numbers.
+    pub(crate) const ALL: [Status; 4] = [Status::Passing, Status::Failing, Status::NodeDown, Status::Draining];
+
+    /// Returns the status as it is written on the wire.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Status::Passing => PASSING,
+            Status::Failing => FAILING,
+            Status::NodeDown => NODE_DOWN,
+            Status::Draining => DRAINING,
+        }
+    }
+}
+
+/// The facts about a node that its instances depend on.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct NodeView {
+    pub(crate) id: Arc<str>,
+    name: Arc<str>,
+    datacenter: Arc<str>,
+    is_ready: bool,
+    /// Whether a drain has begun since the node was last eligible. The drain itself ends at once, because the node has
+    /// no allocations to move.
+    pub(super) is_drained: bool,
+}
+
+impl NodeView {
+    /// Returns the view of a node, given whether it was drained before its last change.
+    pub(super) fn of(node: &Node, was_drained: bool) -> NodeView {
+        NodeView {
+            id: Arc::clone(&node.id),
+            name: Arc::clone(&node.name),
+            datacenter: Arc::clone(&node.datacenter),
+            is_ready: node.status == NodeStatus::Ready,
+            is_drained: node.drain.is_some() || (was_drained && !node.eligible),
+        }
+    }
+
+    /// Returns the view of a node that has no instances yet. Its events show whether a drain or an operator made it
+    /// ineligible. If they no longer reach back that far, its last drain counts.
+    pub(super) fn first_of(node: &Node) -> NodeView {
+        let cause = node.events.iter().rfind(|event| event.subsystem == DRAIN || event.message == MARKED_INELIGIBLE);
+        NodeView::of(node, node.last_drain.is_some() && cause.is_none_or(|event| event.subsystem == DRAIN))
+    }
+}
+
+/// An instance of a service.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Instance {
+    pub(crate) spec: InstanceSpec,
+    pub(crate) node: Arc<NodeView>,
+    /// Date at which the status began, in nanoseconds since the Unix epoch.
+    pub(crate) since: i64,
+    /// Date at which `spec` was written, in nanoseconds since the Unix epoch.
+    pub(crate) reported_at: i64,
+    pub(crate) create_index: u64,
+    pub(crate) modify_index: u64,
+}
+
+impl Instance {
+    /// Returns the status. The node's condition takes precedence over the check.
+    pub(crate) fn status(&self) -> Status {
+        if !self.node.is_ready {
+            Status::NodeDown
+        } else if self.node.is_drained {
+            Status::Draining
+        } else if self.spec.failure.is_some() {
+            Status::Failing
+        } else {
+            Status::Passing
+        }
+    }
+
+    /// Returns whether Nomad's methods show the instance.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.status() == Status::Passing
+    }
+
+    /// Returns the reason why the instance is not listed, or an empty string.
+    fn reason(&self) -> &str {
+        match self.status() {
+            Status::NodeDown => "the node sends no heartbeats",
+            Status::Draining => "the node was drained and has not been made eligible again",
+            Status::Passing | Status::Failing => self.spec.failure.as_deref().unwrap_or_default(),
+        }
+    }
+
+    /// Writes the instance as a [`ServiceRegistration`].
+    pub(crate) fn encode_registration(&self, e: &mut Encoder) {
+        e.map(ServiceRegistration::COUNT);
+        self.encode_registration_fields(e);
+    }
+
+    /// Writes the instance as a [`ServiceInstance`].
+    pub(crate) fn encode_with_health(&self, e: &mut Encoder) {
+        e.map(ServiceInstance::COUNT);
+        let texts = [("NodeName", &*self.node.name), ("Status", self.status().as_str()), ("Reason", self.reason())];
+        encode_texts(&texts, e);
+        e.str("Since");
+        e.i64(self.since);
+        self.encode_registration_fields(e);
+    }
+
+    fn encode_registration_fields(&self, e: &mut Encoder) {
+        let InstanceSpec { name, address, port, tags, .. } = &self.spec;
+        encode_texts(&[("ID", &*name.id), ("ServiceName", &*name.service), ("Namespace", &*name.namespace)], e);
+        encode_texts(&[("NodeID", &*self.node.id), ("Datacenter", &*self.node.datacenter)], e);
+        encode_texts(&[("JobID", ""), ("AllocID", "")], e);
+        e.str("Tags");
+        tags.encode(e);
+        encode_texts(&[("Address", &**address)], e);
+        for (key, number) in
+            [("Port", u64::from(*port)), ("CreateIndex", self.create_index), ("ModifyIndex", self.modify_index)]
+        {
+            e.str(key);
+            e.u64(number);
+        }
+    }
+}
+
+fn encode_texts(fields: &[(&str, &str)], e: &mut Encoder) {
+    for (key, text) in fields {
+        e.str(key);
+        e.str(text);
+    }
+}

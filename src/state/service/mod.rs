@@ -1,0 +1,262 @@
+//! The instances of services, which nodes publish.
+//!
+//! An instance is *listed* while its check passes and its node is ready and not drained. Only listed instances appear
+//! in Nomad's methods and in events.
+//!
+//! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
+//! exactly the keys of its node's instances, and at least one; all counts match the instances.
+
+mod instance;
+pub(super) mod rows;
+mod scope;
+mod writes;
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::table::Table;
+use crate::state::tombstones::Tombstones;
+use crate::wire::entry::service::InstanceName;
+
+use self::instance::NodeView;
+pub(crate) use self::instance::{Instance, Status};
+pub(crate) use self::scope::Scope;
+pub(crate) use self::writes::NOT_FOUND;
+
+/// Numbers of instances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) listed: usize,
+    pub(crate) unlisted: usize,
+}
+
+impl Counts {
+    /// Returns the number of all instances.
+    pub(crate) fn all(self) -> usize {
+        self.listed + self.unlisted
+    }
+
+    fn of(&mut self, instance: &Instance) -> &mut usize {
+        if instance.is_listed() { &mut self.listed } else { &mut self.unlisted }
+    }
+}
+
+/// A service, which exists while it has an instance.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Service {
+    pub(crate) namespace: Arc<str>,
+    pub(crate) name: Arc<str>,
+    pub(crate) counts: Counts,
+    /// The occurrences of each tag, so that a list of services need not visit their instances.
+    pub(crate) tags: OrdMap<Arc<str>, Counts>,
+}
+
+/// The share of the state that the instances of a namespace take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServiceUsage {
+    pub(crate) instances: usize,
+    pub(crate) tag_bytes: usize,
+}
+
+/// A node that has instances.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Publisher {
+    node: Arc<NodeView>,
+    /// Index at which an instance was last published or deleted.
+    revision: u64,
+    /// Keys of the instances, sorted.
+    keys: Vec<Arc<str>>,
+}
+
+/// The instances, with their indexes by node and by service.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Services {
+    /// The instances by [`instance_key`].
+    instances: Table<Instance>,
+    /// The publishers by node ID.
+    publishers: Table<Publisher>,
+    /// The services by [`service_key`].
+    by_name: OrdMap<Arc<str>, Service>,
+    /// For each service with an unlisted instance: whether it has a listed one, and its key.
+    impaired: OrdSet<(bool, Arc<str>)>,
+    by_namespace: OrdMap<Arc<str>, ServiceUsage>,
+    by_status: [usize; Status::ALL.len()],
+    /// The index of the last change in each [`Scope`]. Like deletions elsewhere, old changes are forgotten.
+    changes: Tombstones,
+}
+
+/// Returns the key of a service. Keys sort by namespace, then by name.
+pub(crate) fn service_key(namespace: &str, name: &str) -> String {
+    [namespace, name].join("\0")
+}
+
+/// Returns the key of an instance. Keys sort by namespace, then by service, then by ID.
+pub(crate) fn instance_key(name: &InstanceName) -> String {
+    [&*name.namespace, &*name.service, &*name.id].join("\0")
+}
+
+impl Services {
+    /// Adds an instance whose key is free, and counts it. It shares its names and tags with the service.
+    fn insert(&mut self, index: Index, key: Arc<str>, mut instance: Instance) -> Arc<Instance> {
+        let name = instance.spec.name.clone();
+        self.change_service(&name, |service| {
+            instance.spec.name.namespace = Arc::clone(&service.namespace);
+            instance.spec.name.service = Arc::clone(&service.name);
+            *service.counts.of(&instance) += 1;
+            for tag in &mut instance.spec.tags {
+                if let Some((shared, _)) = service.tags.get_key_value(&**tag) {
+                    *tag = Arc::clone(shared);
+                }
+            }
+            for tag in &instance.spec.tags {
+                *service.tags.entry(Arc::clone(tag)).or_default().of(&instance) += 1;
+            }
+        });
+        let usage = self.by_namespace.entry(name.namespace).or_default();
+        usage.instances += 1;
+        usage.tag_bytes += instance.spec.tag_bytes();
+        self.by_status[instance.status() as usize] += 1;
+        let instance = Arc::new(instance);
+        self.instances.put(index, key, Arc::clone(&instance));
+        instance
+    }
+
+    /// Removes an instance, if it exists, and its share of the counts.
+    fn remove(&mut self, index: Index, key: &str) -> Option<Arc<Instance>> {
+        let instance = self.instances.remove(index, key)?;
+        let name = &instance.spec.name;
+        self.change_service(name, |service| {
+            *service.counts.of(&instance) -= 1;
+            for tag in &instance.spec.tags {
+                let Some(counts) = service.tags.get_mut(tag) else { continue };
+                *counts.of(&instance) -= 1;
+                if counts.all() == 0 {
+                    service.tags.remove(tag);
+                }
+            }
+        });
+        if let Some(usage) = self.by_namespace.get_mut(&name.namespace) {
+            usage.instances -= 1;
+            usage.tag_bytes -= instance.spec.tag_bytes();
+            if usage.instances == 0 {
+                self.by_namespace.remove(&name.namespace);
+            }
+        }
+        self.by_status[instance.status() as usize] -= 1;
+        Some(instance)
+    }
+
+    /// Changes the service of an instance, which is created or removed as needed.
+    fn change_service(&mut self, name: &InstanceName, change: impl FnOnce(&mut Service)) {
+        let key: Arc<str> = service_key(&name.namespace, &name.service).into();
+        let service = self.by_name.entry(Arc::clone(&key)).or_insert_with(|| Service {
+            namespace: Arc::clone(&name.namespace),
+            name: Arc::clone(&name.service),
+            ..Service::default()
+        });
+        let before = service.counts;
+        change(service);
+        let after = service.counts;
+        if before.unlisted > 0 {
+            self.impaired.remove(&(before.listed > 0, Arc::clone(&key)));
+        }
+        if after.unlisted > 0 {
+            self.impaired.insert((after.listed > 0, key));
+        } else if after.listed == 0 {
+            self.by_name.remove(&key);
+        }
+    }
+}
+
+impl State {
+    /// Returns the index of the last change to any instance, or 0 if there was none.
+    pub(crate) fn services_index(&self) -> Index {
+        self.services.instances.index()
+    }
+
+    /// Returns whether an instance in this scope may have changed after the index `seen`.
+    pub(crate) fn services_changed(&self, scope: &Scope, seen: Index) -> bool {
+        self.services.changes.has_key(scope.as_str(), seen)
+    }
+
+    /// Returns the instance with this name.
+    pub(crate) fn instance(&self, name: &InstanceName) -> Option<&Arc<Instance>> {
+        self.services.instances.row(&instance_key(name))
+    }
+
+    /// Returns the instances in key order, starting at the first key at or after `from`.
+    pub(crate) fn instances_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        self.services.instances.rows_from(from)
+    }
+
+    /// Returns the instances of a node in key order.
+    pub(crate) fn instances_on<'a>(&'a self, node_id: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        let keys = self.services.publishers.row(node_id).into_iter().flat_map(|publisher| &publisher.keys);
+        keys.filter_map(|key| self.services.instances.row(key))
+    }
+
+    /// Returns the index at which a node's set of instances last changed, or 0 if the set is empty.
+    pub(crate) fn services_revision(&self, node_id: &str) -> u64 {
+        self.services.publishers.row(node_id).map_or(0, |publisher| publisher.revision)
+    }
+
+    /// Returns a service.
+    pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
+        self.services.by_name.get(service_key(namespace, name).as_str())
+    }
+
+    /// Returns the services in key order, starting at the first key at or after `from`.
+    pub(crate) fn services_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
+        let range = (Bound::Included(Arc::<str>::from(from)), Bound::Unbounded);
+        self.services.by_name.range::<_, Arc<str>>(range).map(|(_, service)| service)
+    }
+
+    /// Returns the services that have an unlisted instance, first those without a listed one.
+    pub(crate) fn impaired_services(&self) -> impl Iterator<Item = &Service> {
+        self.services.impaired.iter().filter_map(|(_, key)| self.services.by_name.get(key))
+    }
+
+    /// Returns the namespaces that have an instance, in order of name.
+    pub(crate) fn service_namespaces(&self) -> impl Iterator<Item = (&str, ServiceUsage)> {
+        self.services.by_namespace.iter().map(|(namespace, usage)| (&**namespace, *usage))
+    }
+
+    /// Returns the usage of a namespace.
+    pub(crate) fn service_usage(&self, namespace: &str) -> ServiceUsage {
+        self.services.by_namespace.get(namespace).copied().unwrap_or_default()
+    }
+
+    /// Returns the number of instances with this status.
+    pub(crate) fn instance_count(&self, status: Status) -> usize {
+        self.services.by_status[status as usize]
+    }
+}
+
+#[cfg(test)]
+impl State {
+    /// Panics unless all data that derives from the instances and their nodes matches them.
+    pub(crate) fn check_service_invariants(&self) {
+        let services = &self.services;
+        let mut rebuilt = Services::default();
+        for publisher in services.publishers.rows() {
+            let node = self.node(&publisher.node.id).unwrap();
+            assert_eq!(*publisher.node, NodeView::of(node, publisher.node.is_drained));
+            assert!(!publisher.keys.is_empty() && publisher.keys.is_sorted());
+            for key in &publisher.keys {
+                let instance = services.instances.row(key).unwrap();
+                assert_eq!((&instance.node, &*instance_key(&instance.spec.name)), (&publisher.node, &**key));
+                assert!(self.namespace(&instance.spec.name.namespace).is_some());
+                assert!(instance.create_index <= instance.modify_index);
+                assert!(instance.modify_index <= services.instances.index().0);
+                rebuilt.insert(Index(1), Arc::clone(key), Instance::clone(instance));
+            }
+        }
+        assert_eq!((services.instances.len(), services.by_status), (rebuilt.instances.len(), rebuilt.by_status));
+        assert_eq!((&services.by_name, &services.impaired), (&rebuilt.by_name, &rebuilt.impaired));
+        assert_eq!(services.by_namespace, rebuilt.by_namespace);
+    }
+}

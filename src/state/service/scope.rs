@@ -1,0 +1,47 @@
+//! The sets of instances that blocking queries can watch.
+
+use crate::state::watch::WatchKey;
+
+use super::Instance;
+
+/// A set of instances. In the constructors, the namespace `*` and the empty service name select all.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scope(String);
+
+impl Scope {
+    /// Returns the scope of the listed instances of a service.
+    pub(crate) fn listed(namespace: &str, service: &str) -> Scope {
+        Scope(["listed", namespace, service].join("\0"))
+    }
+
+    /// Returns the scope of all instances of a service.
+    pub(crate) fn all(namespace: &str, service: &str) -> Scope {
+        Scope(["all", namespace, service].join("\0"))
+    }
+
+    /// Returns the scope of all instances on a node.
+    pub(crate) fn node(id: &str) -> Scope {
+        Scope(["node", id].join("\0"))
+    }
+
+    /// Returns every scope that contains an instance.
+    pub(super) fn containing(instance: &Instance) -> impl Iterator<Item = Scope> {
+        let (namespace, service) = (&*instance.spec.name.namespace, &*instance.spec.name.service);
+        let names = [(namespace, service), (namespace, ""), ("*", service), ("*", "")];
+        let listed = names.into_iter().filter(|_| instance.is_listed());
+        let all = names.into_iter().map(|(namespace, service)| Scope::all(namespace, service));
+        listed
+            .map(|(namespace, service)| Scope::listed(namespace, service))
+            .chain(all)
+            .chain([Scope::node(&instance.node.id)])
+    }
+
+    /// Returns the key that a change in this scope touches.
+    pub(crate) fn watch_key(&self) -> WatchKey {
+        WatchKey::services(&self.0)
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}

@@ -1,0 +1,170 @@
+//! The commands that change instances, and the changes that follow from those of nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::state::events::{self, Event, Payload};
+use crate::state::node::Node;
+use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
+use crate::state::table::EntryPosition;
+use crate::state::{Applied, ApplyResult, State};
+use crate::wire::entry::service::{InstanceName, ServicesUpdate};
+
+use super::{Instance, NodeView, Publisher, Scope, Services, instance_key};
+
+/// Nomad's error for an unknown instance.
+pub(crate) const NOT_FOUND: &str = "service registration not found";
+/// Error for a difference that no longer fits the state.
+const OUTDATED: &str = "the node's instances or their namespaces changed meanwhile; publish them again";
+
+/// The changes of one entry to the instances.
+struct Change<'a> {
+    services: &'a mut Services,
+    at: EntryPosition,
+    scopes: BTreeSet<Scope>,
+    events: Vec<Event>,
+}
+
+impl<'a> Change<'a> {
+    fn new(services: &'a mut Services, at: EntryPosition) -> Change<'a> {
+        Change { services, at, scopes: BTreeSet::new(), events: Vec::new() }
+    }
+
+    /// Adds or replaces an instance, and sets its indexes and the start of its status.
+    fn put(&mut self, key: &Arc<str>, mut instance: Instance) {
+        let at = self.at;
+        let old = self.services.remove(at.index, key);
+        instance.create_index = old.as_ref().map_or(at.index.0, |old| old.create_index);
+        instance.modify_index = at.index.0;
+        let same_status = old.as_ref().filter(|old| old.status() == instance.status());
+        instance.since = same_status.map_or(at.date_unix_nanos, |old| old.since);
+        let new = self.services.insert(at.index, Arc::clone(key), instance);
+        self.scopes.extend(Scope::containing(&new));
+        if new.is_listed() {
+            self.events.push(Event::of_instance(events::SERVICE_REGISTRATION, &new));
+        } else if let Some(old) = old.filter(|old| old.is_listed()) {
+            self.record_end(&old);
+        }
+    }
+
+    fn remove(&mut self, key: &str) {
+        if let Some(old) = self.services.remove(self.at.index, key) {
+            self.record_end(&old);
+        }
+    }
+
+    /// Records that an instance has been removed or is no longer listed.
+    fn record_end(&mut self, old: &Arc<Instance>) {
+        self.scopes.extend(Scope::containing(old));
+        if old.is_listed() {
+            self.events.push(Event::of_instance(events::SERVICE_DEREGISTRATION, old));
+        }
+    }
+
+    /// Stores the keys of a node's instances after its set has changed.
+    fn set_keys(&mut self, node: Arc<NodeView>, keys: Vec<Arc<str>>) {
+        let (index, id) = (self.at.index, Arc::clone(&node.id));
+        if keys.is_empty() {
+            self.services.publishers.remove(index, &id);
+        } else {
+            self.services.publishers.put(index, id, Arc::new(Publisher { node, revision: index.0, keys }));
+        }
+    }
+
+    /// Brings the instances of a node up to date with it.
+    fn follow(&mut self, node: &Node) {
+        let Some(old) = self.services.publishers.row(&node.id) else { return };
+        let view = NodeView::of(node, old.node.is_drained);
+        if view == *old.node {
+            return;
+        }
+        let publisher = Arc::new(Publisher { node: Arc::new(view), revision: old.revision, keys: old.keys.clone() });
+        self.services.publishers.put(self.at.index, Arc::clone(&node.id), Arc::clone(&publisher));
+        for key in &publisher.keys {
+            let Some(old) = self.services.instances.row(key) else { continue };
+            let instance = Instance { node: Arc::clone(&publisher.node), ..Instance::clone(old) };
+            self.put(key, instance);
+        }
+    }
+
+    fn remove_node(&mut self, node_id: &str) {
+        if let Some(publisher) = self.services.publishers.remove(self.at.index, node_id) {
+            publisher.keys.iter().for_each(|key| self.remove(key));
+        }
+    }
+
+    /// Adds the changes to the other effects of the entry.
+    fn finish(self, mut applied: Applied) -> Applied {
+        for scope in &self.scopes {
+            applied.touched.keys.push(scope.watch_key());
+            self.services.changes.add(scope.as_str().into(), self.at.index);
+        }
+        applied.events.extend(self.events);
+        applied
+    }
+}
+
+fn refused(why: &str) -> Applied {
+    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
+}
+
+impl State {
+    /// Applies `ServicesUpdate`: the whole difference, or nothing if it was computed for another set.
+    pub(in crate::state) fn update_services(&mut self, at: EntryPosition, update: &ServicesUpdate) -> Applied {
+        let Some(node) = self.node(&update.node_id).filter(|node| node.create_index == update.node_index) else {
+            return refused(NODE_NOT_FOUND);
+        };
+        let is_foreign = |name: &InstanceName| self.instance(name).is_some_and(|stored| stored.node.id != node.id);
+        if self.services_revision(&node.id) != update.revision
+            || update.put.iter().any(|spec| self.namespace(&spec.name.namespace).is_none())
+            || update.put.iter().map(|spec| &spec.name).chain(&update.remove).any(is_foreign)
+        {
+            return refused(OUTDATED);
+        }
+        let (view, mut keys): (_, BTreeSet<Arc<str>>) = match self.services.publishers.row(&node.id) {
+            Some(publisher) => (Arc::clone(&publisher.node), publisher.keys.iter().cloned().collect()),
+            None => (Arc::new(NodeView::first_of(node)), BTreeSet::new()),
+        };
+        let mut change = Change::new(&mut self.services, at);
+        for key in update.remove.iter().map(instance_key) {
+            change.remove(&key);
+            keys.remove(key.as_str());
+        }
+        for spec in &update.put {
+            let key: Arc<str> = instance_key(&spec.name).into();
+            let (spec, node) = (spec.clone(), Arc::clone(&view));
+            change.put(&key, Instance { spec, node, reported_at: at.date_unix_nanos, ..Instance::default() });
+            keys.replace(key);
+        }
+        change.set_keys(view, keys.into_iter().collect());
+        change.finish(Applied::default())
+    }
+
+    /// Applies `ServiceDelete`.
+    pub(in crate::state) fn delete_instance(&mut self, at: EntryPosition, name: &InstanceName) -> Applied {
+        let key = instance_key(name);
+        let publisher = self.instance(name).and_then(|instance| self.services.publishers.row(&instance.node.id));
+        let Some(publisher) = publisher.cloned() else { return refused(NOT_FOUND) };
+        let mut change = Change::new(&mut self.services, at);
+        change.remove(&key);
+        let others = publisher.keys.iter().filter(|other| ***other != *key).cloned().collect();
+        change.set_keys(Arc::clone(&publisher.node), others);
+        change.finish(Applied::default())
+    }
+
+    /// Updates or removes the instances of the nodes that a command has changed. Each such change has an event.
+    pub(in crate::state) fn follow_nodes(&mut self, at: EntryPosition, applied: Applied) -> Applied {
+        if self.services.publishers.is_empty() {
+            return applied;
+        }
+        let mut change = Change::new(&mut self.services, at);
+        for event in &applied.events {
+            match &event.payload {
+                Payload::Node(node) if event.kind == events::NODE_DEREGISTRATION => change.remove_node(&node.id),
+                Payload::Node(node) => change.follow(node),
+                _ => {}
+            }
+        }
+        change.finish(applied)
+    }
+}

@@ -93,7 +93,8 @@ fn a_policy_can_grant_every_permission_of_the_rights_page() {
             _ => format!("{block} {capabilities}"),
         };
         assert_eq!(Rules::parse(&policy).err(), None, "{block}:{word}");
-        let described = language.split(&format!("\n.It Ic {block}")).skip(1);
+        let heading = format!("\n.It Ic {block}");
+        let described = language.split(heading.as_str()).skip(1);
         let mut words = described.flat_map(|rest| rest.split("\n.It Ic ").next().unwrap().split_whitespace());
         // `agent` and `operator` refer to the policies of `node`.
         let is_level = matches!((block, word), ("agent" | "operator", "read" | "write"));

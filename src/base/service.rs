@@ -1,5 +1,6 @@
 //! The description of a service and its check, and the limits that both the configuration and the servers enforce.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -46,13 +47,23 @@ pub struct Check {
 }
 
 /// The request of a check.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Probe {
     /// Passes if `HOST:PORT` accepts a connection.
     Tcp(String),
     /// Passes if a GET of the URL has a status from 200 to 299.
     Http(String),
+}
+
+impl fmt::Debug for Probe {
+    /// Hides the URL, which may contain a password or a token.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Probe::Tcp(address) => write!(f, "Tcp({address})"),
+            Probe::Http(_) => f.write_str("Http"),
+        }
+    }
 }
 
 /// Checks the name of a service. The rule is that of a DNS label.

@@ -43,6 +43,7 @@ pub(super) fn value<'a>(kind: Kind, texts: &[&'a str]) -> DeValue<'a> {
         Kind::Addresses | Kind::Networks | Kind::Origins | Kind::Names => {
             DeValue::Array(texts.iter().copied().flat_map(items).collect())
         }
+        Kind::Services => DeValue::Array(texts.iter().copied().flat_map(tables).collect()),
         Kind::Flag | Kind::Count(..) | Kind::Conns | Kind::Rate(..) => toml(last).unwrap_or_else(|| string(last)),
         Kind::Size(..) if is_number => toml(last).unwrap_or_else(|| string(last)),
         _ => string(last),
@@ -56,6 +57,14 @@ fn toml(text: &str) -> Option<DeValue<'_>> {
 /// Returns the text as a string, without its quotes if it is a TOML string.
 fn string(text: &str) -> DeValue<'_> {
     toml(text).filter(|value| value.as_str().is_some()).unwrap_or(DeValue::String(Cow::Borrowed(text)))
+}
+
+/// Returns the items of a TOML array, or else the one value, which should be an inline table.
+fn tables(text: &str) -> Vec<Spanned<DeValue<'_>>> {
+    match toml(text) {
+        Some(DeValue::Array(list)) => list.into_iter().collect(),
+        other => vec![Spanned::new(0..0, other.unwrap_or_else(|| string(text)))],
+    }
 }
 
 /// Returns the items of a TOML array, or of a list that commas separate.

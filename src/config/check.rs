@@ -10,6 +10,7 @@ use super::keys::{Key, Kind, Unsupported};
 use crate::base::host::{TrustedOrigin, not_an_address, split_address};
 use crate::base::network::{Network, ParseNetworkError};
 use crate::base::secret::quoted;
+use crate::base::service::Service;
 use crate::base::time::parse_duration;
 
 /// Connection limits from 1 to this are rejected: the limit for streaming connections is 20 lower and must stay usable.
@@ -24,6 +25,8 @@ const ORIGINS_MAX: usize = 256;
 const NAMES_MAX: usize = 256;
 /// Bytes of a name.
 const NAME_BYTES_MAX: usize = 128;
+/// Maximum length of a text, in bytes.
+const TEXT_BYTES_MAX: usize = 1024;
 
 /// A validated value.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +42,7 @@ pub(super) enum Checked {
     Number(u64),
     Span(Duration),
     Rate(f64),
+    Services(Vec<Service>),
 }
 
 /// Checks a value of the file.
@@ -75,6 +79,10 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
     let shown = quoted(text);
     match kind {
         Kind::Name => name(text),
+        Kind::Text if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) => {
+            Err(format!("must have at most {TEXT_BYTES_MAX} bytes and no control character"))
+        }
+        Kind::Text => Ok(Checked::Text(text.to_owned())),
         Kind::Choice(words) if words.contains(&text) => Ok(Checked::Text(text.to_owned())),
         Kind::Choice(words) => {
             let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
@@ -106,6 +114,7 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
         | Kind::Count(..)
         | Kind::Conns
         | Kind::Size(..)
+        | Kind::Services
         | Kind::Rate(..) => Err(wrong_type(kind, "string")),
     }
 }
@@ -119,9 +128,10 @@ pub(super) fn refused(key: &Key, value: &Checked) -> Option<&'static str> {
     }
 }
 
-fn wrong_type(kind: Kind, found: &str) -> String {
+pub(super) fn wrong_type(kind: Kind, found: &str) -> String {
     let wanted = match kind {
-        Kind::Name | Kind::Choice(_) | Kind::Url => "a string",
+        Kind::Name | Kind::Choice(_) | Kind::Url | Kind::Text => "a string",
+        Kind::Services => "an array of tables, each under [[node.service]]",
         Kind::Path => "a path in quotes",
         Kind::Listen | Kind::Address => "an address such as \"127.0.0.1:4647\"",
         Kind::Networks => "a list of addresses and networks such as [\"10.0.0.10\", \"fd00:1::/64\"]",

@@ -308,6 +308,14 @@ pub const KEYS: &[Key] = &[
         "\"1MiB\"",
         "The size of a write up to which it is kept and sent again",
     ),
+    key("node.enabled", Kind::Flag, "false", "Whether the relay registers its machine as a node"),
+    key("node.state_dir", Kind::Path, "\"/var/lib/holdfast-relay\"", "The directory of the node's ID and secret"),
+    unset("node.class", Kind::Name, "none", "The node's class"),
+    key("node.pool", Kind::Name, "\"default\"", "The node's pool"),
+    unset("node.meta.*", Kind::Text, "none", "The node's metadata of that name"),
+    unset("node.token_file", Kind::Path, "none", "The file with the token that may publish the node's services"),
+    unset("node.intro_token_file", Kind::Path, "none", "The file with the node's introduction token"),
+    unset("node.service", Kind::Services, "none", "The services that the node publishes"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
     unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),
     key(
@@ -323,7 +331,11 @@ pub const KEYS: &[Key] = &[
 /// The key of that dotted name; any name fits a last part of `*`.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| match key.name.strip_suffix('*') {
-        Some(table) => name.strip_prefix(table).is_some_and(|rest| !rest.is_empty() && !rest.contains('.')),
+        Some(table) => {
+            // Names of metadata may contain dots.
+            let fits = |rest: &str| !rest.is_empty() && (key.kind == Kind::Text || !rest.contains('.'));
+            name.strip_prefix(table).is_some_and(fits)
+        }
         None => key.name == name,
     })
 }

@@ -27,6 +27,7 @@ mod assignment;
 mod check;
 mod compat;
 pub mod keys;
+pub(crate) mod node;
 mod placeholder;
 mod reader;
 mod relay;
@@ -38,6 +39,7 @@ use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::time::format_duration;
 pub use assignment::Assignment;
+use node::NodeConfig;
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -56,6 +58,8 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// `role` and `[relay]`; `None` for a server.
     pub relay: Option<RelayConfig>,
+    /// `[node]`
+    pub(crate) node: NodeConfig,
     /// `listen.rpc`
     pub listen_rpc: SocketAddr,
     /// `listen.http`
@@ -304,7 +308,7 @@ impl Config {
         reader.check_together(overrides.dev, host_name);
         let Reader { values, mut errors, .. } = reader;
         if errors.is_empty() {
-            return Ok(assemble(&values, overrides, host_name));
+            return Ok(assemble(file, &values, overrides, host_name));
         }
         errors.sort_by_key(|error| error.line);
         Err(errors)
@@ -329,6 +333,7 @@ impl Config {
         })
         .chain(self.placeholders.iter().cloned())
         .chain(relay::warnings(self))
+        .chain(self.node.warning())
         .collect()
     }
 
@@ -368,6 +373,7 @@ impl Config {
             "BackupEvery": format_duration(self.backup_every),
             "BackupKeep": self.backup_keep,
             "BackupDir": path_text(&self.backup_dir),
+            "Node": self.node.to_json(),
             "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
         })
     }
@@ -384,7 +390,7 @@ fn is_relay(values: &Values) -> bool {
 }
 
 /// Builds the configuration from validated values and defaults.
-fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
+fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str) -> Config {
     let max_query_time = values.span("rpc.max_query_time");
     let tls_rpc = values.flag("tls.rpc");
     let dials = is_relay(values) && values.path("tls.ca_file").is_some();
@@ -401,6 +407,7 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
             transfer_timeout: values.span("relay.transfer_timeout"),
             replay_bytes: values.size("relay.replay_buffer"),
         }),
+        node: values.node(file),
         listen_rpc: values.listen("listen.rpc"),
         listen_http: values.listen("listen.http"),
         listen_consul: values.set_listen("listen.consul"),

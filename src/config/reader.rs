@@ -1,5 +1,7 @@
 //! Reads the file and the command line against the table of keys, collecting the values and all errors.
 
+mod node;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -84,6 +86,7 @@ impl Reader {
 
     fn read_value(&mut self, lines: &Lines, name: &str, line: usize, value: &Spanned<DeValue<'_>>) {
         match (keys::find(name), value.get_ref()) {
+            (Some(key), value) if key.kind == Kind::Services => self.read_services(&|at| lines.at(at), line, value),
             (Some(key), value) => self.read_key(key, name, line, value),
             (None, DeValue::Table(table)) if keys::is_table(name) => {
                 self.read_table(lines, &format!("{name}."), table);
@@ -157,6 +160,9 @@ impl Reader {
         }
         for (name, texts) in given {
             match keys::find(name) {
+                Some(key) if key.kind == Kind::Services => {
+                    self.read_services(&|_| SET_LINE, SET_LINE, &assignment::value(key.kind, &texts));
+                }
                 Some(key) => self.read_key(key, name, SET_LINE, &assignment::value(key.kind, &texts)),
                 None if keys::is_table(name) => {
                     self.error(SET_LINE, name, format!("is a table: write --set {name}.KEY=VALUE"));
@@ -189,6 +195,7 @@ impl Reader {
             return;
         }
         self.check_needed(dev, host_name);
+        self.make_room_for_local_server();
         self.check_listen();
         self.check_relay_servers();
         self.check_bootstrap_majority();
@@ -197,6 +204,7 @@ impl Reader {
         self.check_lease();
         self.check_tls();
         self.check_backup();
+        self.check_node();
     }
 
     fn is_refused(&self, names: &[&str]) -> bool {

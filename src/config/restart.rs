@@ -32,6 +32,11 @@ impl Config {
             "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());
-        keys.into_iter().chain([role]).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
+        let node = [
+            ("node.enabled", self.node.enabled != other.node.enabled),
+            ("node.state_dir", self.node.state_dir != other.node.state_dir),
+            ("node.pool", self.node.pool != other.node.pool),
+        ];
+        keys.into_iter().chain([role]).chain(node).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast::api::{http, method, session as bounds};
 use holdfast::base::time::format_duration;
-use holdfast::config::keys::{KEYS, Key, Unsupported, WhenUnset};
+use holdfast::config::keys::{KEYS, Key, Kind, Unsupported, WhenUnset};
 use holdfast::config::{Config, Overrides};
 use holdfast::server::sessions::OWN_TTL;
 use holdfast::state::sessions as limits;
@@ -128,6 +128,11 @@ fn the_examples_of_the_manual_are_accepted() {
     assert_eq!(parse(examples[2]).relay.map(|relay| relay.servers.len()), Some(2));
     for key in KEYS.iter().filter(|key| !key.is_of_database()) {
         let example = examples[if key.is_of_relays() { 2 } else { 1 }];
+        // An array of tables has a header of its own.
+        if key.kind == Kind::Services {
+            assert!(example.contains(&format!("[[{}]]\n", key.name)), "{}", key.name);
+            continue;
+        }
         let (table, last) = key.name.rsplit_once('.').unwrap_or(("", key.name));
         let last = last.trim_end_matches('*');
         let of_table = if table.is_empty() {
@@ -179,8 +184,11 @@ fn the_sample_of_a_relay_is_accepted_and_shows_its_defaults() {
     let sample = read("packaging/relay.toml");
     let as_it_is = parse(&sample);
     assert!(as_it_is.relay.is_some() && as_it_is.listen_rpc.ip().is_loopback());
-    for key in KEYS.iter().filter(|key| key.is_of_relays()) {
-        let last = key.name.rsplit('.').next().unwrap();
+    let of_node = sample.split_once("\n[node]\n").unwrap().1.replace("\n#", "\n");
+    assert!(of_node.contains("\n[[node.service]]\n"));
+    parse(&format!("role = 'relay'\nrelay.servers = ['a:1']\n[node]\n{of_node}"));
+    for key in KEYS.iter().filter(|key| key.is_of_relays() && key.kind != Kind::Services) {
+        let last = key.name.trim_end_matches(".*").rsplit('.').next().unwrap();
         assert!(sample.lines().any(|line| names(line.trim_start_matches('#'), last)), "{}", key.name);
     }
     // Those of the table that are commented out are the defaults, but for the token.

@@ -54,12 +54,16 @@ pub enum Kind {
     Span(Duration, Duration),
     /// A number within bounds, both included.
     Rate(f64, f64),
+    /// Any text of one line.
+    Text,
+    /// An array of tables, each of which describes a service.
+    Services,
 }
 
 impl Key {
     /// Whether the key applies only to relays.
     pub fn is_of_relays(&self) -> bool {
-        self.name.starts_with("relay.") || self.name == "listen.unix"
+        self.name.starts_with("relay.") || self.name.starts_with("node.") || self.name == "listen.unix"
     }
 
     /// Whether the key applies only to the postgres engine.
@@ -72,7 +76,7 @@ impl Kind {
     /// The name of the type, as the manual page has it.
     pub const fn name(self) -> &'static str {
         match self {
-            Kind::Name | Kind::Choice(_) | Kind::Url => "string",
+            Kind::Name | Kind::Choice(_) | Kind::Url | Kind::Text => "string",
             Kind::Path => "path",
             Kind::Listen | Kind::Address => "address",
             Kind::Addresses => "addresses",
@@ -84,6 +88,7 @@ impl Kind {
             Kind::Size(..) => "size",
             Kind::Span(..) => "duration",
             Kind::Rate(..) => "number",
+            Kind::Services => "tables",
         }
     }
 

@@ -30,7 +30,8 @@ fn parse(more: Lines<'_>) -> Option<Config> {
 fn samples(kind: Kind) -> Vec<String> {
     let one = |value: &str| vec![value.to_owned()];
     match kind {
-        Kind::Name | Kind::Path => one("'other'"),
+        Kind::Services => one("[{ name = 'web', port = 80 }]"),
+        Kind::Name | Kind::Path | Kind::Text => one("'other'"),
         Kind::Choice(words) => words.iter().map(|word| format!("'{word}'")).collect(),
         Kind::Listen | Kind::Address => one("'10.0.0.9:1'"),
         Kind::Addresses => one("['10.0.0.9:1']"),
@@ -90,7 +91,8 @@ fn every_key_has_the_same_value_in_the_file_and_on_the_command_line() {
         for sample in samples(key.kind) {
             let lines = [context, &[(name.as_str(), sample.as_str())]].concat();
             let (of_file, values) = (parse(&lines), SERVER.iter().chain(&lines).copied().collect::<BTreeMap<_, _>>());
-            for form in forms {
+            // Strings in an inline table need their quotes.
+            for form in &forms[usize::from(key.kind == Kind::Services)..] {
                 let set = values.iter().map(|(name, value)| format!("{name}={}", form(value)).into()).collect();
                 let of_options = Config::parse("", "", &Overrides { set, ..Overrides::default() }, "host1").ok();
                 assert_eq!(of_options, of_file, "{name}={}", form(&sample));

@@ -4,6 +4,7 @@
 
 mod assignments;
 pub(crate) mod keys;
+mod node;
 mod placeholders;
 
 use std::time::Duration;

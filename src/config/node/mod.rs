@@ -1,0 +1,86 @@
+//! The settings of the node agent: the table `[node]`.
+
+pub(crate) mod url;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::path_text;
+use crate::base::secret;
+use crate::base::service::Service;
+
+/// `[node]`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NodeConfig {
+    /// `node.enabled`
+    pub(crate) enabled: bool,
+    /// `node.state_dir`
+    pub(crate) state_dir: PathBuf,
+    /// `node.class`; may be empty.
+    pub(crate) class: String,
+    /// `node.pool`
+    pub(crate) pool: String,
+    /// `node.meta`
+    pub(crate) meta: BTreeMap<String, String>,
+    /// `node.token_file`
+    pub(crate) token_file: Option<PathBuf>,
+    /// `node.intro_token_file`
+    pub(crate) intro_token_file: Option<PathBuf>,
+    /// `[[node.service]]`
+    pub(crate) services: Vec<Service>,
+    pub(super) places: Places,
+}
+
+/// The place, as `FILE:LINE`, of each key of `[node]` that is set.
+#[derive(Clone, Debug, Eq)]
+pub(super) struct Places(pub(super) BTreeMap<String, String>);
+
+impl PartialEq for Places {
+    /// Moving a key to another line does not change the configuration.
+    fn eq(&self, _: &Places) -> bool {
+        true
+    }
+}
+
+impl NodeConfig {
+    /// Returns `FILE:LINE: KEY`, the start of an error about a key. A key that is not set has the place of
+    /// `node.enabled`.
+    pub(crate) fn place_of(&self, key: &str) -> String {
+        let place = self.places.0.get(key).or_else(|| self.places.0.get("node.enabled"));
+        place.map_or_else(|| key.to_owned(), |place| format!("{place}: {key}"))
+    }
+
+    /// Returns the message for a problem with the state directory.
+    pub(crate) fn state_dir_error(&self, why: &str) -> String {
+        format!("{} = {:?}: {why}", self.place_of("node.state_dir"), secret::path(&self.state_dir))
+    }
+
+    /// Takes the keys that a reload applies from `new`.
+    pub(crate) fn adopt(&mut self, new: &NodeConfig) {
+        let (state_dir, pool) = (self.state_dir.clone(), self.pool.clone());
+        *self = NodeConfig { enabled: self.enabled, state_dir, pool, ..new.clone() };
+    }
+
+    /// Returns a warning if services are configured in vain.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let text = "[[node.service]] has no effect: services are published by a relay with node.enabled = true";
+        (!self.enabled && !self.services.is_empty()).then(|| text.to_owned())
+    }
+
+    /// Describes the node for `/v1/agent/self`. Checks are left out, because their URLs may contain credentials.
+    pub(super) fn to_json(&self) -> Value {
+        if !self.enabled {
+            return Value::Null;
+        }
+        json!({
+            "StateDir": secret::path(&self.state_dir),
+            "Class": self.class,
+            "Pool": self.pool,
+            "TokenFile": path_text(&self.token_file),
+            "IntroTokenFile": path_text(&self.intro_token_file),
+            "Services": self.services.iter().map(|service| service.name.as_str()).collect::<Vec<_>>(),
+        })
+    }
+}

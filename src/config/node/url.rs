@@ -1,0 +1,90 @@
+//! Parses the URL of an HTTP check (RFC 3986 section 3).
+
+use crate::base::host::Host;
+use crate::config::check::check_text;
+use crate::config::keys::Kind;
+
+/// Maximum length of a URL, in bytes.
+const URL_BYTES_MAX: usize = 2048;
+
+/// The parts of a check's URL. It has no `Debug`, because the credentials and the query may be secret.
+pub(crate) struct CheckUrl {
+    pub(crate) is_https: bool,
+    pub(crate) host: Host,
+    pub(crate) port: u16,
+    /// Host and port as written: the value of the Host header.
+    pub(crate) authority: String,
+    /// Path and query.
+    pub(crate) target: String,
+    /// `USER:PASSWORD`, percent-decoded.
+    pub(crate) credentials: Option<Vec<u8>>,
+}
+
+impl CheckUrl {
+    /// Parses a URL.
+    ///
+    /// # Errors
+    /// A description of the problem, which repeats no part of the URL.
+    pub(crate) fn parse(text: &str) -> Result<CheckUrl, &'static str> {
+        let (is_https, rest) = match text.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+            _ => return Err("must be a URL that begins with http:// or https://"),
+        };
+        if text.len() > URL_BYTES_MAX {
+            return Err("the URL is longer than 2048 bytes");
+        }
+        if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err("the URL must be ASCII without spaces: percent-encode other characters");
+        }
+        let rest = rest.split('#').next().unwrap_or_default();
+        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (credentials, authority) = match authority.rsplit_once('@') {
+            Some((user, authority)) => (Some(decode_credentials(user)?), authority),
+            None => (None, authority),
+        };
+        let wrong = "the URL needs a host name or IP address that can be dialled, and a port from 1 to 65535 if any";
+        let (host, port) = Host::parse_with_port(authority).ok_or(wrong)?;
+        let port = port.unwrap_or(if is_https { 443 } else { 80 });
+        check_text(Kind::Address, &format!("{host}:{port}")).map_err(|_| wrong)?;
+        let target = if target.starts_with('/') { target.to_owned() } else { format!("/{target}") };
+        Ok(CheckUrl { is_https, host, port, authority: authority.to_owned(), target, credentials })
+    }
+}
+
+fn decode_credentials(text: &str) -> Result<Vec<u8>, &'static str> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let decoded = part.split_at_checked(2).and_then(|(digits, rest)| Some((hex::decode(digits).ok()?, rest)));
+        let (byte, rest) = decoded.ok_or("a % in the URL's user or password must be written as %25")?;
+        bytes.extend(byte);
+        bytes.extend(rest.bytes());
+    }
+    if !text.contains(':') {
+        bytes.push(b':');
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_split_into_their_parts() {
+        for (text, parts) in [
+            ("http://a", "false a 80 a / "),
+            ("HTTPS://[::1]?x=1#y", "true [::1] 443 [::1] /?x=1 "),
+            ("http://u:p%40s@s@127.0.0.1:81/a@b?c", "false 127.0.0.1 81 127.0.0.1:81 /a@b?c u:p@s@s"),
+            ("http://u@a/", "false a 80 a / u:"),
+        ] {
+            let CheckUrl { is_https, host, port, authority, target, credentials } = CheckUrl::parse(text).unwrap();
+            let credentials = String::from_utf8(credentials.unwrap_or_default()).unwrap();
+            assert_eq!(format!("{is_https} {host} {port} {authority} {target} {credentials}"), parts);
+        }
+        for rest in ["", "a:0", "a:65536", "a:b", "::1", "0.0.0.0", "1.2.3", "${HOST}", "a/b c", "a/\r\n", "u:%4@a"] {
+            assert!(CheckUrl::parse(&format!("http://{rest}")).is_err(), "{rest}");
+        }
+    }
+}

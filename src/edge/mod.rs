@@ -11,6 +11,7 @@
 //! | `consensus` | the consensus thread and its disk thread |
 //! | `storage` | the data directory |
 //! | `database` | PostgreSQL, for the lease engine |
+//! | `node` | the node agent's identity, facts about the machine, and health checks |
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 
@@ -20,6 +21,7 @@ pub mod daemon;
 pub(crate) mod database;
 pub mod event_loop;
 pub(crate) mod net;
+pub(crate) mod node;
 pub(crate) mod storage;
 pub(crate) mod sys;
 #[cfg(test)]

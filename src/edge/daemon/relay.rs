@@ -18,8 +18,10 @@ use super::run_loop;
 use super::settings::settings as common_settings;
 use crate::edge::consensus::channel::ConsensusChannel;
 use crate::edge::consensus::proposals::Proposals;
-use crate::edge::event_loop::upgrade::Succession;
+use crate::edge::event_loop::upgrade::{self, Succession};
 use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
+use crate::edge::node::identity::{self, Fingerprint};
+use crate::edge::node::state_dir::StateDir;
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
@@ -33,11 +35,30 @@ use crate::edge::workers::reload::{ConfigSource, LoadedConfig, Reloader};
 
 const LOG_TARGET: &str = "holdfast::edge::relay";
 
+/// Adds the node's setup to the relay's settings, if `[node]` is enabled. Returns the locked state directory.
+fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
+    let (Some(files), Ok(Some(relay))) = (&loaded.node, &mut loaded.relay) else { return Ok(None) };
+    let node = &loaded.config.node;
+    let wrong = |why: String| node.state_dir_error(&why);
+    let predecessor = upgrade::is_successor().then(std::os::unix::process::parent_id);
+    let state_dir = StateDir::open(&node.state_dir, predecessor).map_err(wrong)?;
+    let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
+    info!(target: LOG_TARGET, "node agent enabled: id={} services={}", identity.id, node.services.len());
+    relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret));
+    Ok(Some(state_dir))
+}
+
 /// Runs a relay until it is asked to stop. Returns the exit status.
 ///
 /// # Errors
 /// The relay cannot start.
-pub(super) fn serve(source: &ConfigSource, loaded: LoadedConfig, signals: Signals, logs: Logs) -> Result<u8, String> {
+pub(super) fn serve(
+    source: &ConfigSource,
+    mut loaded: LoadedConfig,
+    signals: Signals,
+    logs: Logs,
+) -> Result<u8, String> {
+    let _state_dir = set_up_node(&mut loaded)?;
     let config = &loaded.config;
     let system = |error: std::io::Error| error.to_string();
     let clock = SystemClock::start();

@@ -127,6 +127,7 @@ impl<M: Machine> EventLoop<M> {
             | InboxMessage::SigningKey { .. }
             | InboxMessage::Reloaded(_)
             | InboxMessage::Succeeded(_)
+            | InboxMessage::Node(_)
             | InboxMessage::BackedUp(_) => {}
         }
     }

@@ -42,6 +42,7 @@ use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
 use super::net::connections::Connections;
 use super::net::listener::{Acceptor, ListenSocket};
+use super::node::NodeWorkers;
 use super::storage::bootstrap_reset::BootstrapReset;
 use super::sys::clock::SystemClock;
 use super::sys::signals::Signals;
@@ -200,6 +201,8 @@ pub struct EventLoop<M> {
     pub(super) consensus_timer: Option<Instant>,
     /// Snapshots being sent to other servers.
     pub(super) snapshot_readers: SnapshotReaders,
+    /// Threads that work for the node agent.
+    node_workers: NodeWorkers,
     /// A write of the cluster file that did not fit into the file worker's queue.
     pub(super) cluster_to_keep: Option<ClusterFile>,
     /// A write of the cluster secret that did not fit into the file worker's queue.
@@ -263,6 +266,7 @@ impl<M: Machine> EventLoop<M> {
             proposals_timer: None,
             consensus_timer: None,
             snapshot_readers,
+            node_workers: NodeWorkers::default(),
             cluster_to_keep: None,
             secret_to_keep: None,
             disk_is_short: false,
@@ -460,6 +464,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Reloaded(result) => self.end_reload(result),
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
+            InboxMessage::Node(input) => self.feed(Input::Node(input)),
             other => self.handle_cluster_message(other),
         }
     }

@@ -1,14 +1,14 @@
 //! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
 use crate::base::time::{Clock, Instant};
-use crate::server::io::{Input, Output};
+use crate::server::io::{Input, NodeOutput, Output};
 use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
 
 use super::{EventLoop, Timer};
 use crate::edge::workers::file_worker::FileRequest;
 use crate::edge::workers::logging;
-use crate::edge::workers::reload::LoadedConfig;
+use crate::edge::workers::reload::{LoadedConfig, Reloader};
 
 const LOG_TARGET: &str = "holdfast::edge::perform";
 
@@ -37,7 +37,7 @@ impl<M: Machine> EventLoop<M> {
                     audit.line(line);
                 }
             }
-            Output::Node(_) => {}
+            Output::Node(output) => self.perform_for_node(output),
             Output::Backup(request) => {
                 let started = match &self.services.backups {
                     Some(backups) => backups.start(request, &self.services.post),
@@ -73,6 +73,12 @@ impl<M: Machine> EventLoop<M> {
             Output::Ready => self.become_ready(),
             Output::Exit { status } => self.exit = Some(status),
         }
+    }
+
+    fn perform_for_node(&mut self, output: NodeOutput) {
+        let tls = self.services.reloader.as_ref().and_then(Reloader::check_tls);
+        let answer = self.node_workers.perform(output, tls, &self.services.post);
+        self.follow_ups.extend(answer.map(Input::Node));
     }
 
     pub(super) fn retry_proposals(&mut self, now: Instant) {
@@ -169,6 +175,7 @@ impl<M: Machine> EventLoop<M> {
                 let mut warnings = new.tls.warnings.clone();
                 warnings.extend(new.tls.faults.iter().map(ToString::to_string));
                 warnings.extend(new.tls.overdue_list(self.clock.wall()));
+                warnings.extend(new.config.node.warning());
                 let wanted = new.config.clone();
                 let (reload, needs_restart) = reloader.take(*new);
                 let keys = reloader.unapplied(&wanted);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::config::Config;
@@ -38,7 +38,7 @@ impl Advertised {
         let (ip, choice) = match far.into_iter().filter(is_accepted).find_map(source_towards) {
             Some(ip) => (ip, Choice::DefaultRoute),
             None => {
-                let mut own = interface_addresses(&table("/proc/net/fib_trie"), &table("/proc/net/if_inet6"));
+                let mut own = machine_addresses();
                 own.retain(is_accepted);
                 match own.as_slice() {
                     [] => (Ipv4Addr::LOCALHOST.into(), Choice::Loopback),
@@ -68,12 +68,21 @@ impl fmt::Display for Advertised {
     }
 }
 
-/// Returns the source address of the route to `far`. Connecting a UDP socket only looks up the route and sends nothing.
 fn source_towards(far: IpAddr) -> Option<IpAddr> {
+    route_source(far).ok().filter(|own| !own.is_unspecified() && !own.is_loopback())
+}
+
+/// Returns the source address of the route to `far`. Connecting a UDP socket only looks up the route and sends nothing.
+pub(in crate::edge) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if far.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((far, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|own| !own.is_unspecified() && !own.is_loopback())
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect((far, 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Returns this machine's addresses, sorted, without loopback and link-local ones.
+pub(in crate::edge) fn machine_addresses() -> Vec<IpAddr> {
+    interface_addresses(&table("/proc/net/fib_trie"), &table("/proc/net/if_inet6"))
 }
 
 fn table(path: &str) -> String {

@@ -39,8 +39,8 @@ const PURGE_BYTES: ReadableSize = ReadableSize::mb(16);
 
 /// Number of attempts to take a lock. A log that was just closed may stay locked briefly by a child, of this process or
 /// its predecessor, that has not called `exec` yet.
-pub(super) const LOCK_TRIES: u32 = 100;
-pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(10);
+pub(in crate::edge) const LOCK_TRIES: u32 = 100;
+pub(in crate::edge) const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The log of one server.
 pub struct RaftEngineLog {

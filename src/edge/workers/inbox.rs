@@ -13,7 +13,7 @@ use mio::{Registry, Token, Waker};
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
-use crate::server::io::JobOutcome;
+use crate::server::io::{JobOutcome, NodeInput};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
 use crate::wire::raft::KeyFile;
@@ -113,6 +113,8 @@ pub enum InboxMessage {
     },
     /// The successor process is ready and has this PID, or it failed.
     Succeeded(Result<u32, String>),
+    /// An action of the node agent has finished.
+    Node(NodeInput),
     /// A backup request has finished.
     BackedUp(Box<BackupReport>),
     /// The configuration was reloaded, or had these errors, one per line.

@@ -4,16 +4,18 @@
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 
 use rustix::process::geteuid;
 
 use crate::base::{encoding, secret};
 use crate::config::{Config, Overrides, RelayConfig};
-use crate::server::io::{Relay, Reload, Token};
+use crate::server::io::{NodeSetup, Relay, Reload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::net::own_address;
+use crate::edge::node::{self, NodeFiles};
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
@@ -22,7 +24,7 @@ use crate::edge::tls::load::TlsMaterial;
 use crate::edge::tls::validate::{Fault, FaultKind};
 
 /// Maximum size of a token file, in bytes.
-const TOKEN_BYTES_MAX: u64 = 1024;
+pub(in crate::edge) const TOKEN_BYTES_MAX: u64 = 1024;
 
 /// The sources of the configuration.
 #[derive(Clone, Debug)]
@@ -44,6 +46,8 @@ pub struct LoadedConfig {
     pub tls: TlsMaterial,
     /// The settings of a relay, or the reason why its token cannot be read.
     pub relay: Result<Option<Relay>, String>,
+    /// The files and facts that the node agent needs; `None` unless it is enabled.
+    pub(in crate::edge) node: Option<NodeFiles>,
 }
 
 impl LoadedConfig {
@@ -112,11 +116,12 @@ impl ConfigSource {
         let read = self.read_strictly()?;
         let data_dir = read.config.data_dir.as_deref();
         let user = if geteuid().is_root() { ServiceUser::find(self.file.as_deref(), data_dir) } else { None };
-        let faults = user.map(|user| user.cannot_read(&read.config)).unwrap_or_default();
+        let faults = user.as_ref().map(|user| user.cannot_read(&read.config)).unwrap_or_default();
         if !faults.is_empty() {
             return Err(lines(&faults));
         }
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
+        node::check_state_dir(&read.config.node, user.as_ref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
         known.extend(read.tls.overdue_list(clock::wall()));
         known.extend(read.tls.warnings);
@@ -142,7 +147,8 @@ impl ConfigSource {
         let region = region.unwrap_or(&config.region);
         let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
         let relay = config.relay.as_ref().map(relay_settings).transpose();
-        Ok(LoadedConfig { config, tls, relay })
+        let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
+        Ok(LoadedConfig { config, tls, relay, node })
     }
 }
 
@@ -151,7 +157,8 @@ impl ConfigSource {
 /// # Errors
 /// The token cannot be read. The message names its file.
 pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
-    let token = config.token_file.as_deref().map(read_token).transpose()?.unwrap_or_default();
+    let read = |path| read_token("relay.token_file", path, TOKEN_BYTES_MAX);
+    let token = config.token_file.as_deref().map(read).transpose()?.unwrap_or_default();
     Ok(Relay {
         servers: config.servers.clone(),
         token,
@@ -163,14 +170,18 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
     })
 }
 
-fn read_token(path: &Path) -> Result<Token, String> {
-    let wrong = |why: &str| format!("relay.token_file = {:?}: {why}", secret::path(path));
+/// Reads the token in the file that the configuration key `key` names.
+///
+/// # Errors
+/// The file is unreadable or holds anything else. The message never repeats its contents.
+pub(in crate::edge) fn read_token(key: &str, path: &Path, bytes_max: u64) -> Result<Token, String> {
+    let wrong = |why: &str| format!("{key} = {:?}: {why}", secret::path(path));
     let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let read = fs::File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
     let length = read.map_err(|error| wrong(&error.to_string()))?;
     let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
-    if token.is_empty() || length as u64 > TOKEN_BYTES_MAX || token.contains(char::is_whitespace) {
+    if token.is_empty() || length as u64 > bytes_max || token.contains(char::is_whitespace) {
         return Err(wrong("must hold a token's secret and nothing else"));
     }
     Ok(Token(token.to_owned()))
@@ -225,9 +236,30 @@ impl Reloader {
         self.in_force.config.keys_needing_restart(wanted)
     }
 
+    /// Returns the TLS configuration of `https` checks, if there are any.
+    pub(in crate::edge) fn check_tls(&self) -> Option<Arc<rustls::ClientConfig>> {
+        self.in_force.node.as_ref()?.check_tls.clone()
+    }
+
+    /// Adopts the keys and files of `[node]` that a reload applies, and returns the resulting setup of the agent. If
+    /// `node.enabled` has changed, the node stays as it is until a restart.
+    fn take_node(&mut self, new: &LoadedConfig) -> Option<Arc<NodeSetup>> {
+        let in_force = &mut self.in_force;
+        let relay = in_force.relay.as_mut().ok()?.as_mut()?;
+        if in_force.config.node.enabled == new.config.node.enabled {
+            in_force.config.node.adopt(&new.config.node);
+            in_force.node.clone_from(&new.node);
+        }
+        let old = relay.node.as_ref()?;
+        relay.node = Some(in_force.node.as_ref()?.setup(&in_force.config, old.id.clone(), old.secret.clone()));
+        relay.node.clone()
+    }
+
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
     /// a restart.
     pub fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
+        let node = self.take_node(&new);
+        let relay = new.relay.ok().flatten().map(|relay| Relay { node, ..relay });
         let reload = Reload {
             rpc_security: new.tls.rpc.clone(),
             http_security: new.tls.http.clone(),
@@ -242,7 +274,7 @@ impl Reloader {
             backup_every: new.config.backup_every,
             backup_keep: new.config.backup_keep,
             // A change of the role needs a restart.
-            relay: new.relay.ok().flatten().filter(|_| self.in_force.config.relay.is_some()),
+            relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
         // What can change while running is made equal; a difference that is left needs a restart.
         let mut rest = self.in_force.config.clone();

@@ -1,0 +1,175 @@
+//! The I/O of a relay's node agent. The agent's decisions are in the server state machine.
+//!
+//! At startup and on a reload, [`NodeFiles`] turns the configuration into a [`NodeSetup`]. At run time, [`NodeWorkers`]
+//! performs each [`NodeOutput`].
+
+mod facts;
+pub(in crate::edge) mod identity;
+mod probe;
+pub(in crate::edge) mod state_dir;
+mod stats;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::ClientConfig;
+
+use crate::config::Config;
+use crate::server::io::{NodeInput, NodeOutput, NodeSetup, Token};
+
+use self::facts::Facts;
+use self::probe::Prober;
+pub(in crate::edge) use self::state_dir::check_state_dir;
+use self::stats::Sampler;
+use super::net::own_address;
+use super::workers::inbox::{InboxMessage, InboxSender};
+use super::workers::reload::{TOKEN_BYTES_MAX, read_token};
+
+/// Maximum size of the file of an introduction token, which is a JWT, in bytes.
+const INTRO_TOKEN_BYTES_MAX: u64 = 16 * 1024;
+
+/// Everything that is read from files for the agent, except its identity. A reload reads it again.
+#[derive(Clone, Debug)]
+pub(in crate::edge) struct NodeFiles {
+    facts: Facts,
+    service_token: Option<Token>,
+    intro_token: Option<Token>,
+    /// The TLS configuration of `https` checks, if there are any.
+    pub(in crate::edge) check_tls: Option<Arc<ClientConfig>>,
+}
+
+impl NodeFiles {
+    /// Reads the tokens, the facts about the machine and the trusted CAs.
+    ///
+    /// # Errors
+    /// One of them cannot be read. The message names the configuration key and its line.
+    pub(in crate::edge) fn read(config: &Config) -> Result<NodeFiles, String> {
+        let node = &config.node;
+        let token = |key: &str, file: &Option<PathBuf>, bytes_max: u64| {
+            file.as_deref().map(|file| read_token(&node.place_of(key), file, bytes_max)).transpose()
+        };
+        Ok(NodeFiles {
+            service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
+            intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
+            facts: Facts::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
+            check_tls: probe::tls_config(&node.services, config.tls.ca_file.as_deref())
+                .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
+        })
+    }
+
+    /// Returns the setup of the node with this identity.
+    pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token) -> Arc<NodeSetup> {
+        let NodeFiles { facts, service_token, intro_token, .. } = self.clone();
+        Arc::new(NodeSetup {
+            id,
+            secret,
+            name: config.name.clone(),
+            class: config.node.class.clone(),
+            pool: config.node.pool.clone(),
+            meta: config.node.meta.clone(),
+            attributes: facts.attributes,
+            cpu_cores: facts.cpu_cores,
+            cpu_mhz: facts.cpu_mhz,
+            memory_mib: facts.memory_mib,
+            boot_id: facts.boot_id,
+            service_token,
+            intro_token,
+            services: config.node.services.clone(),
+        })
+    }
+}
+
+/// The threads that work for the agent. Each starts when it is first needed and ends when this is dropped.
+#[derive(Default)]
+pub(in crate::edge) struct NodeWorkers {
+    prober: Option<Prober>,
+    sampler: Option<Sampler>,
+}
+
+impl NodeWorkers {
+    /// Performs an output without blocking. Returns the answer if it is known at once; otherwise it is sent to `post`.
+    pub(in crate::edge) fn perform(
+        &mut self,
+        output: NodeOutput,
+        tls: Option<Arc<ClientConfig>>,
+        post: &InboxSender,
+    ) -> Option<NodeInput> {
+        let reply = || {
+            let post = post.clone();
+            move |input: NodeInput| post.tell(InboxMessage::Node(input))
+        };
+        match output {
+            NodeOutput::Probe { ticket, probe, timeout } => {
+                let prober = started(&mut self.prober, || Prober::start(Box::new(reply())));
+                let queued = prober.and_then(|prober| prober.probe(ticket, probe, timeout, tls));
+                queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
+            }
+            NodeOutput::FindAddress { towards } => Some(NodeInput::Address(address_towards(towards))),
+            NodeOutput::ReadHostStats => {
+                let sampler = started(&mut self.sampler, || Sampler::start(reply()));
+                sampler.and_then(Sampler::sample).err().map(|why| NodeInput::HostStats(Err(why)))
+            }
+        }
+    }
+}
+
+/// Returns a worker, which is started first if necessary.
+fn started<T>(worker: &mut Option<T>, start: impl FnOnce() -> std::io::Result<T>) -> Result<&T, String> {
+    let running = worker.take().map_or_else(start, Ok).map_err(|error| format!("cannot start a thread: {error}"))?;
+    Ok(worker.insert(running))
+}
+
+fn address_towards(server: IpAddr) -> Result<IpAddr, String> {
+    own_address::route_source(server.to_canonical()).map_err(|error| format!("no route to {server}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::config::Overrides;
+    use crate::edge::workers::reload::{ConfigSource, Reloader};
+
+    #[test]
+    fn the_address_towards_a_local_server_is_loopback() {
+        for server in ["127.0.0.1", "::ffff:127.0.0.1"] {
+            assert_eq!(address_towards(server.parse().unwrap()), Ok([127, 0, 0, 1].into()));
+        }
+    }
+
+    #[test]
+    fn a_reload_reads_the_token_again_and_keeps_identity_name_and_pool() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, token) = (folder.path().join("relay.toml"), folder.path().join("token"));
+        let source = ConfigSource { file: Some(file.clone()), overrides: Overrides::default(), host_name: "h".into() };
+        let read = |lines: &str| {
+            let head = format!("role = 'relay'\nrelay.servers = ['a:1']\nnode.token_file = {token:?}\n");
+            fs::write(&file, format!("{head}{lines}")).unwrap();
+            source.read_all()
+        };
+        let missing = read("node.enabled = true").unwrap_err().concat();
+        assert!(missing.contains("relay.toml:3: node.token_file = ") && missing.contains("No such file"), "{missing}");
+
+        fs::write(&token, "first\n").unwrap();
+        let mut loaded = read("node.enabled = true").unwrap();
+        let setup = loaded.node.as_ref().unwrap().setup(&loaded.config, "id".into(), Token("secret".into()));
+        loaded.relay.as_mut().unwrap().as_mut().unwrap().node = Some(setup);
+        let mut reloader = Reloader::new(source.clone(), loaded);
+
+        fs::write(&token, "second\n").unwrap();
+        let lines =
+            "name = 'n'\nnode.enabled = true\nnode.pool = 'p'\nnode.class = 'c'\nnode.service = [{name='a',port=1}]";
+        let new = read(lines).unwrap();
+        let node = reloader.take(new.clone()).0.relay.unwrap().node.unwrap();
+        assert_eq!([&node.id, &node.secret.0, &node.name, &node.pool], ["id", "secret", "h", "default"]);
+        assert_eq!((node.class.as_str(), node.services.len()), ("c", 1));
+        assert_eq!(node.service_token, Some(Token("second".into())));
+        assert_eq!(reloader.unapplied(&new.config), ["name", "node.pool"]);
+
+        let disabled = read("").unwrap();
+        assert_eq!(reloader.take(disabled.clone()).0.relay.unwrap().node, Some(node));
+        assert_eq!(reloader.unapplied(&disabled.config), ["node.enabled"]);
+    }
+}

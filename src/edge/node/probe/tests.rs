@@ -1,0 +1,172 @@
+//! Runs probes against servers on loopback.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls_pki_types::PrivateKeyDer;
+
+use super::*;
+use crate::base::service::{Check, Service};
+
+/// A timeout that no test reaches.
+const LONG: Duration = Duration::from_secs(60);
+
+struct Rig {
+    prober: Prober,
+    results: Receiver<NodeInput>,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+/// Stands in for the system's resolver. Nothing listens at the first address of `two`.
+fn resolve(name: &str) -> Vec<SocketAddr> {
+    match name {
+        "two" => vec![([127, 0, 0, 2], 0).into(), ([127, 0, 0, 1], 0).into()],
+        "unknown" => Vec::new(),
+        _ => {
+            thread::sleep(LONG);
+            Vec::new()
+        }
+    }
+}
+
+impl Rig {
+    fn new() -> Rig {
+        let (sender, results) = crossbeam_channel::unbounded();
+        let prober = Prober::with_resolver(Box::new(move |input| sender.send(input).is_ok()), resolve).unwrap();
+        Rig { prober, results, tls: None }
+    }
+
+    /// Runs a probe of a URL or an address, and returns `passes` or the reason. No other probe may end meanwhile.
+    fn run(&self, target: &str, timeout: Duration) -> String {
+        let probe = if target.contains("://") { Probe::Http(target.into()) } else { Probe::Tcp(target.into()) };
+        self.prober.probe(0, probe, timeout, self.tls.clone()).unwrap();
+        match self.results.recv_timeout(LONG / 2).unwrap() {
+            NodeInput::Probed { ticket: 0, result } => result.err().unwrap_or_else(|| "passes".to_owned()),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// Serves one connection, and returns the port.
+fn serve(handle: impl FnOnce(TcpStream) + Send + 'static) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || handle(listener.accept().unwrap().0));
+    port
+}
+
+fn read_request(stream: &mut impl Read) -> String {
+    let (mut request, mut byte) = (Vec::new(), [0]);
+    while !request.ends_with(b"\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
+        request.extend(byte);
+    }
+    String::from_utf8(request).unwrap()
+}
+
+#[test]
+fn a_tcp_probe_passes_if_any_address_accepts() {
+    let rig = Rig::new();
+    assert_eq!(rig.run(&format!("127.0.0.1:{}", serve(drop)), LONG), "passes");
+    assert_eq!(rig.run(&format!("two:{}", serve(drop)), LONG), "passes");
+    let unused = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    unused.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    assert_eq!(rig.run(&unused.local_addr().unwrap().as_socket().unwrap().to_string(), LONG), "connection refused");
+    assert_eq!(rig.run("unknown:1", LONG), "cannot resolve the host name");
+}
+
+#[test]
+fn only_the_final_status_decides() {
+    let rig = Rig::new();
+    for (response, result) in [
+        ("HTTP/1.1 200 OK\r\n\r\n", "passes"),
+        ("HTTP/1.0 204\r\n\r\n", "passes"),
+        ("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 503 No\r\n\r\nprivate", "status 503"),
+        ("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "status 302"),
+        ("HTTP/1.1 2000 OK\r\n\r\n", "the answer is not HTTP"),
+        ("SSH-2.0\r\n", "the answer is not HTTP"),
+        ("HTTP/1.1 20", "connection closed without an answer"),
+    ] {
+        let port = serve(move |mut stream| {
+            read_request(&mut stream);
+            stream.set_nodelay(true).unwrap();
+            let _ = response.bytes().try_for_each(|byte| stream.write_all(&[byte]));
+        });
+        assert_eq!(rig.run(&format!("http://127.0.0.1:{port}"), LONG), result, "{response}");
+    }
+}
+
+#[test]
+fn the_request_has_the_host_and_the_credentials() {
+    let (sender, requests) = crossbeam_channel::bounded(1);
+    let port = serve(move |mut stream| sender.send(read_request(&mut stream)).unwrap());
+    let reason = Rig::new().run(&format!("http://u:p@two:{port}/health?a=b#c"), LONG);
+    assert_eq!(reason, "connection closed without an answer");
+    let request = requests.recv_timeout(LONG).unwrap();
+    assert!(request.starts_with(&format!("GET /health?a=b HTTP/1.1\r\nHost: two:{port}\r\n")), "{request}");
+    assert!(request.ends_with("\r\nAuthorization: Basic dTpw\r\n\r\n"), "{request}");
+}
+
+#[test]
+fn an_endless_answer_is_cut_off() {
+    let rig = Rig::new();
+    for (start, pause_ms, timeout, result) in [
+        ("HTTP/1.1 200 OK\r\n\r\n", 0, LONG, "passes"),
+        ("HTTP/1.1 100 Continue\r\n", 0, LONG, "the answer is too long"),
+        ("HTTP/1.1 100 Continue\r\n", 20, Duration::from_millis(200), "no answer within 200ms"),
+    ] {
+        let (sender, closed) = crossbeam_channel::bounded(1);
+        let port = serve(move |mut stream| {
+            let _ = stream.write_all(start.as_bytes());
+            while stream.write_all(&[b'x'; 512]).is_ok() {
+                thread::sleep(Duration::from_millis(pause_ms));
+            }
+            sender.send(()).unwrap();
+        });
+        assert_eq!(rig.run(&format!("http://127.0.0.1:{port}"), timeout), result);
+        closed.recv_timeout(LONG / 2).unwrap();
+    }
+}
+
+#[test]
+fn stalled_probes_delay_no_other() {
+    let rig = Rig::new();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    for ticket in 1..=256 {
+        let url = if ticket % 8 == 0 { format!("http://slow{ticket}") } else { format!("http://{address}") };
+        rig.prober.probe(ticket, Probe::Http(url), LONG, None).unwrap();
+    }
+    assert_eq!(rig.run(&format!("two:{}", serve(drop)), LONG), "passes");
+    let short = Duration::from_millis(50);
+    assert_eq!(rig.run(&format!("http://{address}"), short), "no answer within 50ms");
+    assert_eq!(rig.run("slow8:1", short), "host name not resolved within 50ms");
+}
+
+#[test]
+fn an_https_probe_verifies_the_certificate() {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let server = Arc::new(builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap());
+    let run = |host: &str, ca: String| {
+        let connection = ServerConnection::new(server.clone()).unwrap();
+        let port = serve(move |stream| {
+            let mut stream = StreamOwned::new(connection, stream);
+            read_request(&mut stream);
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
+        });
+        let (url, file) = (format!("https://{host}:{port}"), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(file.path(), ca).unwrap();
+        let check = Some(Check { probe: Probe::Http(url.clone()), interval: LONG, timeout: LONG, failures: 1 });
+        let service = Service { namespace: "a".into(), name: "a".into(), address: None, port, tags: Vec::new(), check };
+        Rig { tls: tls_config(&[service], Some(file.path())).unwrap(), ..Rig::new() }.run(&url, LONG)
+    };
+    assert_eq!(run("127.0.0.1", made.cert.pem()), "passes");
+    assert_eq!(run("two", made.cert.pem()), "the certificate is for another host");
+    let mut other = rcgen::CertificateParams::default();
+    other.distinguished_name.push(rcgen::DnType::CommonName, "other");
+    let other = other.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    assert_eq!(run("127.0.0.1", other.pem()), "the certificate is from an unknown CA");
+}

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::rig::cli::Ran;
+use crate::rig::cli::{self, Ran};
 use crate::rig::{Daemon, Setup, Web, eventually};
 
 /// Returns the configuration of an agent whose state directory is beside the server's files.
@@ -56,6 +56,8 @@ fn the_identity_survives_a_kill_and_an_upgrade_and_is_never_shared() {
     drop(successor);
     fs::write(state.join("node-identity"), "").unwrap();
     assert!(check().failed(1).contains("node-identity is damaged"));
+    let doctor = Ran::of(cli::program().args(["doctor", "-c"]).arg(setup.config_file()).output().unwrap());
+    assert!(doctor.out.contains("damaged"), "{doctor:?}");
     let mut damaged = setup.spawn();
     damaged.log.until("node-identity is damaged");
     assert_eq!(damaged.exit().code(), Some(2));

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::cli::web;
 use crate::client;
+use crate::edge::node;
 use crate::edge::workers::reload::relay_settings;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::relay::ProcessHealth;
@@ -33,7 +34,28 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
             (_, Ok(_)) => key_finding(what, file),
         },
     });
+    found.extend(check_node(site));
     found
+}
+
+/// Checks the files of the node agent, if it is enabled.
+fn check_node(site: &InspectedServer) -> Vec<Finding> {
+    let config = &site.config.node;
+    if !config.enabled {
+        return Vec::new();
+    }
+    let tokens = [("node.token_file", &config.token_file), ("node.intro_token_file", &config.intro_token_file)];
+    let tokens = tokens.into_iter().filter_map(|(key, file)| Some((key, file.as_deref()?)));
+    // The user who runs this command may be unable to read files that the relay can.
+    let mut paths = tokens.clone().map(|(_, file)| file).chain([config.state_dir.as_path()]);
+    let is_denied = |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    if let Some(error) = paths.find_map(|path| std::fs::File::open(path).err().filter(is_denied)) {
+        return vec![Finding::unseen("node", &error)];
+    }
+    match node::diagnose(&site.config, site.user.as_ref()) {
+        Ok(()) => tokens.filter_map(|(key, file)| key_finding(key, file)).collect(),
+        Err(why) => vec![Finding::fail("node", why, "see holdfast-services(7)")],
+    }
 }
 
 /// Identifies the process on the relay's RPC port.

@@ -23,6 +23,7 @@ use self::probe::Prober;
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
 use super::net::own_address;
+use super::sys::service_user::ServiceUser;
 use super::workers::inbox::{InboxMessage, InboxSender};
 use super::workers::reload::{TOKEN_BYTES_MAX, read_token};
 
@@ -78,6 +79,15 @@ impl NodeFiles {
             services: config.node.services.clone(),
         })
     }
+}
+
+/// Checks, without changing anything, that an enabled agent could start. `user` runs the relay, if known.
+///
+/// # Errors
+/// The reason why it could not, with the key and its line.
+pub(crate) fn diagnose(config: &Config, user: Option<&ServiceUser>) -> Result<(), String> {
+    NodeFiles::read(config)?;
+    check_state_dir(&config.node, user)
 }
 
 /// The threads that work for the agent. Each starts when it is first needed and ends when this is dropped.

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::identity;
 use crate::config::node::NodeConfig;
-use crate::edge::storage::files::{make_private_folder, unusable};
+use crate::edge::storage::files::{free_bytes, make_private_folder, unusable};
 use crate::edge::storage::log_store::{LOCK_PAUSE, LOCK_TRIES};
 use crate::edge::sys::service_user::ServiceUser;
 
@@ -99,6 +99,7 @@ fn check(path: &Path, user: Option<&ServiceUser>) -> Result<(), String> {
     }
     match access(folder, Access::WRITE_OK | Access::EXEC_OK) {
         Err(Errno::ACCESS) => Err(format!("this user may not write to {}", folder.display())),
+        Ok(()) if free_bytes(folder) == Some(0) => Err("its file system is full; free some space".to_owned()),
         other => other.map_err(|error| unwritable("writing to", folder, &io::Error::from(error))),
     }
 }

@@ -12,7 +12,7 @@ use crate::base::time;
 pub enum BenchCommand {
     /// Call Status.Ping in a closed loop on multiplexed streams
     Ping {
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Duration of the measurement and its warm-up.
@@ -82,7 +82,7 @@ pub enum BenchCommand {
         /// Query to use: the same one on all streams, or a different one on each
         #[arg(long, value_enum, default_value_t = Query::List)]
         query: Query,
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Durations of the idle phases.
@@ -103,7 +103,7 @@ pub enum BenchCommand {
         /// Number of nodes to register
         #[arg(long, value_name = "N", default_value_t = 1000, value_parser = at_least_one)]
         nodes: usize,
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Duration of the measurement and its warm-up.
@@ -121,7 +121,7 @@ pub enum BenchCommand {
         /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Duration of the measurement and its warm-up.
@@ -137,7 +137,7 @@ pub enum BenchCommand {
         /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Duration of the measurement and its warm-up.
@@ -152,7 +152,7 @@ pub enum BenchCommand {
         /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Duration of the measurement and its warm-up.
@@ -185,7 +185,7 @@ pub enum BenchCommand {
     },
     /// Measure the server's memory for each event subscriber, and the cost of notifying subscribers of a write
     Stream {
-        /// Over what it is spread.
+        /// Number of connections and streams.
         #[command(flatten)]
         shape: Shape,
         /// Number of variables to write, one after another
@@ -211,7 +211,7 @@ pub struct Variables {
     pub size: usize,
 }
 
-/// Over what the calls are spread.
+/// Number of connections and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 pub struct Shape {
     /// Number of connections to keep open

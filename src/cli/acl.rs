@@ -139,7 +139,7 @@ fn warn_of_unknown(context: &Context, names: Vec<String>) {
     let request = AclPolicySetRequest { names: names.clone(), query: context.fresh_query() };
     let Ok(known) = context.client().call::<_, AclPolicySetResponse>("ACL.GetPolicies", &request) else { return };
     for name in names.iter().filter(|name| !known.policies.contains_key(*name)) {
-        log_line(&format!("warning: there is no policy {name:?}: the token gets no rights from it"));
+        log_line(&format!("warning: there is no policy {name:?}: the token gets no permissions from it"));
     }
 }
 
@@ -284,7 +284,7 @@ fn list_policies(
     }
     // Show the third column only if it has content.
     let columns = if refused.is_empty() { 2 } else { 3 };
-    let mut rows = vec![["Name", "Description", "Would be refused now"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["Name", "Description", "Validation error"].map(str::to_owned).to_vec()];
     rows.extend(policies.iter().map(|one| {
         let why = refused.get(&one.name).map_or("", String::as_str);
         vec![output::clean(&one.name), output::or_dash(&one.description), output::or_dash(why)]
@@ -312,9 +312,9 @@ fn show_policy(context: &Context, out: &mut dyn Write, policy: &AclPolicy) -> Re
     let mut pairs = vec![
         ("Name", output::clean(&policy.name)),
         ("Description", output::or_dash(&policy.description)),
-        ("Changed at index", policy.modify_index.to_string()),
+        ("Modify index", policy.modify_index.to_string()),
     ];
-    pairs.extend(refused.map(|why| ("Would be refused now", output::clean(&why))));
+    pairs.extend(refused.map(|why| ("Validation error", output::clean(&why))));
     output::pairs(out, &pairs)?;
     writeln!(out, "\nRules")?;
     for line in policy.rules.lines() {
@@ -441,7 +441,7 @@ mod tests {
         assert!(!listed(false, &[]).contains("refused"));
         let text = listed(false, &[("b", "line 2: why")]);
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].ends_with("Would be refused now") && lines[1].ends_with('-'), "{text}");
+        assert!(lines[0].ends_with("Validation error") && lines[1].ends_with('-'), "{text}");
         assert!(lines[2].starts_with('b') && lines[2].ends_with("line 2: why"), "{text}");
         let rows: Value = serde_json::from_str(&listed(true, &[("b", "why")])).unwrap();
         assert_eq!((&rows[0]["refused_now"], &rows[1]["refused_now"]), (&Value::Null, &json!("why")));

@@ -213,7 +213,7 @@ fn imported(item: &Value) -> Result<KvOperation, String> {
         return Err(format!("{key:?} is in a Consul namespace or partition, which holdfast does not have"));
     }
     let flags = if item["flags"].is_null() { Some(0) } else { item["flags"].as_u64() };
-    let flags = flags.ok_or_else(|| format!("the flags of {key:?} are no number of at most 64 bits"))?;
+    let flags = flags.ok_or_else(|| format!("the flags of {key:?} are not a 64-bit number"))?;
     let value = item["value"].as_str().and_then(|text| STANDARD.decode(text).ok());
     let value = value.ok_or_else(|| format!("the value of {key:?} is missing or not in base64"))?;
     if value.len() > MAX_VALUE_BYTES {
@@ -236,7 +236,7 @@ fn sessions(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
         output::json(out, &reply.sessions.iter().map(row).collect())?;
         return Ok(Exit::Done);
     }
-    let head = ["ID", "Name", "Node", "Owner", "TTL", "Until", "Behavior", "Lock delay", "Keys"];
+    let head = ["ID", "Name", "Node", "Owner", "TTL", "Expires", "Behavior", "Lock delay", "Keys"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for session in &reply.sessions {
         let texts = [&*session.id, &session.name, &session.node, &session.owner, &session.ttl];

@@ -71,8 +71,8 @@ fn status(context: &Context, out: &mut dyn Write, name: &str) -> Result<Exit, Fa
         &[
             ("Name", output::clean(&one.name)),
             ("Description", output::or_dash(&one.description)),
-            ("Made at index", one.create_index.to_string()),
-            ("Changed at index", one.modify_index.to_string()),
+            ("Create index", one.create_index.to_string()),
+            ("Modify index", one.modify_index.to_string()),
         ],
     )?;
     output::map(out, "Meta", one.meta.as_ref())?;
@@ -94,7 +94,7 @@ fn apply(
     if !meta.is_empty() {
         let pair = |text: &String| match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(Failure::Usage(format!("--meta {text:?}: KEY=VALUE is wanted"))),
+            _ => Err(Failure::Usage(format!("--meta {text:?}: expected KEY=VALUE"))),
         };
         one.meta = Some(meta.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?);
     }

@@ -166,8 +166,8 @@ fn print_node(out: &mut dyn Write, node: &Node, heard: Option<String>) -> Result
             ("Last heartbeat", heard.unwrap_or_else(|| "-".to_owned())),
             ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
             ("Drain", yes_no(!node.drain.is_nil())),
-            ("Registered at index", node.create_index.to_string()),
-            ("Changed at index", node.modify_index.to_string()),
+            ("Create index", node.create_index.to_string()),
+            ("Modify index", node.modify_index.to_string()),
         ],
     )?;
     for (title, map) in [("Attributes", &node.attributes), ("Meta", &node.meta)] {

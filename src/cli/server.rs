@@ -50,7 +50,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
         output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
         return Ok(Exit::Done);
     }
-    let head = ["Name", "ID", "Address", "Status", "Voter", "Leader", "Datacenter", "Build"];
+    let head = ["Name", "ID", "Address", "Status", "Voter", "Leader", "Datacenter", "Version"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(reply.members.iter().map(|member| {
         vec![
@@ -141,8 +141,19 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
     } else {
         let has_conditions = each_condition(&reports).next().is_some();
         let healthy = if reply.healthy && has_conditions { "degraded".to_owned() } else { yes_no(reply.healthy) };
-        writeln!(out, "Healthy: {healthy}, servers that may fail: {}\n", reply.failure_tolerance)?;
-        let head = ["Name", "Address", "Status", "Healthy", "Leader", "Voter", "Heard", "Term", "Index", "So since"];
+        writeln!(out, "Healthy: {healthy}, failure tolerance: {}\n", reply.failure_tolerance)?;
+        let head = [
+            "Name",
+            "Address",
+            "Status",
+            "Healthy",
+            "Leader",
+            "Voter",
+            "Last contact",
+            "Term",
+            "Index",
+            "Stable since",
+        ];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         rows.extend(reply.servers.iter().map(|one| {
             vec![

@@ -48,7 +48,7 @@ fn list(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
         output::json(out, &Value::from(reply.sessions.iter().map(row).collect::<Vec<_>>()))?;
         return Ok(Exit::Done);
     }
-    let head = ["ID", "Name", "Owner", "Server", "TTL", "Opened", "Until", "Acknowledged below", "Replies", "Bytes"];
+    let head = ["ID", "Name", "Owner", "Server", "TTL", "Created", "Expires", "Acknowledged below", "Replies", "Bytes"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for session in &reply.sessions {
         rows.push(vec![

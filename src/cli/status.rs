@@ -140,7 +140,7 @@ fn cluster(members: &[Member]) -> String {
         by_status.iter().map(|(status, count)| format!("{count} {}", output::clean(status))).collect();
     let (count, voters) = (members.len(), members.iter().filter(|member| is_voter(member)).count());
     let servers = if count == 1 { "server" } else { "servers" };
-    format!("{count} {servers}: {}; {voters} with a vote", each.join(", "))
+    format!("{count} {servers}: {}; {voters} voting", each.join(", "))
 }
 
 fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
@@ -161,7 +161,8 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
     let raft = overview.raft.as_ref().map(|raft| {
         let contact = match raft.last_contact.as_str() {
             "0" => String::new(),
-            contact => format!(", leader heard {contact} ago"),
+            "never" => ", no leader contact yet".to_owned(),
+            contact => format!(", last leader contact {} ago", output::clean(contact)),
         };
         format!("term {}, index {}{contact}", raft.last_term, raft.last_index)
     });
@@ -186,7 +187,7 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
     match &overview.members {
         Err(text) => writeln!(out, "Members  {}", refused(text))?,
         Ok(members) => {
-            let head = ["Name", "Address", "Status", "Voter", "Leader", "Region", "Datacenter", "Build"];
+            let head = ["Name", "Address", "Status", "Voter", "Leader", "Region", "Datacenter", "Version"];
             let mut rows = vec![head.map(str::to_owned).to_vec()];
             for member in &members.members {
                 let tag = |name: &str| output::or_dash(member.tags.get(name).map_or("", String::as_str));

@@ -52,7 +52,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
         let quiet =
             Command::new("xdg-open").arg(&url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         if quiet.is_err() {
-            writeln!(out, "open it in a browser: xdg-open is not here")?;
+            writeln!(out, "open it in a browser: xdg-open is not installed")?;
         }
     }
     Ok(Exit::Done)

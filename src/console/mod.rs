@@ -106,7 +106,7 @@ impl Failure {
             }
             Failure::Call(client::Error::Deadline { .. }) => Some("see --timeout"),
             Failure::Call(client::Error::OutcomeUnknown { .. }) => {
-                Some("it may have been done, or not: look before doing it again")
+                Some("it may or may not have been applied: check before retrying")
             }
             Failure::Call(client::Error::Answered { text, .. }) | Failure::Other(text)
                 if text.ends_with("Permission denied") =>

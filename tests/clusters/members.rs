@@ -152,7 +152,7 @@ fn a_lost_quorum_is_given_up_by_command_and_the_dead_stay_out() {
     };
     // It says what it will drop, and does nothing without being told so.
     let (_, said) = recover(&[]);
-    assert!(said.contains("Dropped") && said.contains("--yes"), "{said}");
+    assert!(said.contains("Removed members") && said.contains("--yes"), "{said}");
     let (status, said) = recover(&["--yes"]);
     assert_eq!(status, Some(0), "{said}");
     cluster.run(survivor);

@@ -322,7 +322,7 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
     assert_eq!((&shown["holds"]["variables"], &shown["keys"][0]), (&json!(1), &keys[0]["id"]));
     let bytes = fs::read(&snapshot).unwrap();
     // Ciphertext only, the path in the open.
-    assert!(daemon.holdfast_reads(&bytes, &["operator", "snapshot", "inspect", "-"]).ok().contains("Needs keys"));
+    assert!(daemon.holdfast_reads(&bytes, &["operator", "snapshot", "inspect", "-"]).ok().contains("Required keys"));
     let piped = daemon.cli().args(["operator", "snapshot", "save", "--stale", "-"]).output().unwrap();
     assert_eq!((piped.status.code(), piped.stdout.get(..2)), (Some(0), Some(&[0x1f, 0x8b][..])));
 
@@ -356,13 +356,13 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
 fn servers_say_how_they_are() {
     let daemon = Daemon::start("");
     let said = daemon.holdfast(&["operator", "health"]).ok();
-    assert!(said.starts_with("Healthy: yes, servers that may fail: 0\n"), "{said}");
+    assert!(said.starts_with("Healthy: yes, failure tolerance: 0\n"), "{said}");
     assert_eq!(daemon.holdfast(&["operator", "health", "--json"]).json()["healthy"], true);
     let peers = daemon.holdfast(&["operator", "raft", "list-peers", "--json"]).json();
     assert_eq!((peers.as_array().unwrap().len(), &peers[0]["leader"]), (1, &json!(true)));
     let id = peers[0]["id"].as_str().unwrap();
     let said = daemon.holdfast(&["operator", "raft", "transfer-leadership", id]).ok();
-    assert!(said.starts_with("It leads already"), "{said}");
+    assert!(said.starts_with("Already the leader"), "{said}");
     let said = daemon.holdfast(&["operator", "raft", "remove-peer", "nobody"]).failed(1);
     assert!(said.contains("was not found in the Raft configuration"), "{said}");
 }
@@ -397,7 +397,7 @@ fn a_stopped_server_begins_anew_when_told_twice() {
     assert!(said.contains(folder.to_str().unwrap()), "a server runs on it: {said}");
     daemon.stop();
     let said = daemon.holdfast(&recover).ok();
-    assert!(said.contains("becomes the only member") && said.ends_with("With --yes it is done.\n"), "{said}");
+    assert!(said.contains("becomes the only member") && said.ends_with("Run again with --yes to recover.\n"), "{said}");
     let planned = daemon.holdfast(&[&recover[..], &["--json"]].concat()).json();
     assert_eq!((&planned["done"], &planned["dropped"]), (&Value::Null, &json!([])));
     let done = daemon.holdfast(&[&recover[..], &["--yes", "--json"]].concat()).json();

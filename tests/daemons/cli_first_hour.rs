@@ -87,7 +87,7 @@ fn certificates_of_ours_secure_a_server_and_the_doctor_agrees() {
     assert_eq!(found(&told, "certificates", "ok").len(), 4, "{told:#}");
     assert!(found(&told, "data", "fail").is_empty() && !found(&told, "data", "ok").is_empty(), "{told:#}");
     assert!(found(&told, "limits", "ok").iter().any(|one| one.contains(" open")), "{told:#}");
-    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all are well")), "{told:#}");
+    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{told:#}");
 
     // The certificate of the wrong region: nobody would take this server for one of its region.
     let (status, told) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "west")), |_| ());
@@ -152,7 +152,7 @@ fn the_doctor_tells_what_is_taken_gone_or_silent() {
     let (_, told) = doctor(shut.setup.folder(), &config, |command| {
         command.env("HOLDFAST_TOKEN", &root);
     });
-    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all are well")), "{told:#}");
+    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{told:#}");
 
     let output = rig::cli::program().args(["doctor", "-c", "/nowhere/at/all.toml"]).output().unwrap();
     assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));

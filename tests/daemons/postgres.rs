@@ -41,7 +41,7 @@ impl Pair {
     fn check(&self) {
         let config = self.servers[0].setup.config_file();
         let said = self.servers[0].holdfast(&["operator", "check", "-c", config.to_str().unwrap()]).ok();
-        assert!(said.contains("The log is whole"), "{said}");
+        assert!(said.contains("The log is intact"), "{said}");
     }
 }
 

@@ -188,7 +188,7 @@ fn ui_and_doctor_know_a_relay() {
     let report = examine(&relay);
     assert_eq!(report.matches("held by the relay r1").count(), 2, "{report}");
     assert!(report.lines().any(|line| line.contains(&server.rpc.to_string()) && line.contains("answer")), "{report}");
-    assert!(examine(&server).contains("which is no relay"));
+    assert!(examine(&server).contains("which is not a relay"));
 }
 
 /// A process that the relay has started, which is killed when the test ends.

@@ -48,7 +48,7 @@ def servers_down(page, _):
     with cluster() as (leader, follower, last):
         narrow = leader.token_with('narrow', 'namespace "default" { policy = "read" }')
         leader.open(page, '/ui/')
-        page.see('All is well')
+        page.see('Healthy')
         last.process.kill()
         page.until(f'return {ROW}?.includes("failed")', last.rpc)
         row = page.run(f'return {ROW}', last.rpc)
@@ -57,7 +57,7 @@ def servers_down(page, _):
         leader.open(page, '/ui/', narrow['SecretID'])
         page.see('The health of the cluster is unknown')
         leader.open(page, f'/ui/access/token/{narrow["AccessorID"]}')
-        page.see('What it may do')
+        page.see('Permissions')
         follower.process.kill()
         eventually('no leader', lambda: leader.api('GET', '/v1/holdfast/health')['Status'] == 'unavailable')
         page.click('button', 'Check')

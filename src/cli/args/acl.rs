@@ -54,7 +54,7 @@ pub enum TokenCommand {
         /// Policy to attach; can be given more than once
         #[arg(long, value_name = "NAME")]
         policy: Vec<String>,
-        /// Role to attach, by id or name; can be given more than once
+        /// Role to attach, by ID or name; can be given more than once
         #[arg(long, value_name = "ROLE")]
         role: Vec<String>,
         /// Create a management token, which allows everything
@@ -79,7 +79,7 @@ Example:
         /// Policy to attach; can be given more than once [default: unchanged]
         #[arg(long, value_name = "NAME")]
         policy: Vec<String>,
-        /// Role to attach, by id or name; can be given more than once [default: unchanged]
+        /// Role to attach, by ID or name; can be given more than once [default: unchanged]
         #[arg(long, value_name = "ROLE")]
         role: Vec<String>,
         /// Remove all policies
@@ -149,7 +149,7 @@ pub enum RoleCommand {
     /// Show a role
     #[command(after_help = "Example: holdfast acl role info web-team")]
     Info {
-        /// Id or name of the role
+        /// ID or name of the role
         #[arg(value_name = "ROLE")]
         role: String,
     },
@@ -178,7 +178,7 @@ pub enum RoleCommand {
         /// Policy to include; can be given more than once [default: unchanged]
         #[arg(long, value_name = "NAME")]
         policy: Vec<String>,
-        /// Id or name of the role
+        /// ID or name of the role
         #[arg(value_name = "ROLE")]
         role: String,
     },
@@ -186,7 +186,7 @@ pub enum RoleCommand {
     #[command(after_help = "Example: holdfast acl role delete web-team")]
     #[command(visible_aliases = ["rm", "purge"])]
     Delete {
-        /// Id or name of the role
+        /// ID or name of the role
         #[arg(value_name = "ROLE")]
         role: String,
     },

@@ -76,7 +76,7 @@ pub enum KvCommand {
     /// List Consul sessions, or end one
     #[command(after_help = "Example: holdfast kv sessions")]
     Sessions {
-        /// End the session with this id and free its keys, instead of listing
+        /// End the session with this ID and free its keys, instead of listing
         #[arg(long, value_name = "ID")]
         destroy: Option<String>,
     },

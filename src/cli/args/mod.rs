@@ -184,7 +184,7 @@ pub enum Command {
     #[command(after_help = "\
 Exit status: 0 if no check failed, 1 if one did, 2 for wrong usage.
 
-Example: sudo holdfast doctor || echo \"look into it\"")]
+Example: sudo holdfast doctor || echo unhealthy")]
     Doctor(DoctorArgs),
     /// Print a shell completion script
     #[command(after_help = "Example: holdfast completion bash > /etc/bash_completion.d/holdfast")]
@@ -205,14 +205,14 @@ pub enum NodeCommand {
     #[command(after_help = "Example: holdfast node list --prefix 4f")]
     #[command(visible_alias = "ls")]
     List {
-        /// List only nodes whose id begins with these digits
+        /// List only nodes whose ID begins with these digits
         #[arg(long, value_name = "HEX", default_value = "")]
         prefix: String,
     },
     /// Show one node
     #[command(after_help = "Example: holdfast node status 4f29")]
     Status {
-        /// Id of the node, or a unique prefix of it
+        /// ID of the node, or a unique prefix of it
         #[arg(value_name = "ID")]
         id: String,
     },
@@ -286,7 +286,7 @@ pub struct MonitorArgs {
     /// Print the log of this node's agent instead of a server's log
     #[arg(long, value_name = "ID", default_value = "")]
     pub node: String,
-    /// Print the log of this server, given by name, by id or as "leader" [default: the server that is called]
+    /// Print the log of this server, given by name, by ID or as "leader" [default: the server that is called]
     #[arg(long, value_name = "NAME", default_value = "", conflicts_with = "node")]
     pub server: String,
 }

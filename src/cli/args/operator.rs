@@ -28,7 +28,7 @@ pub enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
     #[command(after_help = "Example: holdfast operator connections --json | jq length")]
     Connections,
-    /// Show what a relay carries, and to which servers; works only on the relay's machine
+    /// Show a relay's calls and streams, and their servers; works only on the relay's machine
     #[command(after_help = "Example: holdfast --address 127.0.0.1:4647 operator relay")]
     Relay {
         /// The subcommand; without one, everything is listed.
@@ -42,9 +42,9 @@ pub enum OperatorCommand {
     #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 operator reload")]
     Reload,
     /// Show the health of the servers
-    #[command(after_help = "Example: holdfast operator health || echo \"look into it\"")]
+    #[command(after_help = "Example: holdfast operator health || echo unhealthy")]
     Health,
-    /// List and remove members of the raft configuration, and transfer leadership
+    /// List and remove members of the Raft configuration, and transfer leadership
     #[command(subcommand)]
     Raft(RaftCommand),
     /// Start a new cluster from the data directory of one stopped server, after the majority is permanently lost
@@ -53,14 +53,14 @@ pub enum OperatorCommand {
         /// Perform the recovery; without this option, only show what it would do
         #[arg(long)]
         yes: bool,
-        /// Data directory of the server whose log reaches farthest
+        /// Data directory of the server with the most recent log
         #[arg(value_name = "DIR")]
         data_dir: PathBuf,
     },
     /// Save, inspect and restore snapshots of all stored data
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Manage the keys that encrypt variables
+    /// Manage the key ring, which encrypts variables
     #[command(subcommand)]
     Keyring(KeyringCommand),
     /// Show or rotate the cluster secret, which servers present to each other
@@ -102,20 +102,20 @@ pub struct DebugArgs {
 /// The subcommands of `holdfast operator raft`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum RaftCommand {
-    /// List the members of the raft configuration
+    /// List the members of the Raft configuration
     #[command(after_help = "Example: holdfast operator raft list-peers")]
     ListPeers,
     /// Remove a server that is permanently gone
     #[command(after_help = "Example:\n  holdfast operator raft remove-peer 677c8919-51f9-466c-a688-76cf391a2d31")]
     RemovePeer {
-        /// Id of the server
+        /// ID of the server
         #[arg(value_name = "ID")]
         id: String,
     },
     /// Make another server the leader
     #[command(after_help = "Example: holdfast operator raft transfer-leadership 10.0.0.2:4647")]
     TransferLeadership {
-        /// Id or RPC address of the server
+        /// ID or RPC address of the server
         #[arg(value_name = "ID")]
         id: String,
     },
@@ -124,7 +124,7 @@ pub enum RaftCommand {
 /// The subcommands of `holdfast operator snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a snapshot to a file; it does not contain the encryption keys
+    /// Save a snapshot to a file; it does not contain the key ring
     #[command(after_help = "Example: holdfast operator snapshot save /var/backups/holdfast.snap")]
     Save {
         /// Take the snapshot from whichever server is called, even if it is slightly behind
@@ -160,7 +160,7 @@ pub enum SecretCommand {
     #[command(after_help = "Example: holdfast operator secret show /var/lib/holdfast")]
     Show {
         /// Data directory of the member
-        #[arg(value_name = "DIR")]
+        #[arg(value_name = "DATA_DIR")]
         data_dir: PathBuf,
     },
     /// Create a new secret, which servers need to join from now on
@@ -186,7 +186,7 @@ pub enum KeyringCommand {
     #[command(after_help = "Example: holdfast operator keyring remove ff8f32df-8ce2-40c2-936c-ec6e7877037c")]
     #[command(visible_aliases = ["rm", "delete", "purge"])]
     Remove {
-        /// Id of the key
+        /// ID of the key
         #[arg(value_name = "ID")]
         key_id: String,
     },

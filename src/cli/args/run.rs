@@ -24,7 +24,7 @@ pub struct ExecArgs {
     /// Namespace of the variables
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
-    /// Restart the command when an item changes; it keeps running while the servers are away
+    /// Restart the command when an item changes; it keeps running while the servers are unreachable
     #[arg(long)]
     pub watch: bool,
     /// Time between TERM and KILL at a restart

@@ -9,6 +9,6 @@ pub enum ServerCommand {
     #[command(after_help = "Example: holdfast --address 10.0.0.1:4647,10.0.0.2:4647 server members")]
     Members,
     /// Show the health of the servers as the leader sees it; exit status 1 unless all are healthy
-    #[command(after_help = "Example: holdfast server health || echo \"look into it\"")]
+    #[command(after_help = "Example: holdfast server health || echo unhealthy")]
     Health,
 }

@@ -14,7 +14,7 @@ pub enum SessionCommand {
     /// End a session, whoever opened it
     #[command(after_help = "Example: holdfast session close 4711")]
     Close {
-        /// Id of the session
+        /// ID of the session
         #[arg(value_name = "ID")]
         id: u64,
     },
@@ -24,7 +24,7 @@ pub enum SessionCommand {
         /// File that contains the session's key, or "-" for standard input
         #[arg(long, value_name = "FILE")]
         secret_file: PathBuf,
-        /// Id of the session
+        /// ID of the session
         #[arg(value_name = "ID")]
         id: u64,
         /// Number of the write in the session

@@ -85,10 +85,10 @@ Examples:
         /// Remove the variable only if this is its ModifyIndex
         #[arg(long, value_name = "N")]
         check_index: Option<u64>,
-        /// Remove all variables below the path too, after a question; "/" is the whole namespace
+        /// Remove all variables below the path too, after confirmation; "/" is the whole namespace
         #[arg(long, conflicts_with = "check_index")]
         recursive: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, requires = "recursive")]
         yes: bool,
         /// Path of the variable
@@ -145,7 +145,7 @@ pub struct PutArgs {
     /// Write the variable only if the server has not seen a higher fence at this path
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub fence: u64,
-    /// File that contains the id of the lock held on the variable
+    /// File that contains the ID of the lock held on the variable
     #[arg(long, value_name = "FILE")]
     pub lock_file: Option<PathBuf>,
     /// File that contains the items or a whole variable, in HCL, JSON or .env syntax, or "-" for standard input
@@ -192,7 +192,7 @@ pub struct LockArgs {
     /// Namespace of the variable
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
-    /// Lifetime of the lock unless renewed
+    /// Time to live of the lock unless renewed
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = time::parse_duration)]
     pub ttl: Duration,
     /// Delay before an expired lock is free
@@ -221,7 +221,7 @@ pub struct LockArgs {
 /// The subcommands of `holdfast var lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum LockCommand {
-    /// List the locks that are held: the holder, since when and until when
+    /// List the locks that are held, with holder, start and expiry
     #[command(after_help = "Example: holdfast var lock ls --namespace \"*\" jobs/")]
     Ls {
         /// Namespace of the variables, or "*" for all namespaces
@@ -248,7 +248,7 @@ pub enum LockCommand {
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
     },
-    /// End the lock of a variable, whoever holds it
+    /// Release the lock of a variable, whoever holds it
     #[command(after_help = "Example: holdfast var lock break jobs/nightly")]
     Break {
         /// Namespace of the variable

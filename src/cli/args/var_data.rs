@@ -17,7 +17,7 @@ pub struct EditArgs {
     /// Change the variable only if the server has not seen a higher fence at this path
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub fence: u64,
-    /// File that contains the id of the lock held on the variable
+    /// File that contains the ID of the lock held on the variable
     #[arg(long, value_name = "FILE")]
     pub lock_file: Option<PathBuf>,
     /// Path of the variable
@@ -38,8 +38,8 @@ pub struct ExportArgs {
     /// Read the variables from this snapshot, without a server
     #[arg(long, value_name = "FILE", requires = "keyring")]
     pub snapshot: Option<PathBuf>,
-    /// Directory with the keys that encrypt the snapshot's variables
-    #[arg(long, value_name = "DIRECTORY", requires = "snapshot")]
+    /// Key ring directory for decrypting the snapshot's variables
+    #[arg(long, value_name = "DIR", requires = "snapshot")]
     pub keyring: Option<PathBuf>,
     /// Export only the variable at PREFIX, and none below it
     #[arg(long, requires = "prefix")]

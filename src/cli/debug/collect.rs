@@ -119,7 +119,7 @@ fn web_text(context: &Context, target: &Target, secure: bool, path: &str) -> Res
     }
     let tls = context.settings.tls.as_ref().filter(|_| secure);
     if secure && tls.is_none() {
-        return Err("its HTTP port wants TLS: see --ca-file".to_owned());
+        return Err("its HTTP port requires TLS: see --ca-file".to_owned());
     }
     let site = web::Endpoint { address: &target.http, tls, token: &context.token };
     let answer = web::get(site, path, context.settings.timeout, FILE_BYTES_MAX)?;

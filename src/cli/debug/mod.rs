@@ -103,7 +103,7 @@ fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) ->
         for (one, target) in asked.into_iter().zip(targets) {
             items.extend(one.join().unwrap_or_else(|_| {
                 let (file, source) = (target.folder.clone(), target.rpc.clone());
-                vec![Item { file, source, content: Err("asking it ended early".to_owned()) }]
+                vec![Item { file, source, content: Err("the query ended early".to_owned()) }]
             }));
         }
         items

@@ -75,7 +75,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
 fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     let name = format!("server.{region}.nomad");
     if tls.dials {
-        return Finding::ok("chain", "the certificate that the relay shows to servers ends in tls.ca_file");
+        return Finding::ok("chain", "the certificate that the relay presents to servers chains to tls.ca_file");
     }
     if !tls.rpc {
         return Finding::ok("chain", "HTTP clients check it against their own authorities");
@@ -83,10 +83,9 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     let strict = TlsConfig { verify_server_hostname: true, ..tls.clone() };
     let is_for_name = tls::load::load(&strict, region, now).is_ok_and(|material| material.faults.is_empty());
     if is_for_name {
-        return Finding::ok("chain", format!("ends in tls.ca_file, and is good for {name}"));
+        return Finding::ok("chain", format!("chains to tls.ca_file and is valid for {name}"));
     }
-    let detail =
-        format!("ends in tls.ca_file, and is not good for {name}; nobody asks: tls.verify_server_hostname is off");
+    let detail = format!("chains to tls.ca_file but is not valid for {name}; tls.verify_server_hostname is off");
     Finding::note("chain", detail, "holdfast tls cert --server")
 }
 
@@ -102,8 +101,8 @@ fn judge_end(end: &CertificateExpiry, now: WallTime) -> Finding {
             format!("{} expired {when}: certificates that it signed are refused", end.name),
             HINT,
         ),
-        _ if is_near => Finding::warn("expiry", format!("{} ends in {days} days, {when}", end.name), HINT),
-        _ => Finding::ok("expiry", format!("{} ends in {days} days, {when}", end.name)),
+        _ if is_near => Finding::warn("expiry", format!("{} expires in {days} days, {when}", end.name), HINT),
+        _ => Finding::ok("expiry", format!("{} expires in {days} days, {when}", end.name)),
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
         Err(error) => return vec![Finding::unseen("data_dir", &error)],
     };
     if !meta.is_dir() {
-        return vec![Finding::fail("data_dir", format!("{} is no folder", dir.display()), "")];
+        return vec![Finding::fail("data_dir", format!("{} is not a directory", dir.display()), "")];
     }
     let mut found = vec![owner(dir, meta.uid(), meta.mode())];
     found.extend(user.and_then(|user| files(dir, user)));
@@ -65,7 +65,7 @@ fn user_hint(uid: u32) -> String {
 /// Reports a missing data folder as a note, because the server creates it and its parents.
 fn missing(dir: &Path) -> Finding {
     let above = dir.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
-    let hint = format!("the server makes it if it may write in {}", above.display());
+    let hint = format!("the server creates it if it can write to {}", above.display());
     Finding::note("data_dir", format!("{} does not exist", dir.display()), hint)
 }
 
@@ -73,12 +73,12 @@ fn owner(dir: &Path, uid: u32, mode: u32) -> Finding {
     let (name, mode) = (dir.display(), mode & 0o777);
     match mode {
         _ if mode & 0o022 != 0 => {
-            let detail = format!("{name}, of user {uid}, mode {mode:03o}: not only its owner can write there");
+            let detail = format!("{name}, of user {uid}, mode {mode:03o}: writable by users other than its owner");
             Finding::fail("data_dir", detail, format!("chmod 0700 {name}"))
         }
         // The group may list the folder: the package sets it up so, and its contents are closed to the group.
         _ if mode & 0o005 != 0 => {
-            let detail = format!("{name}, of user {uid}, mode {mode:03o}: every user can look into it");
+            let detail = format!("{name}, of user {uid}, mode {mode:03o}: readable by all users");
             Finding::warn("data_dir", detail, format!("chmod 0700 {name}"))
         }
         _ => Finding::ok("data_dir", format!("{name}, of user {uid}, mode {mode:03o}")),
@@ -275,7 +275,10 @@ mod tests {
         }
         assert_eq!(missing(Path::new("/tmp/data-that-is-not-there")).verdict, Verdict::Note);
         let deep = missing(Path::new("/tmp/not-there/nor/this"));
-        assert_eq!((deep.verdict, deep.hint.as_str()), (Verdict::Note, "the server makes it if it may write in /tmp"));
+        assert_eq!(
+            (deep.verdict, deep.hint.as_str()),
+            (Verdict::Note, "the server creates it if it can write to /tmp")
+        );
     }
 
     #[test]

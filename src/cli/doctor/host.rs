@@ -100,7 +100,7 @@ fn available_bytes(info: &str) -> Option<u64> {
 }
 
 fn judge_memory(bytes: u64, events_buffer_bytes: usize) -> Finding {
-    let detail = format!("{} MiB to be had", bytes >> 20);
+    let detail = format!("{} MiB available", bytes >> 20);
     if bytes < LITTLE_MEMORY_BYTES.saturating_add(events_buffer_bytes as u64) {
         return Finding::warn("memory", detail, "the server keeps all data in memory");
     }

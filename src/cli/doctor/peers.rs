@@ -83,7 +83,7 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let members = match site.fetch_members(address, region) {
         Ok(Some(members)) => members,
         Ok(None) => {
-            return vec![Finding::note(address, "a server answers, and tells who it is with a token", TOKEN_HINT)];
+            return vec![Finding::note(address, "a server answers; a token is needed to identify it", TOKEN_HINT)];
         }
         Err(why) => return vec![Finding::fail(address, why, "do both sides have TLS on, and the same tls.ca_file?")],
     };
@@ -113,7 +113,7 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
 fn judge_build(address: &str, build: &str, detail: String) -> Finding {
     match build {
         env!("CARGO_PKG_VERSION") => Finding::ok(address, detail),
-        "" => Finding::note(address, format!("{detail}: it is no holdfast"), ""),
+        "" => Finding::note(address, format!("{detail}: not a holdfast server"), ""),
         other => {
             let hint =
                 format!("this is {}; run the same version on all servers of a cluster", env!("CARGO_PKG_VERSION"));
@@ -168,7 +168,7 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     };
     let request = GenericRequest { query: query.clone() };
     let began = Instant::now();
-    let mut last = "there is none to ask".to_owned();
+    let mut last = "no server is configured".to_owned();
     let answers =
         std::iter::once(own).chain(joined).take_while(|_| began.elapsed() < LOOKING_MAX).find_map(|address| {
             let client = site.client(&address, &site.config.region).map_err(|why| last = why).ok()?;
@@ -189,9 +189,11 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     };
     found.push(match leader.as_str() {
         "" if site.config.postgres.is_some() => {
-            Finding::fail("leader", "none is known", "one member must be up and able to write to the database")
+            Finding::fail("leader", "no leader is known", "one member must be up and able to write to the database")
         }
-        "" => Finding::fail("leader", "none is known", "a majority of the servers must be up and reach each other"),
+        "" => {
+            Finding::fail("leader", "no leader is known", "a majority of the servers must be up and reach each other")
+        }
         leader => Finding::ok("leader", leader),
     });
     let request = GenericRequest { query: QueryOptions { allow_stale: false, ..query } };
@@ -220,7 +222,7 @@ fn judge_members(members: &[Member], expected: u64) -> Vec<Finding> {
         0,
         match u64::try_from(count) {
             Ok(count) if count < expected => {
-                Finding::warn("servers", detail, "cluster.bootstrap_expect of them found the cluster")
+                Finding::warn("servers", detail, "cluster.bootstrap_expect servers bootstrap the cluster")
             }
             _ => Finding::ok("servers", detail),
         },
@@ -229,12 +231,12 @@ fn judge_members(members: &[Member], expected: u64) -> Vec<Finding> {
 }
 
 fn judge_health(reply: &OperatorHealthReply) -> Finding {
-    let detail = format!("servers that may fail: {}", reply.failure_tolerance);
+    let detail = format!("failure tolerance: {}", reply.failure_tolerance);
     if reply.healthy {
-        return Finding::ok("health", format!("all are well; {detail}"));
+        return Finding::ok("health", format!("all servers are healthy; {detail}"));
     }
     let sick: Vec<&str> = reply.servers.iter().filter(|one| !one.healthy).map(|one| one.name.as_str()).collect();
-    Finding::warn("health", format!("not well: {}; {detail}", sick.join(", ")), "see \"holdfast server health\"")
+    Finding::warn("health", format!("unhealthy: {}; {detail}", sick.join(", ")), "see \"holdfast server health\"")
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ fn listener(
     if address.port() == 0 {
         return Finding::note(what, format!("{address}: the system chooses the port"), "");
     }
-    let hint = || format!("who holds it: ss -Hltnp 'sport = :{}'", address.port());
+    let hint = || format!("to find the process: ss -Hltnp 'sport = :{}'", address.port());
     match TcpListener::bind(address) {
         Ok(_) => Finding::ok(what, format!("{address} is free: no server runs here")),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => match (blind, asks(&reached_at(address))) {

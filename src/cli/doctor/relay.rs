@@ -60,6 +60,6 @@ fn judge(site: &InspectedServer, is_relay: bool, name: &str) -> Holder {
     match is_relay {
         true if name == site.config.name => Holder::Ours(format!("the relay {name}, which answers")),
         true => Holder::Other(format!("the relay {name}")),
-        false => Holder::Other(format!("{name}, which is no relay")),
+        false => Holder::Other(format!("{name}, which is not a relay")),
     }
 }

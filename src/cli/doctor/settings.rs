@@ -28,7 +28,7 @@ pub(super) fn read(source: &ConfigSource) -> Result<(Option<Config>, Vec<Finding
             Ok(meta) => meta,
         };
         if meta.mode() & 0o022 != 0 {
-            let detail = format!("mode {:03o}: not only its owner can change it", meta.mode() & 0o777);
+            let detail = format!("mode {:03o}: writable by users other than its owner", meta.mode() & 0o777);
             found.push(Finding::warn("file mode", detail, format!("chmod go-w {}", file.display())));
         }
     }
@@ -66,7 +66,9 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
                 ),
                 format!("chmod -R go= {}", ring.display()),
             )),
-            Ok(_) => found.push(Finding::ok("key ring", format!("{} is closed to others", ring.display()))),
+            Ok(_) => {
+                found.push(Finding::ok("key ring", format!("{} is not accessible to other users", ring.display())))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => found.push(Finding::unseen("key ring", &error)),
         }
@@ -81,7 +83,7 @@ fn open_to_all(config: &Config) -> Option<Finding> {
     if config.acl_enabled || is_here_only || config.relay.is_some() {
         return None;
     }
-    let detail = "off, and other machines can reach the ports: whoever does may do everything";
+    let detail = "off, and other machines can reach the ports: any caller has full access";
     Some(Finding::warn("acl", detail, "see acl.enabled, and \"holdfast acl bootstrap\""))
 }
 
@@ -97,7 +99,7 @@ pub(super) fn key_finding(what: &str, file: &Path) -> Option<Finding> {
         let detail = format!("{name} has mode {mode:03o}: every user of this machine can use it");
         Finding::fail(what, detail, format!("chmod o= {name}"))
     } else {
-        Finding::ok(what, format!("{name} is closed to others"))
+        Finding::ok(what, format!("{name} is not accessible to other users"))
     })
 }
 

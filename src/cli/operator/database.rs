@@ -15,7 +15,7 @@ fn configured(source: &ConfigSource) -> Result<PostgresConfig, Failure> {
     let config: Config = source.read().map_err(|errors| Failure::Usage(errors.join("\n")))?;
     config.postgres.ok_or_else(|| {
         Failure::Usage(format!(
-            "{}: cluster.engine is not \"postgres\": the log is on the servers' own disks, and they look at it themselves",
+            "{}: cluster.engine is not \"postgres\": the log is on the servers' disks, and each server checks it at startup",
             source.name()
         ))
     })
@@ -48,7 +48,7 @@ pub(crate) fn check(context: &Context, out: &mut dyn Write, source: &ConfigSourc
             writeln!(out, "fault: {fault}")?;
         }
         if report.faults.is_empty() {
-            writeln!(out, "The log is whole.")?;
+            writeln!(out, "The log is intact.")?;
         }
     }
     Ok(if report.faults.is_empty() { Exit::Done } else { Exit::Failed })

@@ -39,12 +39,17 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
                 context,
                 out,
                 json!({ "left": server }),
-                &format!("What can be moved leaves {}", output::clean(server)),
+                &format!("Moving calls, streams and nodes away from {}", output::clean(server)),
             )
         }
         OperatorCommand::Drain => {
             context.client().call::<_, Raw>("Holdfast.Drain", &GenericRequest { query: context.query() })?;
-            done(context, out, json!({ "drains": true }), "It answers what it has in hand, and ends.")
+            done(
+                context,
+                out,
+                json!({ "drains": true }),
+                "Draining: the process finishes the requests in progress and exits.",
+            )
         }
         OperatorCommand::Reload => reload(context, out),
         OperatorCommand::Health => server::health(context, out),
@@ -183,7 +188,7 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
                 output::json(out, &json!({"id": reply.to.id, "address": reply.to.address, "led_already": reply.noop}))?;
                 return Ok(Exit::Done);
             }
-            let what = if reply.noop { "It leads already:" } else { "It leads now:" };
+            let what = if reply.noop { "Already the leader:" } else { "New leader:" };
             writeln!(out, "{what} {}", output::clean(&reply.to.address))?;
             Ok(Exit::Done)
         }
@@ -211,7 +216,7 @@ fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Re
             if context.json {
                 output::json(out, &json!({ "rotated": true }))?;
             } else {
-                writeln!(out, "The cluster has a new secret; \"holdfast operator secret show DIR\" prints it.")?;
+                writeln!(out, "The cluster has a new secret; \"holdfast operator secret show DATA_DIR\" prints it.")?;
             }
         }
     }

@@ -27,7 +27,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         if context.json {
             output::json(out, &told)?;
         } else {
-            writeln!(out, "\nNothing was changed. With --yes it is done.")?;
+            writeln!(out, "\nNothing was changed. Run again with --yes to recover.")?;
         }
         return Ok(Exit::Done);
     }
@@ -41,7 +41,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         output::json(out, &told)?;
     } else {
         writeln!(out, "\nDone: cluster {}, index {}.", output::clean(&done.cluster_id), done.index.0)?;
-        writeln!(out, "Start this server, then others with empty data folders, as holdfastd(8) adds a server.")?;
+        writeln!(out, "Start this server, then others with empty data directories, as holdfastd(8) adds a server.")?;
     }
     Ok(Exit::Done)
 }
@@ -73,14 +73,14 @@ fn print(out: &mut dyn Write, plan: &Plan) -> Result<(), Failure> {
     }
     writeln!(out, "\nThis server becomes the only member of a cluster with a new id.")?;
     if plan.uncertain() > 0 {
-        writeln!(out, "Kept, although it is not known here that a majority had them: {} entries.", plan.uncertain())?;
+        writeln!(out, "Kept, but not known to be committed: {} entries.", plan.uncertain())?;
     }
-    writeln!(out, "Lost: whatever was written after index {}, if only the others have it.", plan.last.0)?;
+    writeln!(out, "Lost: any writes after index {} that only the other servers have.", plan.last.0)?;
     if plan.dropped.is_empty() {
-        writeln!(out, "No other member is dropped.")?;
+        writeln!(out, "No other member is removed.")?;
         return Ok(());
     }
-    writeln!(out, "Dropped, and never let in again with the data they have:\n")?;
+    writeln!(out, "Removed members, which cannot rejoin with their current data:\n")?;
     let mut rows = vec![["ID", "Name", "Address", "Voter"].map(str::to_owned).to_vec()];
     rows.extend(plan.dropped.iter().map(|one| {
         // A member that is missing from the server table has only its raft replica ID.

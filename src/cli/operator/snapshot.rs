@@ -47,9 +47,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
 fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Result<Exit, Failure> {
     let mut query = context.query();
     query.allow_stale = stale;
-    let progress = Progress::new(context, "The server packs the snapshot");
+    let progress = Progress::new(context, "Waiting for the server to compress the snapshot");
     let mut stream = context.client().stream("Operator.SnapshotSave", &query)?;
-    let head = stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server said nothing".to_owned()))?;
+    let head = stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server sent no reply".to_owned()))?;
     let head = SnapshotSaveResponse::from_bytes(&head)
         .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
     refused(&head)?;
@@ -132,7 +132,7 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     ];
     pairs.extend(figures.iter().map(|(name, count)| (*name, count.to_string())));
     // Without these keys its variables cannot be read.
-    pairs.push(("Needs keys", output::or_dash(&keys.join(", "))));
+    pairs.push(("Required keys", output::or_dash(&keys.join(", "))));
     output::pairs(out, &pairs)?;
     Ok(Exit::Done)
 }
@@ -155,7 +155,7 @@ fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> 
         }
         progress.add(piece.len());
     }
-    progress.begin("The servers check and restore the snapshot", None);
+    progress.begin("Waiting for the servers to restore the snapshot", None);
     let end = StreamErrWrapper { error: Some(StreamError { message: "EOF".to_owned(), code: None }), payload: None };
     let sent = sent.and_then(|()| stream.send_within(&end.to_bytes(), SILENCE_MAX));
     // If sending failed, the server has probably replied with the reason.
@@ -178,13 +178,15 @@ fn restore_result(
         (Ok(Some(reply)), _) => reply,
         (_, Err(error)) => return Err(error.into()),
         (Err(error), Ok(())) => return Err(error.of_write(None).into()),
-        (Ok(None), Ok(())) => return Err(unknown(Error::Malformed("the server said nothing".to_owned()))),
+        (Ok(None), Ok(())) => return Err(unknown(Error::Malformed("the server sent no reply".to_owned()))),
     };
     let reply =
         SnapshotRestoreResponse::from_bytes(&reply).map_err(|why| unknown(Error::Malformed(why.to_string())))?;
     let text = &reply.result.error_msg;
     // An earlier leader does not begin this error with the words of its class.
-    if Class::of_text(text) == Class::OutcomeUnknown || text.ends_with("whether it was restored is not known") {
+    if Class::of_text(text) == Class::OutcomeUnknown
+        || text.ends_with("it is unknown whether the snapshot was restored")
+    {
         return Err(unknown(Error::System(text.clone())));
     }
     refused(&reply.result).map(|()| reply)
@@ -203,7 +205,7 @@ mod tests {
         let late = || Error::Deadline { sent: true };
         for (reply, sent, exit) in [
             (answer("outcome unknown: the leader was lost after the write was sent"), Ok(()), Exit::OutcomeUnknown),
-            (answer("leadership lost: whether it was restored is not known"), Ok(()), Exit::OutcomeUnknown),
+            (answer("leadership lost: it is unknown whether the snapshot was restored"), Ok(()), Exit::OutcomeUnknown),
             (answer("leadership lost while restoring the snapshot: nothing was changed"), Ok(()), Exit::Failed),
             (Ok(None), Ok(()), Exit::OutcomeUnknown),
             (Err(late()), Ok(()), Exit::OutcomeUnknown),

@@ -102,7 +102,7 @@ fn members_and_who_leads_are_shown() {
     let (exit, out, err) = holdfast(&["server", "members", "--address", &address]);
     assert_eq!((exit, err.as_str()), (Exit::Done, ""));
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(lines[0], ["Name", "ID", "Address", "Status", "Voter", "Leader", "Datacenter", "Build"]);
+    assert_eq!(lines[0], ["Name", "ID", "Address", "Status", "Voter", "Leader", "Datacenter", "Version"]);
     assert_eq!(lines[1], ["hf1.global", IDS[0], ADDRESSES[0], "alive", "yes", "yes", "dc1", "0.1.0"]);
     assert_eq!(lines[2][3..6], ["failed", "yes", "no"]);
     assert_eq!(lines[3][3..6], ["alive", "no", "no"]);
@@ -119,7 +119,7 @@ fn health_says_who_is_not_well_and_fails() {
         let (exit, out, err) = holdfast(&[line[0], line[1], "--address", &address]);
         assert_eq!((exit, err.as_str()), (Exit::Failed, ""));
         let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert!(out.starts_with("Healthy: no, servers that may fail: 0\n\n"), "{out}");
+        assert!(out.starts_with("Healthy: no, failure tolerance: 0\n\n"), "{out}");
         let since = "2023-11-14T22:13:20Z";
         let second = ["hf2.global", ADDRESSES[1], "failed", "no", "no", "yes", "never", "3", "71", since];
         assert_eq!(lines[3], ["hf1.global", ADDRESSES[0], "alive", "yes", "yes", "yes", "0s", "3", "70", since]);
@@ -141,9 +141,9 @@ fn health_says_who_is_not_well_and_fails() {
 fn leadership_is_handed_to_an_id_or_an_address() {
     let address = cluster();
     for (to, text) in [
-        (IDS[1], "It leads now: 10.0.0.2:4647\n"),
-        (ADDRESSES[1], "It leads now: 10.0.0.2:4647\n"),
-        (IDS[0], "It leads already: 10.0.0.1:4647\n"),
+        (IDS[1], "New leader: 10.0.0.2:4647\n"),
+        (ADDRESSES[1], "New leader: 10.0.0.2:4647\n"),
+        (IDS[0], "Already the leader: 10.0.0.1:4647\n"),
     ] {
         let (exit, out, err) = holdfast(&["operator", "raft", "transfer-leadership", to, "--address", &address]);
         assert_eq!((exit, out.as_str(), err.as_str()), (Exit::Done, text, ""));

@@ -113,13 +113,13 @@ fn status_shows_it_all() {
         out,
         "Server   golden (region global, datacenter dc1)\n\
          Leader   127.0.0.1:24647\n\
-         Cluster  1 server: 1 alive; 1 with a vote\n\
+         Cluster  1 server: 1 alive; 1 voting\n\
          Peers    127.0.0.1:24647\n\
          Regions  global west\n\
          Raft     term 2, index 31\n\
          Nodes    3: 1 down, 2 ready\n\
          \n\
-         Name           Address          Status  Voter  Leader  Region  Datacenter  Build\n\
+         Name           Address          Status  Voter  Leader  Region  Datacenter  Version\n\
          golden.global  127.0.0.1:24647  alive   yes    yes     global  dc1         2.0.5\n"
     );
 }
@@ -368,7 +368,7 @@ fn what_a_file_or_a_flag_says_wrongly_is_status_two() {
         (&["var", "put", "p", "--in", &number], "a JSON object of names and values"),
         (&["var", "put", "p", "k=v", "--force", "--check-index", "1"], "--check-index"),
         (&["var", "put", "p", "k=v", "--lock-file", missing], "missing: "),
-        (&["var", "put", "p", "k=v", "--lock-file", &empty], "empty holds no lock's id"),
+        (&["var", "put", "p", "k=v", "--lock-file", &empty], "empty does not contain a lock ID"),
         (&["var", "txn", missing], "missing: "),
         (&["var", "txn", &text_fence], "string, expected an unsigned integer as Fence at line 1"),
         (&["var", "txn", &number], "a list of writes"),

@@ -57,7 +57,7 @@ pub(super) fn read(text: &str) -> Result<Parsed, String> {
             rest = rest.trim_start_matches(|c| c != '\n' && c != '\r');
             continue;
         }
-        let (name, written) = assignment(rest).ok_or_else(|| at(rest, "NAME=VALUE is wanted"))?;
+        let (name, written) = assignment(rest).ok_or_else(|| at(rest, "expected NAME=VALUE"))?;
         let start = written.trim_start_matches(BLANKS);
         let read = if start.starts_with(['\'', '"']) { quoted(start) } else { bare(written) };
         let (value, after) = read.map_err(|why| at(rest, why))?;

@@ -19,7 +19,7 @@ type Changes = BTreeMap<String, Option<String>>;
 /// Runs `var set`.
 pub(super) fn set(context: &Context, out: &mut dyn Write, args: &EditArgs, pairs: &[String]) -> Result<Exit, Failure> {
     if args.path == "-" || args.path.starts_with('@') {
-        return Err(Failure::Usage("a path is wanted first; only \"holdfast var put\" reads a file".to_owned()));
+        return Err(Failure::Usage("expected a path first; only \"holdfast var put\" reads a file".to_owned()));
     }
     let change = |(at, pair): (usize, &String)| item(at + 1, pair).map(|(key, value)| (key, Some(value)));
     edit(context, out, args, &pairs.iter().enumerate().map(change).collect::<Result<_, _>>()?)

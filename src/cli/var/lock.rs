@@ -50,7 +50,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
         output::json(out, &Value::from(reply.locks.iter().map(to_json).collect::<Vec<_>>()))?;
         return Ok(Exit::Done);
     }
-    let head = ["Namespace", "Path", "Owner", "Since", "Until", "Fence"];
+    let head = ["Namespace", "Path", "Owner", "Since", "Expires", "Fence"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(reply.locks.iter().map(|lock| {
         vec![
@@ -82,9 +82,9 @@ fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> 
             ("Held", if lock.held { "yes" } else { "no" }.to_owned()),
             ("Owner", output::or_dash(&lock.owner)),
             ("Since", time(lock.since)),
-            ("Until", time(lock.deadline)),
+            ("Expires", time(lock.deadline)),
             ("Fence", lock.fence.to_string()),
-            ("Waiting", lock.waiters.to_string()),
+            ("Waiters", lock.waiters.to_string()),
         ],
     )?;
     Ok(Exit::Done)

@@ -214,7 +214,7 @@ fn check_size(items: &BTreeMap<String, String>) -> Result<(), Failure> {
 fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
     let Some((key, value)) = pair.split_once('=').filter(|(key, _)| !key.is_empty()) else {
         // The argument may be a secret value, so do not quote it.
-        return Err(Failure::Usage(format!("item {nth} has no name or no \"=\": KEY=VALUE is wanted")));
+        return Err(Failure::Usage(format!("item {nth} has no name or no \"=\": expected KEY=VALUE")));
     };
     let Some(file) = value.strip_prefix('@').or((value == "-").then_some(value)) else {
         return Ok((key.to_owned(), value.to_owned()));
@@ -237,7 +237,7 @@ fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
 fn held_lock(lock_file: Option<&Path>, namespace: &str, path: &str) -> Result<Option<VariableLock>, Failure> {
     // An empty id would write without regard to the lock.
     let wanted = |id: &str, whence: &str| match id.trim() {
-        "" => Err(Failure::Usage(format!("{whence} holds no lock's id"))),
+        "" => Err(Failure::Usage(format!("{whence} does not contain a lock ID"))),
         id => Ok(Some(VariableLock { id: id.to_owned(), ..VariableLock::default() })),
     };
     if let Some(file) = lock_file {
@@ -328,8 +328,8 @@ fn print(out: &mut dyn Write, var: &Variable) -> Result<(), Failure> {
         &[
             ("Namespace", output::clean(&var.namespace)),
             ("Path", output::clean(&var.path)),
-            ("Made", format!("{} (index {})", time(var.create_time), var.create_index)),
-            ("Changed", format!("{} (index {})", time(var.modify_time), var.modify_index)),
+            ("Created", format!("{} (index {})", time(var.create_time), var.create_index)),
+            ("Modified", format!("{} (index {})", time(var.modify_time), var.modify_index)),
         ],
     )?;
     Ok(output::map(out, "Items", var.items.as_ref())?)
@@ -367,7 +367,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, p
         };
         output::json(out, &Value::from(all.iter().map(row).collect::<Vec<_>>()))?;
     } else {
-        let mut rows = vec![["Namespace", "Path", "Index", "Changed"].map(str::to_owned).to_vec()];
+        let mut rows = vec![["Namespace", "Path", "Index", "Modified"].map(str::to_owned).to_vec()];
         rows.extend(all.iter().map(|var| {
             vec![
                 output::clean(&var.namespace),

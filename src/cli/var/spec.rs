@@ -87,7 +87,7 @@ fn of_json(text: &str) -> Result<Spec, String> {
 fn texts(object: &Map<String, Json>, wanted: &str) -> Result<BTreeMap<String, String>, String> {
     let text = |(key, value): (&String, &Json)| match value {
         Json::String(text) => Ok((key.clone(), text.clone())),
-        _ => Err(format!("{key:?} must be a text: {wanted}")),
+        _ => Err(format!("{key:?} must be a string: {wanted}")),
     };
     object.iter().map(text).collect()
 }
@@ -126,7 +126,7 @@ fn item_of(item: &Item) -> Result<(String, String), String> {
     match (item.keys.as_slice(), &item.value) {
         ([name], Value::Text(text)) => Ok((name.clone(), text.clone())),
         ([name], Value::Bool(value)) => Ok((name.clone(), value.to_string())),
-        (names, _) => Err(format!("the item {:?} must be a text", names.join(" "))),
+        (names, _) => Err(format!("the item {:?} must be a string", names.join(" "))),
     }
 }
 
@@ -219,15 +219,15 @@ mod tests {
             ("", "the input is empty"),
             ("path=/s3cret\n", "see --env"),
             (" \r\n# s3cret\n", "the input is empty"),
-            (r#"{"a": 5}"#, "\"a\" must be a text"),
+            (r#"{"a": 5}"#, "\"a\" must be a string"),
             (r#"{"a": "s3cret"#, "line 1"),
             ("{\"a\": \"s3cret\",\n}", "trailing comma at line 2"),
             ("// of the database\n{\"a\": \"s3cret\"}", "JSON has no comments"),
-            (r#"{"Items":{"a":["s3cret"]}}"#, "\"a\" must be a text"),
+            (r#"{"Items":{"a":["s3cret"]}}"#, "\"a\" must be a string"),
             (r#"{"Items":{},"Itmes":{"a":"s3cret"}}"#, "\"Itmes\" is unknown"),
             (r#"{"Items":{},"ModifyIndex":"7"}"#, "ModifyIndex must have another type"),
             ("path = \"a\"\nitmes {\n  a = \"s3cret\"\n}", "line 2: \"itmes\" is unknown"),
-            ("items {\n  a = [\"s3cret\"]\n}", "line 1: the item \"a\" must be a text"),
+            ("items {\n  a = [\"s3cret\"]\n}", "line 1: the item \"a\" must be a string"),
             ("items \"x\" { a = \"s3cret\" }", "no label"),
         ] {
             let why = read(text).expect_err(text);

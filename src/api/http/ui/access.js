@@ -17,8 +17,8 @@ export function access({ root, parts: [kind, ...rest], signal }) {
 	root.append(h('h1', null, 'Access'), body);
 	if (session.acl) refuse(body)(new Error('Tokens and policies are shown to those who have a token.'));
 	else {
-		body.append('ACLs are disabled: everyone who reaches the servers may do everything. To ask for tokens, set acl.enabled in holdfastd.toml ',
-			'on each server and restart them. Then make the first token: ', command('holdfast acl bootstrap'));
+		body.append('ACLs are disabled: everyone who reaches the servers may do everything. To require tokens, set acl.enabled in holdfastd.toml ',
+			'on each server and restart them. Then create the first token: ', command('holdfast acl bootstrap'));
 	}
 	return 'Access';
 }
@@ -52,11 +52,11 @@ function lists(root, signal) {
 
 	if (session.isManager) {
 		part('Tokens', h('button', { onclick: () => newToken(names) }, 'New token …'), '/v1/acl/tokens',
-			['Name', 'Type', 'Grants', ['Made', 'num wide'], ['Expires', 'num'], ['Accessor ID', 'wide mono']],
+			['Name', 'Type', 'Grants', ['Created', 'num wide'], ['Expires', 'num'], ['Accessor ID', 'wide mono']],
 			one => {
 				const ends = time(one.ExpirationTime);
 				return [
-					h('a', { href: `/ui/access/token/${one.AccessorID}`}, one.Name || 'without a name'),
+					h('a', { href: `/ui/access/token/${one.AccessorID}`}, one.Name || '(unnamed)'),
 					one.Type, grants(one), clock(time(one.CreateTime)),
 					!ends ? 'never' : ends > serverNow() ? `in ${span(ends - serverNow())}` : 'expired', one.AccessorID.slice(0, 8),
 				];
@@ -106,9 +106,9 @@ function token(root, id, signal) {
 	root.append(crumbs('/ui/access', 'Access'), title, body);
 	get(`/v1/acl/token/${encodeURIComponent(id)}`, { signal }).then(one => {
 		const ends = time(one.ExpirationTime);
-		title.textContent = one.Name || 'Token without a name';
+		title.textContent = one.Name || 'Unnamed token';
 		body.replaceChildren(
-			facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Made', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
+			facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Created', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
 				['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]),
 			check(one.SecretID, signal),
 			session.isManager ? h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …') : '');
@@ -163,7 +163,7 @@ function policyEditor(box, base) {
 		}
 		index = written;
 		if (isNew) goTo('/ui/access');
-		else said.textContent = 'Saved. It counts from now on.';
+		else said.textContent = 'Saved.';
 	}
 
 	/** Shows the version on the server. Saving stays refused until the user has chosen between the two. */

@@ -11,7 +11,7 @@ export const link = Object.assign(new EventTarget(), { fault: '', since: 0 });
 
 const LEADERLESS = 'The servers have no leader.';
 const SILENT = 'The server does not answer.';
-const UNSURE = 'The change may have been made: look before you repeat it.';
+const UNSURE = 'The change may have been made: check before you retry.';
 
 /** The longest wait for the head of a response, beyond the wait of a blocking query. */
 const TIMEOUT_MS = 60000;
@@ -85,7 +85,7 @@ export async function call(method, path, options = {}) {
 		const leaderless = status >= 500 && /no cluster leader|not ready to serve|no leader|not the leader/i.test(text);
 		report(leaderless ? LEADERLESS : status === 502 ? SILENT : '', path);
 		const message = status === 403 ? refusal(method, path, options.secret || token)
-			: status === 404 ? 'There is nothing of this name. It may have been removed.'
+			: status === 404 ? 'Not found. It may have been removed.'
 				: data?.Code === 'outcome_unknown' ? `The leader was lost before it answered. ${UNSURE}`
 					: leaderless ? `${LEADERLESS} Nothing was changed.`
 						: `The server answered: ${data?.Error ?? (text || `status ${status}`)}`;

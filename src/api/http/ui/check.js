@@ -24,7 +24,7 @@ const DEEDS = [
 async function judge([method, address, body], options) {
 	try {
 		const { status } = await call(method, address, { ...options, body, accept: [403, 404, 409] });
-		return status === 403 ? ['bad', 'refused'] : ['good', 'permitted'];
+		return status === 403 ? ['bad', 'denied'] : ['good', 'permitted'];
 	} catch (error) {
 		// An unknown node is a 500, as in Nomad.
 		return error.status === 500 && error.message.endsWith('node not found') ? ['good', 'permitted'] : ['warn', 'unknown', error.message];
@@ -34,7 +34,7 @@ async function judge([method, address, body], options) {
 /** A form that asks, for the token with this secret. */
 export function check(secret, signal) {
 	const path = h('input', { value: 'app/db', required: true, pattern: '[A-Za-z0-9_~\\/\\-]+' });
-	const list = table('What the token may do', ['To do', 'Verdict', ['Right', 'mono']]);
+	const list = table('Permissions of the token', ['Action', 'Result', ['Permission', 'mono']]);
 	list.el.hidden = true;
 
 	async function send() {
@@ -44,7 +44,7 @@ export function check(secret, signal) {
 		list.show(found, one => one[1], ([text, right, [kind, verdict, reason]]) => [text, [mark(kind, verdict), reason && h('small', { class: 'quiet' }, ` ${reason}`)], right]);
 	}
 
-	return h('section', { class: 'check-token' }, h('h2', null, 'What it may do'),
+	return h('section', { class: 'check-token' }, h('h2', null, 'Permissions'),
 		h('p', { class: 'quiet' }, 'The server is asked with this token. Nothing is changed; the audit log shows the requests.'),
 		form(send, h('div', { class: 'row' }, h('label', null, 'For the variable ', path, ` in the namespace ${session.namespace}`), h('button', { type: 'submit' }, 'Check')), list.el));
 }

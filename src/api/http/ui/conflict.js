@@ -12,7 +12,7 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 	const names = [...new Set([...Object.keys(mine), ...Object.keys(there)])].sort();
 	const picks = new Map();
 
-	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'not there') : h('pre', null, value));
+	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', null, value));
 
 	function side(name, items, who, checked) {
 		const radio = h('input', { type: 'radio', name, checked, 'aria-label': `${name}: ${who}` });
@@ -38,7 +38,7 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 
 	return form(send, h('h1', null, theirs ? 'Two versions' : 'It was removed'),
 		h('p', null, `Somebody else has ${theirs ? 'written' : 'removed'} ${path} since you read it. `,
-			theirs ? 'Nothing of yours is saved yet. Choose what to keep.' : 'Saving makes it again.'),
+			theirs ? 'Nothing of yours is saved yet. Choose what to keep.' : 'Saving creates it again.'),
 		h('div', { class: 'scroll conflict' }, h('table', { class: 'items', 'aria-label': 'Both versions' },
 			h('thead', null, h('tr', null, h('th', { scope: 'col' }, 'Item'), all('Yours', mine), all('On the server', there))), h('tbody', null, body))),
 		h('div', { class: 'row' }, submit('Save this choice'), h('button', { onclick: back }, 'Edit again')));

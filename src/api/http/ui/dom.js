@@ -173,4 +173,4 @@ export function goTo(href, replace, namespace) {
 }
 
 /** The way back to the list that a thing is in. */
-export const crumbs = (href, text, kind = '') => h('nav', { class: `crumbs ${kind}`, 'aria-label': 'Way back' }, h('a', { href }, text));
+export const crumbs = (href, text, kind = '') => h('nav', { class: `crumbs ${kind}`, 'aria-label': 'Breadcrumb' }, h('a', { href }, text));

@@ -42,7 +42,7 @@ export function events({ root, signal }) {
 	let timer = 0;
 	let opener = null;
 	let stop = new AbortController();
-	const text = h('input', { type: 'search', placeholder: 'Name, path or what happened', 'aria-label': 'Search events', oninput: draw });
+	const text = h('input', { type: 'search', placeholder: 'Name, path or event', 'aria-label': 'Search events', oninput: draw });
 	const choice = h('select', { 'aria-label': 'Topic', onchange: () => { topic = choice.value; begin(); } }, TOPICS.map(([value, title]) => h('option', { value, selected: value === topic }, title)));
 	const held = h('button', { 'aria-pressed': 'false', onclick: () => { held.ariaPressed = !isHeld(); flush(); } }, 'Pause');
 	const isHeld = () => held.ariaPressed === 'true';
@@ -51,9 +51,9 @@ export function events({ root, signal }) {
 	const drawer = h('section', { class: 'drawer', hidden: true, 'aria-label': 'One event', onkeydown: event => event.key === 'Escape' && close() }, h('button', { onclick: close }, 'Close'), whole);
 	const list = virtual({
 		label: 'Events, the newest first',
-		heads: [['Time', 'e-time'], ['What', 'e-what'], ['Name', 'e-name'], ['Details', 'e-more quiet'], ['Index', 'e-index']],
+		heads: [['Time', 'e-time'], ['Event', 'e-what'], ['Name', 'e-name'], ['Details', 'e-more quiet'], ['Index', 'e-index']],
 		keyOf: one => one.id,
-		cells: one => [clock(one.at), one.what, one.href ? h('a', { href: one.href }, one.name || 'without a name') : one.name, one.more,
+		cells: one => [clock(one.at), one.what, one.href ? h('a', { href: one.href }, one.name || '(unnamed)') : one.name, one.more,
 			h('button', { class: 'plain', 'aria-label': `Show event ${one.event.Index}`, onclick: () => reveal(one) }, one.event.Index)],
 	});
 	const body = h('div', { class: 'fill' }, list.el);
@@ -74,7 +74,7 @@ export function events({ root, signal }) {
 	function draw() {
 		const match = matching(all, text.value);
 		found.textContent = `${count(match.length)} shown${waiting.length ? `, ${count(waiting.length)} waiting` : ''}`;
-		list.show(match, all.length ? 'No event fits.' : 'Nothing has happened yet. Events appear here as they happen.');
+		list.show(match, all.length ? 'No matching events.' : 'No events yet. Events appear here as they happen.');
 	}
 
 	function flush() {
@@ -106,7 +106,7 @@ export function events({ root, signal }) {
 				index,
 				onLines(lines) {
 					for (const { Index, Events = [], Gap } of lines) {
-						if (Gap) waiting.push({ id: serial += 1, event: { Index, Gap }, at: null, what: 'Left out', name: `Events ${Gap.From} to ${Gap.To}`, more: 'the server no longer has them', text: 'left out' });
+						if (Gap) waiting.push({ id: serial += 1, event: { Index, Gap }, at: null, what: 'Gap', name: `Events ${Gap.From} to ${Gap.To}`, more: 'the server no longer has them', text: 'gap' });
 						// An event does not say when it happened: for those of before, what it is about may.
 						for (const event of Events) waiting.push(entry(event, Index > newest ? Date.now() : null));
 						index = Math.max(index, Index + 1);

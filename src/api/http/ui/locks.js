@@ -6,7 +6,7 @@ import { refuse, session, spaced } from './session.js';
 import { clock, duration, plural, span, time } from './words.js';
 
 export function locks({ root, signal }) {
-	const list = table('Locks', ['Path', 'Holder', ['Since', 'num'], ['Time left', 'num'], ['Fence', 'num'], ['Waiting', 'num'], ['', 'end']]);
+	const list = table('Locks', ['Path', 'Holder', ['Since', 'num'], ['Time left', 'num'], ['Fence', 'num'], ['Waiters', 'num'], ['', 'end']]);
 	const summary = h('p', { class: 'found', role: 'status' });
 	const body = h('div', null, list.el);
 	let held = [];
@@ -15,7 +15,7 @@ export function locks({ root, signal }) {
 
 	const release = one => ask({
 		title: `Break the lock ${one.Path}?`, danger: true, action: 'Break the lock',
-		text: `${one.Owner || 'The holder'} is not asked, and may go on as if it still held the lock. What checks the fence refuses its writes once somebody else has the lock.`,
+		text: `${one.Owner || 'The holder'} is not asked, and may go on as if it still held the lock. Writes that check the fence are refused once another client has the lock.`,
 		async send() {
 			const api = spaced(`/v1/holdfast/lock/${one.Path}`);
 			if ((await get(api)).Fence !== one.Fence) throw new Error('The lock has another holder by now, so it was not broken. Look at it again first.');
@@ -25,10 +25,10 @@ export function locks({ root, signal }) {
 
 	const cells = one => [
 		h('a', { href: `/ui/variables/var/${one.Path}`}, one.Path),
-		one.Held ? one.Owner || 'gave no name' : mark('warn', 'expired, free after its delay'),
+		one.Held ? one.Owner || '(unnamed)' : mark('warn', 'expired, free after its delay'),
 		clock(time(one.Since)),
 		[h('span', { class: 'meter' }, h('i')), h('span')],
-		one.Fence, one.Waiters || 'nobody',
+		one.Fence, one.Waiters,
 		h('button', { 'aria-label': `Break the lock ${one.Path}`, onclick: () => release(one) }, 'Break …'),
 	];
 

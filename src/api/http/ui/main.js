@@ -73,7 +73,7 @@ function show(isFirst) {
 function signedOut({ root }) {
 	const box = h('div');
 	root.append(h('h1', null, 'holdfast'), box);
-	refuse(box)(new Error('The servers ask for a token. Without one they show nothing.'));
+	refuse(box)(new Error('The servers require a token.'));
 	return 'Sign in';
 }
 
@@ -97,7 +97,7 @@ const state = byId('link');
 function drawLink() {
 	state.className = link.fault ? 'mark bad' : 'mark good';
 	state.textContent = link.fault ? 'Not connected' : 'Live';
-	notice.replaceChildren(link.fault && h('p', null, `${link.fault} What you see is from ${clock(link.since)}. The page goes on by itself.`));
+	notice.replaceChildren(link.fault && h('p', null, `${link.fault} The data shown is from ${clock(link.since)}. Reconnecting automatically.`));
 }
 link.addEventListener('change', drawLink);
 drawLink();

@@ -29,7 +29,7 @@ export function node({ root, parts: [id], signal }) {
 		return ask({
 			title: `Drain ${one.Name}?`,
 			text: 'The node takes no new work, and what runs on it is to move away.',
-			body: field('Time for that, such as 30m or 1h', deadline),
+			body: field('Deadline, such as 30m or 1h', deadline),
 			action: 'Drain',
 			send: () => call('PUT', `${api}/drain`, { body: { DrainSpec: { Deadline: Math.round(duration(deadline.value) * 1e6) } } }),
 		});
@@ -39,8 +39,8 @@ export function node({ root, parts: [id], signal }) {
 		const eligible = one.SchedulingEligibility !== 'ineligible';
 		const button = (text, onclick) => h('button', { onclick }, text);
 		return [
-			one.Drain ? button('Stop the drain', () => put('drain', { DrainSpec: null, MarkEligible: true })) : button('Drain …', () => drain(one)),
-			!one.Drain && button(eligible ? 'Make not eligible' : 'Make eligible', () => put('eligibility', { Eligibility: eligible ? 'ineligible' : 'eligible' })),
+			one.Drain ? button('Cancel drain', () => put('drain', { DrainSpec: null, MarkEligible: true })) : button('Drain …', () => drain(one)),
+			!one.Drain && button(eligible ? 'Mark ineligible' : 'Mark eligible', () => put('eligibility', { Eligibility: eligible ? 'ineligible' : 'eligible' })),
 		];
 	}
 
@@ -74,7 +74,7 @@ function details(one, heard) {
 		['Pool', one.NodePool],
 		['Datacenter', one.Datacenter],
 		['ID', [one.ID.slice(0, 8), copier(one.ID, 'Copy the ID')]],
-		one.Drain && ['Drain ends', deadline ? clock(deadline) : 'when all has moved'],
+		one.Drain && ['Drain deadline', deadline ? clock(deadline) : 'none'],
 		one.LastDrain && ['Last drain', `${one.LastDrain.Status}, ${clock(time(one.LastDrain.UpdatedAt))}`],
 	].filter(Boolean);
 	const events = [...one.Events ?? []].reverse();
@@ -83,7 +83,7 @@ function details(one, heard) {
 		h('div', { class: 'columns' },
 			h('section', null, h('h2', null, 'Attributes'), pairs(one.Attributes)),
 			h('section', null, h('h2', null, 'Metadata'), pairs(one.Meta),
-				h('h2', null, 'What happened'),
+				h('h2', null, 'Events'),
 				h('ol', { class: 'log' }, events.map(event => h('li', null, h('time', null, clock(time(event.Timestamp))), ' ', event.Message, event.Subsystem !== 'Cluster' && h('span', { class: 'quiet' }, ` ${event.Subsystem}`)))))),
 		h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast node status ${one.ID}`)),
 	];

@@ -13,7 +13,7 @@ const STATES = {
 	up: ['Up', one => one.Status === 'ready'],
 	down: ['Down', one => one.Status !== 'ready'],
 	draining: ['Draining', one => one.Drain],
-	ineligible: ['Not eligible', one => one.SchedulingEligibility === 'ineligible'],
+	ineligible: ['Ineligible', one => one.SchedulingEligibility === 'ineligible'],
 };
 
 // What was looked for and found stays while one looks at a node.
@@ -30,7 +30,7 @@ function entry(node) {
 export function stateOf(node) {
 	if (node.Status !== 'ready') return ['bad', node.Status || 'unknown'];
 	if (node.Drain) return ['warn', 'draining'];
-	return node.SchedulingEligibility === 'ineligible' ? ['warn', 'not eligible'] : ['good', 'up'];
+	return node.SchedulingEligibility === 'ineligible' ? ['warn', 'ineligible'] : ['good', 'up'];
 }
 
 export function nodes({ root, query, signal }) {
@@ -70,7 +70,7 @@ export function nodes({ root, query, signal }) {
 		});
 		const fitting = match.filter(STATES[state][1]);
 		found.textContent = loaded ? `${count(fitting.length)} of ${plural(kept.sorted.length, 'node')}` : 'Loading …';
-		const why = !loaded ? '' : kept.sorted.length ? 'No node fits.' : 'No nodes yet. A node appears here when its agent registers with a server.';
+		const why = !loaded ? '' : kept.sorted.length ? 'No matching nodes.' : 'No nodes yet. A node appears here when its agent registers with a server.';
 		list.show(fitting, why);
 	}
 

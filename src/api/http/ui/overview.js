@@ -16,21 +16,21 @@ const NEVER_MS = 9e12;
 export function overview({ root, signal }) {
 	const { relay } = session;
 	// A relay has no log and no nodes of its own.
-	const plots = relay ? [plot('Requests', [['requests', 'a second']])] : [
-		plot('Requests', [['requests', 'a second']]),
-		plot('Writes', [['writes', 'a second']]),
+	const plots = relay ? [plot('Requests', [['requests', 'per second']])] : [
+		plot('Requests', [['requests', 'per second']]),
+		plot('Writes', [['writes', 'per second']]),
 		plot('Latency, ms', [['write', 'writes'], ['read', 'reads', 'two']]),
 		plot('Nodes', [['up', 'up'], ['down', 'down', 'down']]),
 	];
-	const verdict = h('h1', { class: 'verdict' }, 'Looking …');
+	const verdict = h('h1', { class: 'verdict' }, 'Loading …');
 	const summary = h('p', { class: 'summary' });
-	const list = h('ul', { class: 'problems', 'aria-label': 'What is wrong' });
-	const view = table('Servers', ['Server', 'Role', 'Health', ['Behind', 'num'], ['Last contact', 'num'], ['Disk free', 'num wide'], ['Version', 'wide'], ['Stable for', 'num wide']]);
+	const list = h('ul', { class: 'problems', 'aria-label': 'Problems' });
+	const view = table('Servers', ['Server', 'Role', 'Health', ['Lag', 'num'], ['Last contact', 'num'], ['Disk free', 'num wide'], ['Version', 'wide'], ['Stable for', 'num wide']]);
 	const note = h('p', { class: 'quiet' });
 	const own = h('div');
 	root.append(
 		h('section', null, verdict, summary, list),
-		h('section', { class: 'plots', 'aria-label': 'The last minutes' }, plots.map(one => one.el)),
+		h('section', { class: 'plots', 'aria-label': 'Recent activity' }, plots.map(one => one.el)),
 		h('section', null, h('h2', null, 'Servers'), view.el, note),
 		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), own));
 
@@ -51,17 +51,17 @@ export function overview({ root, signal }) {
 		// A server that may not report on the others reports on itself.
 		const reports = known.reports?.Servers ?? (known.own && !relay ? [known.own] : []);
 		const found = problems({ ...known, own: relay && known.own, reports, members, relay, servers, reading, before, now });
-		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'thing needs', 'things need')} attention`]
+		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
 			: link.fault ? ['bad', link.fault]
-				: health === undefined || known.own === undefined ? ['', 'Looking …']
-					: health?.Healthy && known.own ? ['good', 'All is well'] : ['', 'The health of the cluster is unknown'];
+				: health === undefined || known.own === undefined ? ['', 'Loading …']
+					: health?.Healthy && known.own ? ['good', 'Healthy'] : ['', 'The health of the cluster is unknown'];
 		if (verdict.textContent !== said) verdict.textContent = said;
 		verdict.className = `verdict ${level}`;
 		const up = metrics.samples.at(-1)?.up;
 		const number = health?.Servers.length;
 		summary.textContent = [
 			relay && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
-			number === 1 ? 'One server: if it fails, nothing answers.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
+			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
 			health === null && known.own?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
 		].filter(Boolean).join(' ');
@@ -85,9 +85,9 @@ export function overview({ root, signal }) {
 			return {
 				name: one.Name,
 				address: one.Address,
-				role: isLeader ? 'leader' : one.Voter === undefined ? UNKNOWN : one.Voter ? 'follower' : 'no vote',
-				health: !isAlive ? ['bad', one.SerfStatus] : one.Healthy === undefined ? ['', 'alive, health unknown'] : one.Healthy ? ['good', 'healthy'] : ['warn', 'not healthy'],
-				behind: isLeader ? '–' : !one.LastIndex ? UNKNOWN : one.LastIndex < newest ? plural(newest - one.LastIndex, 'entry', 'entries') : isAlive ? 'nothing' : UNKNOWN,
+				role: isLeader ? 'leader' : one.Voter === undefined ? UNKNOWN : one.Voter ? 'follower' : 'non-voter',
+				health: !isAlive ? ['bad', one.SerfStatus] : one.Healthy === undefined ? ['', 'alive, health unknown'] : one.Healthy ? ['good', 'healthy'] : ['warn', 'unhealthy'],
+				behind: isLeader ? '–' : !one.LastIndex ? UNKNOWN : one.LastIndex < newest ? plural(newest - one.LastIndex, 'entry', 'entries') : isAlive ? 'none' : UNKNOWN,
 				contact: isLeader ? '–' : contact === null ? UNKNOWN : contact > NEVER_MS ? 'never' : contact < 1000 ? `${Math.round(contact)} ms` : span(contact),
 				disk: one.FreeBytes && isAlive ? size(one.FreeBytes) : UNKNOWN,
 				version: known.seen?.Members.find(each => each.Name === one.Name)?.Tags.holdfast || UNKNOWN,
@@ -95,7 +95,7 @@ export function overview({ root, signal }) {
 			};
 		}).sort((a, b) => (a.name < b.name ? -1 : 1));
 		view.show(items, one => one.name, one => [
-			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === `${known.seen?.ServerName}.${known.seen?.ServerRegion}` && h('span', { class: 'tag' }, 'this one'), h('small', { class: 'quiet' }, one.address)],
+			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === `${known.seen?.ServerName}.${known.seen?.ServerRegion}` && h('span', { class: 'tag' }, 'this server'), h('small', { class: 'quiet' }, one.address)],
 			one.role === 'leader' ? h('strong', null, 'leader') : one.role,
 			mark(...one.health), one.behind, one.contact, one.disk, one.version, one.since,
 		]);
@@ -106,7 +106,7 @@ export function overview({ root, signal }) {
 		// Callers wait for a lock at the leader.
 		const waiters = reading.value('raft.leader') ? value('locks.waiters') : known.waiters ? count(known.waiters.reduce((sum, one) => sum + one.Waiters, 0)) : UNKNOWN;
 		const items = relay ? [
-			['Connections', value('connections')], ['Nodes behind it', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
+			['Connections', value('connections')], ['Nodes', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
 		] : [
 			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', waiters],
 			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers'), '/ui/events'],

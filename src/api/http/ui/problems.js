@@ -7,13 +7,13 @@ const LOG = 'journalctl -u holdfastd';
 
 // Metrics of the asked server that are no good when they grow, or when they are above a number.
 const GROWING = [
-	[['handler.overload'], 'This server refuses calls: more come than it can serve.', 'More processors help, or fewer large reads.', 'holdfast doctor'],
+	[['handler.overload'], 'This server is overloaded and refuses calls.', 'Add CPUs, or make fewer large reads.', 'holdfast doctor'],
 	[['http.reject_conn', 'rpc.reject_conn'], 'This server refuses connections: a client has too many.', 'The log names the client and the option.', LOG],
 	[['log.lost'], 'This server loses lines of its log.', 'Nothing reads its standard error.', 'holdfast doctor'],
 ];
 const ABOVE = [
 	['backup.damaged', 0, 'warn', 'A backup is damaged.', 'The log names it. Its disk may be failing.', LOG],
-	['namespace.fullest', 0.9, 'warn', 'A namespace has little room left for variables.', 'When it is full it takes no new ones.', 'holdfast var list'],
+	['namespace.fullest', 0.9, 'warn', 'A namespace is close to its variable quota.', 'Once it is full, new variables are refused.', 'holdfast var list'],
 ];
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
@@ -31,11 +31,11 @@ export function problems({ relay, own, reports, health, servers, members, readin
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');
 		const behind = Math.max(...servers.map(each => each.LastIndex)) - one.LastIndex;
-		if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Look at it on its own machine.', 'systemctl status holdfastd');
+		if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Check it on its machine.', 'systemctl status holdfastd');
 		else if (one.Healthy === false && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
 		else if (one.FreeBytes && one.FreeBytes < 2 * one.MinFreeBytes) say('warn', `Server ${name} has ${size(one.FreeBytes)} of disk left.`, `Below ${size(one.MinFreeBytes)} it refuses writes.`, 'df -h');
 	}
-	if (health?.FailureTolerance === 0 && health.Voters.length > 1) say('warn', 'No further server may fail, or nothing can be written.', 'Bring back the server that is missing, or replace it: holdfast-cluster(7).', 'holdfast server health');
+	if (health?.FailureTolerance === 0 && health.Voters.length > 1) say('warn', 'One more server failure would stop all writes.', 'Bring back the server that is missing, or replace it: holdfast-cluster(7).', 'holdfast server health');
 	const versions = new Set(members?.filter(one => one.Status === 'alive').map(one => one.Tags.holdfast));
 	if (versions.size > 1) say('warn', `The servers run different versions: ${[...versions].sort().join(', ')}.`, 'Finish the upgrade.', 'holdfast server members');
 
@@ -50,10 +50,10 @@ export function problems({ relay, own, reports, health, servers, members, readin
 	if (down?.length) {
 		const names = down.slice(0, 3).map(node => node.Name || node.ID).join(', ');
 		say('warn', down.length === 1 ? `Node ${names} is down.` : `${count(down.length)}${isMany ? ' or more' : ''} nodes are down: ${names}${down.length > 3 ? ' …' : ''}`,
-			'The servers heard no heartbeat in time.', 'holdfast node list', '/ui/clients?state=down');
+			'The servers received no heartbeat in time.', 'holdfast node list', '/ui/clients?state=down');
 	} else if (!down && !relay && reading?.nodesDown()) {
 		// Without the right to list nodes, the metrics still tell their number.
-		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, 'The servers heard no heartbeat in time.', 'holdfast node list');
+		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, 'The servers received no heartbeat in time.', 'holdfast node list');
 	}
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));
 }

@@ -23,5 +23,5 @@ export function refusal(method, path, hasToken) {
 	const [, , right] = RIGHTS.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start)) ?? [];
 	const [, name] = path.match(/^\/v1\/(?:holdfast\/lock|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
-	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the right ${right ?? 'to it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.`;
+	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.`;
 }

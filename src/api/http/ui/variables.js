@@ -38,7 +38,7 @@ export function variables({ root, parts: [kind, ...rest], signal }) {
 			await pause(150, turn);
 			const query = new URLSearchParams({ filter: `Path contains ${JSON.stringify(wanted)}`, per_page: 200 });
 			const { data, next } = await call('GET', spaced(`/v1/vars?${query}`), { signal: turn });
-			found.replaceChildren(h('p', { class: 'quiet' }, data.length ? `${data.length}${next ? ' or more' : ''} found` : 'No path has this text.'),
+			found.replaceChildren(h('p', { class: 'quiet' }, data.length ? `${data.length}${next ? ' or more' : ''} found` : 'No matching paths.'),
 				h('ul', { class: 'tree' }, data.map(one => h('li', null, h('a', { href: `/ui/variables/var/${one.Path}` }, one.Path)))));
 		} catch (error) {
 			refuse(found, turn)(error);
@@ -137,7 +137,7 @@ function viewer(box, path, signal) {
 		const index = now.ModifyIndex;
 		const done = await ask({
 			title: `Delete ${path}?`, danger: true, action: 'Delete',
-			text: 'Its items are gone for good. If somebody has changed it since you read it, it stays.',
+			text: 'Its items are deleted permanently. If somebody has changed it since you read it, it stays.',
 			async send() {
 				const { status } = await call('DELETE', varPath(path, index), { accept: [409] });
 				if (status !== 409) return;

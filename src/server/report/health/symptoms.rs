@@ -217,7 +217,7 @@ impl Observations {
             let (why, remedy) = match lacks_secret {
                 true => (
                     ", which does not have the cluster's secret",
-                    "put the output of \"holdfast operator secret show\" on a member into cluster.secret_file",
+                    "put the output of \"holdfast operator secret show DATA_DIR\" on a member into cluster.secret_file",
                 ),
                 false => ("", "see the log for the reason, and check cluster.join and the data directory"),
             };

@@ -82,7 +82,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the state of {{ $labels.instance }} differs from the others'"
-          description: "It serves nothing any more. Keep its data folder for a report, then give it an empty one: holdfastd(8)."
+          description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfastd(8)."
 
       - alert: HoldfastNoWrites
         expr: holdfast_disk_writes_refused == 1 and on (job, instance) holdfast_raft_is_leader == 1
@@ -98,7 +98,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses writes: {{ $value | humanize1024 }}B free"
-          description: "The disk of its data folder has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
+          description: "The disk of its data directory has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
 
       - alert: HoldfastDiskFills
         expr: holdfast_disk_free_bytes < 2 * holdfast_disk_min_free_bytes
@@ -106,7 +106,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free"
-          description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data folder, remove other files or delete variables."
+          description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data directory, remove other files or delete variables."
 
       - alert: HoldfastFollowerBehind
         expr: max by (job) (holdfast_raft_applied_index) - on (job) group_right () holdfast_raft_applied_index > 10000

@@ -127,7 +127,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf2 }
             exp_annotations:
               summary: "hf2 refuses writes: 48MiB free"
-              description: "The disk of its data folder has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
+              description: "The disk of its data directory has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
       - { eval_time: 5m, alertname: HoldfastNoWrites, exp_alerts: [] }
       - eval_time: 15m
         alertname: HoldfastNoWrites
@@ -142,7 +142,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf2 }
             exp_annotations:
               summary: "hf2 has 48MiB free"
-              description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data folder, remove other files or delete variables."
+              description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data directory, remove other files or delete variables."
 
   - name: a certificate with a day left, connections refused, elections, a panic
     interval: 30s
@@ -270,7 +270,7 @@ tests:
           - exp_labels: { severity: critical, job: holdfast, instance: hf1 }
             exp_annotations:
               summary: "the state of hf1 differs from the others'"
-              description: "It serves nothing any more. Keep its data folder for a report, then give it an empty one: holdfastd(8)."
+              description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfastd(8)."
 
   - name: a certificate of 24 hours is fresh
     interval: 30s

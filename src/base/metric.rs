@@ -179,15 +179,15 @@ metrics! {
     BackupTaken: Counter "holdfast.backup.taken" "holdfast_backups_taken_total" None,
         "Backups taken, read back from disk and found good.";
     BackupFailed: Counter "holdfast.backup.failed" "holdfast_backup_failures_total" None,
-        "Times that a backup could not be taken, or the folder of backups could not be looked through.";
+        "Times that a backup could not be taken, or the directory of backups could not be looked through.";
     BackupAge: Gauge "holdfast.backup.age" "holdfast_backup_age_seconds" None,
         "Seconds by the calendar since the newest good backup was taken; 0 without one, and on any but the leader.";
     BackupSize: Gauge "holdfast.backup.size" "holdfast_backup_size_bytes" None,
         "Size of that backup, bytes; 0 without one, and on any but the leader.";
     BackupKept: Gauge "holdfast.backup.kept" "holdfast_backups" None,
-        "Good backups in the folder, as they were last read back; 0 on any but the leader.";
+        "Good backups in the directory, as they were last read back; 0 on any but the leader.";
     BackupDamaged: Gauge "holdfast.backup.damaged" "holdfast_backups_damaged" None,
-        "Damaged backups in the folder, as they were last read back; 0 on any but the leader.";
+        "Damaged backups in the directory, as they were last read back; 0 on any but the leader.";
     Connections: Gauge "holdfast.connections" "holdfast_connections" Some("protocol"),
         "Open connections by what they speak.";
     Streams: Gauge "holdfast.streams" "holdfast_streams" None,
@@ -239,7 +239,7 @@ metrics! {
     RaftTerm: Gauge "holdfast.raft.term" "holdfast_raft_term" None,
         "The term.";
     DiskFree: Gauge "holdfast.disk.free" "holdfast_disk_free_bytes" None,
-        "Bytes free on the disk of the data folder, as they were last looked at.";
+        "Bytes free on the disk of the data directory, as they were last looked at.";
     DiskFloor: Gauge "holdfast.disk.min_free" "holdfast_disk_min_free_bytes" None,
         "With fewer bytes free this server refuses writes: cluster.min_free_space plus the size of a snapshot.";
     WritesRefused: Gauge "holdfast.disk.writes_refused" "holdfast_disk_writes_refused" None,

@@ -15,7 +15,7 @@ use holdfast::edge::signals::Signals;
 #[derive(Parser, Debug)]
 #[command(name = "holdfastd", disable_version_flag = true)]
 struct Args {
-    /// Run a single server on loopback, with its data in a temporary folder
+    /// Run a single server on loopback, with its data in a temporary directory
     #[arg(long)]
     dev: bool,
     /// Read the configuration from FILE

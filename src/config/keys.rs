@@ -48,7 +48,7 @@ pub const KEYS: &[Key] = &[
         "data_dir",
         Kind::Path,
         "none; needed unless --dev is given",
-        "The folder of the log, the snapshots and the signing keys",
+        "The directory of the log, the snapshots and the signing keys",
     ),
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
@@ -317,7 +317,7 @@ pub const KEYS: &[Key] = &[
         "How often the leader takes a backup, at least 1s; 0s for never",
     ),
     key("backup.keep", Kind::Count(1, 1000), "7", "How many good backups are kept"),
-    unset("backup.dir", Kind::Path, "the folder backups in data_dir", "Where backups are kept"),
+    unset("backup.dir", Kind::Path, "the directory backups in data_dir", "Where backups are kept"),
 ];
 
 /// The key of that dotted name; any name fits a last part of `*`.

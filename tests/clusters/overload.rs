@@ -284,7 +284,7 @@ fn a_leader_without_room_costs_no_write_and_is_named() {
     assert!(told.out.contains(" bytes free and needs 167"), "{told:?}");
     cluster.daemon(short).until_metric("holdfast.disk.writes_refused", 1.0);
     assert!(cluster.daemon(short).metric("holdfast.disk.free") < 16.0 * MIB as f64);
-    cluster.daemon(short).log.until("writes are refused: the disk of the data folder of");
+    cluster.daemon(short).log.until("writes are refused: the disk of the data directory of");
     let refused = cluster.daemon(next).holdfast(&["operator", "raft", "transfer-leadership", &id]).failed(1);
     assert!(refused.contains(&named), "{refused}");
     assert_eq!(cluster.until_leader(), next);

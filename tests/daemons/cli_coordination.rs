@@ -405,7 +405,7 @@ fn a_stopped_server_begins_anew_when_told_twice() {
     let daemon = daemon.killed_and_again();
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "app/x"]).ok(), "v");
     let nowhere = daemon.holdfast(&["operator", "recover", "/nonexistent"]).failed(1);
-    assert!(nowhere.contains("/nonexistent is not the data folder of a server"), "{nowhere}");
+    assert!(nowhere.contains("/nonexistent is not the data directory of a server"), "{nowhere}");
 }
 
 #[test]

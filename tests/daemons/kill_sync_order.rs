@@ -148,7 +148,7 @@ fn folders_made_at_the_first_start_are_synced_in_those_above() {
         let path = Path::new(path);
         let above = format!("<{}>", path.parent().unwrap().display());
         let is_synced = lines[at..].iter().any(|line| line.contains("fsync(") && line.contains(&above));
-        assert!(is_synced, "{} was made, and the folder above never synced", path.display());
+        assert!(is_synced, "{} was made, and the directory above never synced", path.display());
         made.push(path.file_name().unwrap().to_owned());
     }
     for name in ["data", "raft", "snapshots", "keyring", "backups"] {

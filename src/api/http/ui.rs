@@ -63,7 +63,7 @@ mod tests {
         assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 200 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
         let mut there: Vec<String> = std::fs::read_dir(folder)
-            .expect("the folder")
+            .expect("the directory")
             .map(|file| file.expect("a file").file_name().to_string_lossy().into_owned())
             .collect();
         there.sort();

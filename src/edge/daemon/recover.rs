@@ -100,7 +100,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     match fs::metadata(&id_file) {
         // If there is a log, the next step reports the missing ID.
         Err(error) if error.kind() == ErrorKind::NotFound && !data_dir.join(log_store::FOLDER).exists() => {
-            return Err(format!("{} is not the data folder of a server", data_dir.display()));
+            return Err(format!("{} is not the data directory of a server", data_dir.display()));
         }
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(unusable("reading", &id_file, &error)),
         _ => {}

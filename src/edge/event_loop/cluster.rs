@@ -92,7 +92,7 @@ impl<M: Machine> EventLoop<M> {
     fn keep_chunk(&mut self, ticket: u64, number: u32, bytes: Vec<u8>, last: bool) {
         let kept = match &self.services.snapshot_keeper {
             Some(keeper) => keeper.keep(ticket, number, bytes, last),
-            None => Err("there is no folder for snapshots".to_owned()),
+            None => Err("there is no directory for snapshots".to_owned()),
         };
         if let Err(error) = kept {
             self.follow_ups.push_back(Input::SnapshotWhole { ticket, result: Err(error) });

@@ -41,7 +41,7 @@ impl<M: Machine> EventLoop<M> {
             Output::Backup(request) => {
                 let started = match &self.services.backups {
                     Some(backups) => backups.start(request, &self.services.post),
-                    None => Err("there is no folder for backups".to_owned()),
+                    None => Err("there is no directory for backups".to_owned()),
                 };
                 if let Err(error) = started {
                     let report = BackupReport { error: Some(error), ..BackupReport::default() };

@@ -142,7 +142,7 @@ fn read_json(data_dir: &Path) -> Result<ClusterFile, String> {
     let damaged = |what: &str| {
         format!(
             "{} is damaged: {what}. Put back a copy of it; or, if the other servers are well, have them remove this one, \
-             move the data folder away and start it again as a new server",
+             move the data directory away and start it again as a new server",
             path.display()
         )
     };

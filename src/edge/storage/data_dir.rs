@@ -49,7 +49,7 @@ impl DataDir {
     /// Another process uses the directory, its format is too new, a file is inaccessible or missing, the disk fails, or
     /// there is irreparable damage. The message gives the file, the position and the remedy.
     pub fn open(path: &Path) -> Result<DataDir, String> {
-        make_private_folder(path).map_err(|error| unusable("making the folder", path, &error))?;
+        make_private_folder(path).map_err(|error| unusable("making the directory", path, &error))?;
         format::check(path)?;
         let lock = DataDirLock::take(path)?;
         format::check_and_mark(path)?;
@@ -89,7 +89,7 @@ pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
         let folder = data_dir.join(log_store::FOLDER);
         return Err(format!(
             "the log in {} is missing, and with it all that this server has stored. Put it back. To start empty \
-             instead, for example to restore a backup, make the folder anew, and empty",
+             instead, for example to restore a backup, make the directory anew, and empty",
             folder.display()
         ));
     }
@@ -103,7 +103,7 @@ fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     match snapshots.list()?.first() {
         Some(newest) if is_missing => Err(format!(
             "the log in {} is missing: the snapshot {} exists, but everything written after it is lost. {START_ANEW}. \
-             To go on with the snapshot alone, and lose what came after it, make the folder anew, and empty",
+             To go on with the snapshot alone, and lose what came after it, make the directory anew, and empty",
             folder.display(),
             newest.display()
         )),

@@ -21,8 +21,8 @@ const SERVER_ID_BYTES: usize = 36;
 /// Remedy for a data directory that has lost data. An old copy will not do: it may lack what the server has promised
 /// since.
 pub(crate) const START_ANEW: &str = "If the other servers of the cluster are well, have them remove this one, move the \
-     data folder away and start it again as a new server; if it is the only one, move the data folder away and restore \
-     a backup: see holdfast-backup(7)";
+     data directory away and start it again as a new server; if it is the only one, move the data directory away and \
+     restore a backup: see holdfast-backup(7)";
 
 /// The data folder.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl DataFolder {
         let path = std::env::temp_dir().join(format!("holdfast-dev-{}", entropy::uuid()?));
         // Not recursive: a folder that is there already is somebody else's.
         let made = DirBuilder::new().mode(0o700).create(&path);
-        made.map_err(|error| format!("temporary data folder {}: {error}", path.display()))?;
+        made.map_err(|error| format!("temporary data directory {}: {error}", path.display()))?;
         Ok(DataFolder { path, temporary: true })
     }
 
@@ -77,7 +77,7 @@ impl DataFolder {
             Err(error) if error.kind() == ErrorKind::InvalidData => Err(damaged_id(&path, "it holds no UUID")),
             // With another id it would be a stranger to the group that its own log knows.
             Err(error) if error.kind() == ErrorKind::NotFound && self.path.join(FOLDER).exists() => Err(format!(
-                "{} is missing, but the folder has the data of a server: {PUT_ID_BACK}. {START_ANEW}",
+                "{} is missing, but the directory has the data of a server: {PUT_ID_BACK}. {START_ANEW}",
                 path.display()
             )),
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -120,8 +120,8 @@ pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
     let user = rustix::process::geteuid().as_raw();
     let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
     format!(
-        "{doing} {}: {error}. This process runs as user {user}: give that user the folder and all that is in it (chown -R \
-         {user} {}); if they are that user's, look in the system's log for a denial by AppArmor or SELinux",
+        "{doing} {}: {error}. This process runs as user {user}: give that user the directory and all that is in it \
+         (chown -R {user} {}); if they are that user's, look in the system's log for a denial by AppArmor or SELinux",
         path.display(),
         folder.display()
     )
@@ -170,7 +170,7 @@ pub(crate) fn sync(file: &File) -> io::Result<()> {
 /// Any I/O error. The message names the directory.
 pub(crate) fn sync_folder(folder: &Path) -> Result<(), String> {
     let synced = File::open(folder).and_then(|open| sync(&open));
-    synced.map_err(|error| unusable("syncing the folder", folder, &error))
+    synced.map_err(|error| unusable("syncing the directory", folder, &error))
 }
 
 /// Replaces a file atomically and durably: writes a temporary file with mode 0600, syncs and renames it, then syncs the

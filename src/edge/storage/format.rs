@@ -44,7 +44,7 @@ fn read(data_dir: &Path) -> Result<Option<u32>, String> {
     let damaged = || {
         format!(
             "{}: it holds no number of a format: it is damaged. Write the number into it that the version has which used \
-             the folder last (holdfastd --version), {DATA_FORMAT} for this one",
+             the directory last (holdfastd --version), {DATA_FORMAT} for this one",
             path.display()
         )
     };
@@ -59,8 +59,8 @@ fn read(data_dir: &Path) -> Result<Option<u32>, String> {
         0 => Err(damaged()),
         FIRST..=DATA_FORMAT => Ok(Some(version)),
         _ => Err(format!(
-            "the data directory {} is of format {version}, and this build knows up to {DATA_FORMAT}: a later version of \
-             holdfastd wrote it",
+            "the data directory {} is of format {version}, and this build knows up to {DATA_FORMAT}: a later version \
+             of holdfastd wrote it",
             data_dir.display()
         )),
     }

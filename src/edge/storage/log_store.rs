@@ -62,7 +62,7 @@ impl RaftEngineLog {
     /// the position and the remedy.
     pub fn open(data_dir: &Path) -> Result<RaftEngineLog, String> {
         let folder = data_dir.join(FOLDER);
-        make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
+        make_private_folder(&folder).map_err(|error| unusable("making the directory", &folder, &error))?;
         sync_folder(&folder)?;
         // The engine opens this one by itself, and does not name it when it may not.
         let lock = folder.join("LOCK");

@@ -39,7 +39,7 @@ impl OwnerGuard {
         });
         if let Err(error) = given {
             let path = self.data_dir.display();
-            log::warn!(target: LOG_TARGET, "files of root not given to the folder's owner: path={path} error=\"{error}\"");
+            log::warn!(target: LOG_TARGET, "files of root not given to the directory's owner: path={path} error=\"{error}\"");
         }
     }
 }

@@ -74,7 +74,7 @@ impl SnapshotFiles {
     /// Any I/O error, with the path.
     pub fn open(data_dir: &Path) -> Result<SnapshotFiles, String> {
         let folder = data_dir.join("snapshots");
-        make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
+        make_private_folder(&folder).map_err(|error| unusable("making the directory", &folder, &error))?;
         // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
         sync_folder(&folder)?;
         let files = SnapshotFiles { folder, surplus: Arc::default(), syncs: Arc::default() };

@@ -89,7 +89,8 @@ impl ServiceUser {
     fn refused(&self, key: &'static str, file: &Path) -> Fault {
         let (name, path) = (&self.name, secret::path(file));
         let group = self.gids.first().map_or_else(|| name.clone(), |gid| named("/etc/group", *gid));
-        let remedy = format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the folders above it");
+        let remedy =
+            format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the directories above it");
         Fault::new(key, file, format!("the user {name}, who runs the server, may not read it"), remedy)
     }
 }

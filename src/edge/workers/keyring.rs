@@ -197,7 +197,7 @@ impl Keyring {
     }
 
     fn make_folder(&self) -> Result<(), String> {
-        make_private_folder(&self.folder).map_err(|error| unusable("making the folder", &self.folder, &error))
+        make_private_folder(&self.folder).map_err(|error| unusable("making the directory", &self.folder, &error))
     }
 
     /// Loads all keys on disk for decryption, with `active` as the key that encrypts.

@@ -137,7 +137,7 @@ fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<Refusal> {
     let why = match itself.disk.filter(|disk| disk.shortage() == Some(shortage)) {
         Some(disk) => {
             let (name, free, reserve) = (&itself.name, disk.free_bytes, disk.reserve_bytes());
-            format!("the disk of the data folder of {name} has {free} bytes free and needs {reserve}")
+            format!("the disk of the data directory of {name} has {free} bytes free and needs {reserve}")
         }
         None => {
             let others = servers.iter().filter(|server| server.replica != own);

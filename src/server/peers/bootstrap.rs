@@ -306,7 +306,7 @@ impl Bootstrap {
         let silent: Vec<String> = self.kept.founders.iter().filter(agreed).map(|id| name(id)).collect();
         format!(
             "waiting for founders that have not agreed: {}; one that is lost for good, or began anew with an empty data \
-             folder, never will: then stop all of them, empty their data folders and start them together",
+             directory, never will: then stop all of them, empty their data directories and start them together",
             silent.join(",")
         )
     }

@@ -129,8 +129,8 @@ impl Peers {
         let Some((mark, theirs)) = self.digests.verdict(own, &voters, leader) else { return };
         let mine = self.digests.by_mark.get(&mark).and_then(|found| found.get(&own));
         let tables = differing_tables(mine.map_or(&[], Vec::as_slice), theirs).join(", ");
-        let text = "this server's state differs from the others', it stops serving; start it with an empty data folder and \
-                    the cluster's secret";
+        let text = "this server's state differs from the others', it stops serving; start it with an empty data \
+                    directory and the cluster's secret";
         cx.outputs.log(Level::Error, format!("{text}: index={mark} tables={tables:?}"));
         cx.outputs.metrics.set(Id::RaftDiverged, 1.0);
         if cx.leader.known.is_self {

@@ -241,7 +241,7 @@ impl PeerMachine {
     fn on_own_hello(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello) {
         let is_itself = hello.server == *self.peer_table.own();
         let text = format!(
-            "{DUPLICATE}: another server has this server's id, a copied data folder? address={:?}",
+            "{DUPLICATE}: another server has this server's id, a copied data directory? address={:?}",
             shortened(&hello.server.rpc_addr)
         );
         if is_incoming {

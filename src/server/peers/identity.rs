@@ -235,8 +235,8 @@ impl PeerMachine {
         if !self.removed {
             self.removed = true;
             self.hello_is_old = true;
-            let text = "this server was removed from the cluster; to add it again, start it with an empty data folder and the \
-                        cluster's secret";
+            let text = "this server was removed from the cluster; to add it again, start it with an empty data \
+                        directory and the cluster's secret";
             self.log(Level::Error, format!("{text}: by={by}"));
             self.step(now);
         }

@@ -165,7 +165,7 @@ impl Peers {
             let cause = "this server has lost log entries that it had acknowledged, because its data directory was put \
                          back or its log deleted; it does not vote until it has them again";
             let remedy = "none while the other servers have a leader; otherwise start them, or see \"An older copy of a \
-                          data folder\" in holdfastd(8)";
+                          data directory\" in holdfastd(8)";
             Condition::unavailable("lost_entries", cause, remedy)
         };
         let machine = &self.machine;

@@ -342,7 +342,7 @@ mod tests {
         let damaged = vec!["/b/x: is cut short".to_owned()];
         backups.step(at(HOUR * 4));
         backups.end(at(HOUR * 4), wall(HOUR), &BackupReport { looked: true, damaged, ..failed() });
-        assert_eq!((backups.good, backups.damaged, backups.newest), (0, 1, None), "the folder was looked through");
+        assert_eq!((backups.good, backups.damaged, backups.newest), (0, 1, None), "the directory was looked through");
     }
 
     #[test]

@@ -152,7 +152,7 @@ fn a_lone_server_loses_nothing_by_it() {
 #[test]
 fn what_is_no_folder_of_a_server_is_left_alone() {
     let empty = tempfile::tempdir().unwrap();
-    assert!(plan(empty.path()).unwrap_err().contains("is not the data folder of a server"));
+    assert!(plan(empty.path()).unwrap_err().contains("is not the data directory of a server"));
     assert_eq!(fs::read_dir(empty.path()).unwrap().count(), 0);
     assert!(plan(&empty.path().join("nowhere")).is_err());
     DataFolder::open(empty.path()).unwrap().server_id().unwrap();

@@ -130,5 +130,5 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     let text = world.server(0).space.refusal().unwrap();
     let snapshot = world.server(0).current_state.load().bytes_about();
     let figures = format!("has {snapshot} bytes free and needs {}", 1000 + snapshot);
-    assert_eq!(text, format!("writes are refused: the disk of the data folder of s0 {figures}"));
+    assert_eq!(text, format!("writes are refused: the disk of the data directory of s0 {figures}"));
 }

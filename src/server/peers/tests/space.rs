@@ -66,7 +66,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
         assert!(answer.starts_with("HTTP/1.1 429") && answer.contains(&why), "{answer}");
     }
     assert!(
-        world.said(leader, "writes are refused: the disk of the data folder of"),
+        world.said(leader, "writes are refused: the disk of the data directory of"),
         "{:#?}",
         world.hosts[leader].lines
     );

@@ -101,7 +101,7 @@ impl Plan {
         if !missing.is_empty() && !force {
             return Err(format!(
                 "the leader, {leader}, lacks keys that encrypt the snapshot's variables: {missing}. Copy the file \
-                 ID.pk8 of each into the folder keyring of its data directory (a removed key is ID.pk8.deleted)"
+                 ID.pk8 of each into the directory keyring of its data directory (a removed key is ID.pk8.deleted)"
             ));
         }
         let warning = || {

@@ -12,7 +12,7 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
 use crate::cli::args::{Cli, Global};
-use crate::cli::{Context, Failure, follow, node, server, settings, token};
+use crate::cli::{Context, Failure, follow, node, output, server, service, settings, token};
 use crate::wire::body::namespace::NamespaceListResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{Member, ServerMembersResponse};
@@ -34,6 +34,8 @@ enum Names {
     Nodes,
     Servers,
     ServerIds,
+    Services,
+    ServiceInstances,
     Topics,
     Variables,
 }
@@ -83,7 +85,9 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
         (_, "namespace") | ("namespace status" | "namespace apply" | "namespace delete", "name") => {
             Some(Names::Namespaces)
         }
-        ("node status", "id") | ("monitor", "node") => Some(Names::Nodes),
+        ("node status", "id") | (_, "node") => Some(Names::Nodes),
+        ("service list", "prefix") | (_, "service") => Some(Names::Services),
+        ("service delete", "instance") => Some(Names::ServiceInstances),
         ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
         ("operator raft remove-peer" | "operator raft transfer-leadership", "id") => Some(Names::ServerIds),
         ("events", "topic") => Some(Names::Topics),
@@ -138,9 +142,10 @@ fn context(line: &[String]) -> Result<Context, Failure> {
 }
 
 fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result<Vec<CompletionCandidate>, Failure> {
-    let mut client = context.client();
+    let client = context.client();
+    let namespace = value(line, "--namespace").unwrap_or("default");
     let query = QueryOptions { prefix: word.to_owned(), per_page: NAMES_MAX, ..context.query() };
-    let described = |name: &str, what: &str| CompletionCandidate::new(name).help(Some(what.to_owned().into()));
+    let described = |name: &str, what: &str| CompletionCandidate::new(name).help(Some(output::clean(what).into()));
     let mut all: Vec<CompletionCandidate> = match names {
         Names::Topics => follow::PUBLISHED_TOPICS.iter().map(CompletionCandidate::new).collect(),
         Names::Namespaces => {
@@ -148,8 +153,23 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
             reply.namespaces.iter().map(|one| described(&one.name, &one.description)).collect()
         }
         Names::Nodes => {
-            let nodes = node::nodes_with(context, &mut client, word)?;
-            nodes.iter().map(|node| described(&node.id, &node.name)).collect()
+            let nodes = node::resolve::with_prefix(context, &context.query(), "")?;
+            let named: BTreeSet<&str> = nodes.iter().map(|node| &*node.name).filter(|name| is_word(name)).collect();
+            // With nothing typed, offer each node only once: by name if possible.
+            let by_id = nodes.iter().filter(|node| !word.is_empty() || !is_word(&node.name));
+            let ids = by_id.filter(|node| is_word(&node.id)).map(|node| described(&node.id, &node.name));
+            named.into_iter().map(CompletionCandidate::new).chain(ids).collect()
+        }
+        Names::Services => {
+            let (services, _) = service::summaries(context, namespace, word)?;
+            let named: BTreeSet<&str> = services.iter().map(|one| &*one.service_name).collect();
+            named.into_iter().filter(|name| is_word(name)).map(CompletionCandidate::new).collect()
+        }
+        Names::ServiceInstances => {
+            let name = service_of(line).unwrap_or_default();
+            let instances = service::instances(context, namespace, &name)?;
+            let safe = instances.iter().filter(|one| is_word(&one.registration.id));
+            safe.map(|one| described(&one.registration.id, &service::address(one))).collect()
         }
         Names::Servers | Names::ServerIds => {
             let request = GenericRequest { query: context.query() };
@@ -161,8 +181,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
             reply.members.iter().map(name).collect()
         }
         Names::Variables => {
-            let namespace = value(line, "--namespace").unwrap_or("default").to_owned();
-            let request = GenericRequest { query: QueryOptions { namespace, ..query } };
+            let request = GenericRequest { query: QueryOptions { namespace: namespace.to_owned(), ..query } };
             let reply: VariablesListResponse = client.call("Variables.List", &request)?;
             let steps: BTreeSet<&str> = reply.data.iter().map(|var| step(&var.path, word)).collect();
             steps.into_iter().map(CompletionCandidate::new).collect()
@@ -170,6 +189,17 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
     };
     all.retain(|one| one.get_value().to_str().is_some_and(|name| name.starts_with(word)));
     Ok(all)
+}
+
+/// Whether a name that a node chose can be put on a command line without quoting.
+fn is_word(name: &str) -> bool {
+    name.starts_with(|c| c != '-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c))
+}
+
+/// Returns the service on an unfinished command line of `service delete`. The line begins with `--`.
+fn service_of(line: &[String]) -> Option<String> {
+    let matches = Cli::command().ignore_errors(true).try_get_matches_from(line.iter().skip(1)).ok()?;
+    matches.subcommand_matches("service")?.subcommand_matches("delete")?.get_one::<String>("service").cloned()
 }
 
 /// Returns `path` up to and including the first slash after `word`, so that each key press completes one segment.
@@ -201,6 +231,12 @@ mod tests {
             ("var put", Names::Namespaces),
             ("namespace delete", Names::Namespaces),
             ("node status", Names::Nodes),
+            ("node drain", Names::Nodes),
+            ("node eligibility", Names::Nodes),
+            ("node purge", Names::Nodes),
+            ("service list", Names::Services),
+            ("service info", Names::Services),
+            ("service delete", Names::ServiceInstances),
             ("monitor", Names::Nodes),
             ("monitor", Names::Servers),
             ("operator debug", Names::Servers),

@@ -132,8 +132,8 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
             "a rule on variables in consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
         }
         ("Event.Stream", _) => {
-            "node:read for --topic Node, a rule on variables of the namespace for --topic Variable, \
-                                and a management token for other topics or for all"
+            "node:read for --topic Node, read-job in the namespace for --topic Service, a rule on variables of the \
+             namespace for --topic Variable, and a management token for other topics or for all"
                 .to_owned()
         }
         (_, "management" | "own, or management") => "a management token".to_owned(),

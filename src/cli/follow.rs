@@ -1,13 +1,14 @@
 //! `holdfast events` and `holdfast monitor`: print a server's event stream or log until either side ends it.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::cli::args::{EventsArgs, MonitorArgs};
-use crate::cli::{Context, Exit, Failure, namespace};
+use crate::cli::node::resolve::{Purpose, resolve};
+use crate::cli::{Context, Exit, Failure, namespace, output};
 use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
@@ -26,11 +27,15 @@ const MONITOR_SILENCE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// # Errors
 /// Fails if the call fails or the server ends the stream.
 pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) -> Result<Exit, Failure> {
-    let selectors = args.topic.iter().map(|text| Selector::parse(text)).collect::<Result<Vec<_>, _>>()?;
+    let mut selectors = args.topic.iter().map(|text| Selector::parse(text)).collect::<Result<Vec<_>, _>>()?;
+    for selector in selectors.iter_mut().filter(|one| one.topic == TOPIC_NODE && !one.is_prefix && !one.key.is_empty())
+    {
+        selector.key = node_id(context, &selector.key)?;
+    }
     let mut topics: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for Selector { topic, key, is_prefix } in &selectors {
         // Nomad servers and earlier holdfast servers know no prefixes, so the events are selected here.
-        topics.entry((*topic).to_owned()).or_default().push(if *is_prefix { "*" } else { *key }.to_owned());
+        topics.entry((*topic).to_owned()).or_default().push(if *is_prefix { "*" } else { key.as_str() }.to_owned());
     }
     if topics.is_empty() {
         topics.insert("*".to_owned(), vec!["*".to_owned()]);
@@ -54,16 +59,21 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
     Err(ended(context))
 }
 
+/// Returns the ID of the node that `text` names. Candidates go to standard error, since the output is the stream.
+fn node_id(context: &Context, text: &str) -> Result<String, Failure> {
+    Ok(resolve(context, &mut io::stderr(), text, Purpose::Read)?.id)
+}
+
 /// The value of one `--topic`.
-struct Selector<'a> {
+struct Selector {
     topic: &'static str,
     /// The key, without the `*` of a prefix.
-    key: &'a str,
+    key: String,
     is_prefix: bool,
 }
 
-impl Selector<'_> {
-    fn parse(text: &str) -> Result<Selector<'_>, Failure> {
+impl Selector {
+    fn parse(text: &str) -> Result<Selector, Failure> {
         let (name, typed) = text.split_once(':').unwrap_or((text, "*"));
         let (topic, key) = (known(name)?, typed.strip_suffix('*').unwrap_or(typed));
         if key.contains('*') {
@@ -73,19 +83,19 @@ impl Selector<'_> {
         if !is_prefix && (key.is_empty() || key.ends_with('/')) {
             log_line(&format!("warning: --topic {text:?} selects only this exact key: add \"*\" to make it a prefix"));
         }
-        Ok(Selector { topic, key, is_prefix })
+        Ok(Selector { topic, key: key.to_owned(), is_prefix })
     }
 
     fn selects(&self, event: &Value) -> bool {
         let others = event.get("FilterKeys").and_then(Value::as_array).into_iter().flatten();
         let mut keys = event.get("Key").into_iter().chain(others).filter_map(Value::as_str);
         (self.topic == "*" || event.get("Topic").and_then(Value::as_str) == Some(self.topic))
-            && keys.any(|key| if self.is_prefix { key.starts_with(self.key) } else { key == self.key })
+            && keys.any(|key| if self.is_prefix { key.starts_with(&self.key) } else { key == self.key })
     }
 }
 
 /// Removes the events that no selector selects from a document. Returns `None` if it had events and none is left.
-fn selected(document: Vec<u8>, selectors: &[Selector<'_>]) -> Option<Vec<u8>> {
+fn selected(document: Vec<u8>, selectors: &[Selector]) -> Option<Vec<u8>> {
     let mut json: Value = serde_json::from_slice(&document).unwrap_or_default();
     let Some(events) = json.get_mut("Events").and_then(Value::as_array_mut) else { return Some(document) };
     let before = events.len();
@@ -98,9 +108,10 @@ fn selected(document: Vec<u8>, selectors: &[Selector<'_>]) -> Option<Vec<u8>> {
 }
 
 /// Topics for which holdfast servers publish events.
-pub(crate) const PUBLISHED_TOPICS: [&str; 5] = ["*", TOPIC_NODE, TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
+pub(crate) const PUBLISHED_TOPICS: [&str; 6] =
+    ["*", TOPIC_NODE, "Service", TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
 /// Topics that only Nomad servers publish.
-const NOMAD_ONLY_TOPICS: [&str; 13] = [
+const NOMAD_ONLY_TOPICS: [&str; 12] = [
     "ACLAuthMethod",
     "ACLBindingRule",
     "ACLRole",
@@ -113,7 +124,6 @@ const NOMAD_ONLY_TOPICS: [&str; 13] = [
     "Job",
     "NodePool",
     "Operator",
-    "Service",
 ];
 
 /// Returns the canonical spelling of a topic, which may be given in any letter case.
@@ -137,7 +147,7 @@ pub(crate) fn monitor(context: &Context, out: &mut dyn Write, args: &MonitorArgs
     let request = MonitorRequest {
         log_level: args.level.clone(),
         log_json: context.json,
-        node_id: args.node.clone(),
+        node_id: if args.node.is_empty() { String::new() } else { node_id(context, &args.node)? },
         server_id: args.server.clone(),
         plain_text: true,
         query: context.query(),
@@ -147,7 +157,13 @@ pub(crate) fn monitor(context: &Context, out: &mut dyn Write, args: &MonitorArgs
     while let Some(message) = stream.next(MONITOR_SILENCE_MAX)? {
         let message = read::<StreamErrWrapper>(&message)?;
         refused(message.error)?;
-        out.write_all(&message.payload.map(|payload| payload.0).unwrap_or_default())?;
+        let payload = message.payload.map(|payload| payload.0).unwrap_or_default();
+        if context.is_terminal {
+            let lines: Vec<String> = String::from_utf8_lossy(&payload).split('\n').map(output::clean).collect();
+            out.write_all(lines.join("\n").as_bytes())?;
+        } else {
+            out.write_all(&payload)?;
+        }
         out.flush()?;
     }
     Err(ended(context))
@@ -166,7 +182,7 @@ fn read<T: Msg>(message: &[u8]) -> Result<T, Failure> {
 /// Converts an error message within a stream into a failure.
 fn refused(error: Option<StreamError>) -> Result<(), Failure> {
     match error {
-        Some(error) => Err(Failure::Other(error.message)),
+        Some(error) => Err(Failure::Other(output::clean(error.message.trim_end()))),
         None => Ok(()),
     }
 }

@@ -20,6 +20,7 @@ mod private_file;
 mod progress;
 mod region;
 mod server;
+mod service;
 mod session;
 mod status;
 mod tls;
@@ -38,6 +39,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
+use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
@@ -141,6 +143,7 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
+        Command::Service(command) => service::run(&context, out, &command),
         Command::Var(command) => var::run(&context, &cli.global, out, &command),
         Command::Kv(command) => kv::run(&context, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
@@ -165,6 +168,18 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         *detail = diagnosis::detail(&context, &failure);
         failure
     })
+}
+
+/// Returns the hint for an unknown name: the most similar known name, or else the command that lists them.
+fn suggestion<'a>(typed: &str, known: impl Iterator<Item = &'a str>, list_command: &str) -> String {
+    const EDITS_MAX: usize = 2;
+    let typed = typed.to_lowercase();
+    let scored = known.filter_map(|name| {
+        let lower = name.to_lowercase();
+        let edits = edit_distance(&typed, &lower);
+        (edits <= EDITS_MAX.min(typed.len() / 2) || lower.starts_with(&typed)).then_some((edits, name))
+    });
+    scored.min().map_or_else(|| format!("see \"{list_command}\""), |(_, name)| format!("did you mean {name:?}?"))
 }
 
 /// Returns the value of an environment variable, or `None` if it is unset or empty.

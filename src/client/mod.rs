@@ -9,7 +9,8 @@
 //!   but writes only if the first attempt certainly changed nothing. It never silently repeats a write. The table in
 //!   the source file `retry.rs` lists all cases.
 //! - In a [`Session`], the client can safely retry every write, because the servers carry out each one exactly once.
-//! - [`Variables`], [`Nodes`], [`Watch`], [`LockGuard`] and [`Events`] are typed interfaces on top of the plain calls.
+//! - [`Variables`], [`Nodes`], [`Services`], [`Watch`], [`LockGuard`] and [`Events`] are typed interfaces on top of the
+//!   plain calls.
 //!
 //! ```
 //! use std::time::Duration;
@@ -42,6 +43,7 @@ mod methods;
 mod retry;
 mod scope;
 mod sequence;
+mod services;
 mod session;
 mod stamp;
 mod stream;
@@ -62,6 +64,7 @@ pub use crate::client::events::{Events, Heard};
 pub use crate::client::happened::{Happened, Thing};
 pub use crate::client::lock::{LockGuard, LockOptions};
 pub use crate::client::scope::{Caller, Scope};
+pub use crate::client::services::Services;
 pub use crate::client::session::{Outcome, Session, SessionOptions};
 pub use crate::client::stream::Stream;
 pub use crate::client::tls::{ServerName, TlsError, TlsFiles, TlsSettings, load_tls};

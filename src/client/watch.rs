@@ -1,4 +1,4 @@
-//! Watches data for changes with blocking queries. A watch continues after errors, and its index never decreases.
+//! Watches data for changes with blocking queries. A watch continues after errors, and ignores servers that lag behind.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,8 @@ use crate::wire::body::query::QueryOptions;
 
 /// Maximum wait that a blocking query asks for. The server adds up to a sixteenth as jitter.
 const WAIT: Duration = Duration::from_secs(60);
+/// Maximum wait of a watch that follows resets. A server with a lower index answers only when the wait ends.
+const RESET_WAIT: Duration = Duration::from_secs(15);
 /// Time allowed for the reply beyond the wait.
 const GRACE: Duration = Duration::from_secs(15);
 /// Time for which the iterator retries temporary errors before it returns one.
@@ -28,6 +30,8 @@ pub struct Watch<T> {
     client: Client,
     last: Option<T>,
     index: u64,
+    /// Whether the index goes back when the leader has a lower one.
+    follows_resets: bool,
 }
 
 impl<T: Clone + PartialEq> Watch<T> {
@@ -36,10 +40,16 @@ impl<T: Clone + PartialEq> Watch<T> {
         client: &Client,
         ask: impl FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send + 'static,
     ) -> Watch<T> {
-        Watch { ask: Box::new(ask), query, client: client.clone(), last: None, index: 0 }
+        Watch { ask: Box::new(ask), query, client: client.clone(), last: None, index: 0, follows_resets: false }
     }
 
-    /// Returns the index of the last state seen. It never decreases.
+    /// Makes the watch continue from the leader's state if the leader's index is lower than the last one seen.
+    pub(crate) fn following_resets(self) -> Watch<T> {
+        Watch { follows_resets: true, ..self }
+    }
+
+    /// Returns the index of the last state seen. It never decreases, except as
+    /// [`Services::watch`](crate::client::Services::watch) describes.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -69,16 +79,20 @@ impl<T: Clone + PartialEq> Watch<T> {
 
     /// Makes one query. Returns `None` if the state has not changed.
     fn ask_once(&mut self, left: Duration) -> Result<Option<T>, Error> {
-        let wait = WAIT.min(left);
+        let wait = left.min(if self.follows_resets { RESET_WAIT } else { WAIT });
         let mut query = QueryOptions { min_query_index: self.index, ..self.query.clone() };
         if self.index > 0 {
             query.max_query_time = i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX);
         }
         let patience = if self.index > 0 { wait + GRACE } else { self.client.settings().timeout };
-        let (state, index) = (self.ask)(query, patience)?;
-        // Never go back to an older index, from a lagging server or after a snapshot restore.
+        let (mut state, mut index) = (self.ask)(query, patience)?;
         if index < self.index {
-            return Ok(None);
+            if !self.follows_resets {
+                return Ok(None);
+            }
+            // Either this server lags behind or the cluster was reset. The leader's state is current in both cases.
+            let of_leader = QueryOptions { allow_stale: false, ..self.query.clone() };
+            (state, index) = (self.ask)(of_leader, self.client.settings().timeout)?;
         }
         self.index = index.max(1);
         if self.last.as_ref() == Some(&state) {

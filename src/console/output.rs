@@ -17,7 +17,9 @@ pub(crate) fn table(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()>
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     for row in rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        // Pad by hand, because `format!` panics at a width above 65,535.
+        let pad = |(cell, width): (&String, &usize)| cell.clone() + &" ".repeat(width - cell.chars().count());
+        let cells: Vec<String> = row.iter().zip(&widths).map(pad).collect();
         writeln!(out, "{}", cells.join("  ").trim_end())?;
     }
     Ok(())
@@ -50,13 +52,25 @@ pub(crate) fn map(out: &mut dyn Write, title: &str, map: Option<&BTreeMap<String
 /// # Errors
 /// Returns the writer's error.
 pub(crate) fn json(out: &mut dyn Write, value: &Value) -> io::Result<()> {
-    writeln!(out, "{value:#}")
+    let text = format!("{value:#}");
+    // JSON escapes only the ASCII control characters. The others can occur only inside strings.
+    let mut from = 0;
+    for (at, c) in text.char_indices().filter(|(_, c)| *c != '\n' && needs_escape(*c)) {
+        write!(out, "{}\\u{:04x}", text.get(from..at).unwrap_or_default(), u32::from(c))?;
+        from = at + c.len_utf8();
+    }
+    writeln!(out, "{}", text.get(from..).unwrap_or_default())
+}
+
+/// Whether a character can control a terminal, end a line or reverse the direction of the text after it.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes control characters, so that text from a server is safe to print on a terminal.
 pub(crate) fn clean(text: &str) -> String {
-    if text.chars().any(char::is_control) {
-        text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+    if text.chars().any(needs_escape) {
+        text.chars().flat_map(|c| if needs_escape(c) { c.escape_default().collect() } else { vec![c] }).collect()
     } else {
         text.to_owned()
     }
@@ -82,6 +96,21 @@ mod tests {
         let mut out = Vec::new();
         table(&mut out, &rows).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "a    bb\nccc  d\n");
+    }
+
+    #[test]
+    fn a_cell_may_be_very_wide() {
+        let mut out = Vec::new();
+        table(&mut out, &[vec!["a".to_owned(), "b".to_owned()], vec!["x".repeat(70_000)]]).unwrap();
+        assert_eq!(out.len(), 70_004 + 70_001);
+    }
+
+    #[test]
+    fn json_and_cells_escape_what_is_not_an_ascii_control() {
+        let (text, mut out) = ("a\u{9b}2J\u{202e}\u{e9}\n", Vec::new());
+        assert_eq!(clean(text), "a\\u{9b}2J\\u{202e}\u{e9}\\n");
+        json(&mut out, &Value::from(text)).unwrap();
+        assert_eq!(out, "\"a\\u009b2J\\u202e\u{e9}\\n\"\n".as_bytes());
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod cli_holdfast;
 mod cli_items;
 mod cli_lock;
 mod cli_run;
+mod cli_services;
 mod cli_trees;
 mod cli_typed;
 mod client_library;

@@ -26,7 +26,7 @@ macro_rules! files {
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "dom.js" "editor.js" "events.js" "icon.svg" "list.js"
     "locks.js" "main.js" "metrics.js" "node.js" "nodes.js" "overview.js" "plot.js" "problems.js" "rights.js"
-    "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
+    "services/instances.js" "services/views.js" "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 
 /// Below `/ui/`.
@@ -62,10 +62,14 @@ mod tests {
     fn the_files_are_small_and_all_of_them_are_served() {
         assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 200 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
-        let mut there: Vec<String> = std::fs::read_dir(folder)
-            .expect("the directory")
-            .map(|file| file.expect("a file").file_name().to_string_lossy().into_owned())
-            .collect();
+        let (mut there, mut left) = (Vec::new(), vec![folder.clone()]);
+        while let Some(path) = left.pop() {
+            if path.is_dir() {
+                left.extend(std::fs::read_dir(path).expect("a directory").map(|file| file.expect("a file").path()));
+            } else {
+                there.push(path.strip_prefix(&folder).expect("a path below ui").to_string_lossy().into_owned());
+            }
+        }
         there.sort();
         let mut served: Vec<&str> = FILES.iter().map(|file| file.name).collect();
         served.sort_unstable();

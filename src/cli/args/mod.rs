@@ -13,6 +13,7 @@ use crate::base::time;
 mod acl;
 mod doctor;
 mod kv;
+mod node;
 mod operator;
 mod run;
 mod server;
@@ -28,6 +29,7 @@ pub use crate::bench::args::{
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::doctor::DoctorArgs;
 pub use self::kv::KvCommand;
+pub use self::node::{NodeCommand, ServiceCommand};
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
@@ -147,9 +149,12 @@ pub enum Command {
         #[arg(long)]
         print: bool,
     },
-    /// Show nodes, the machines of the fleet
+    /// Show, drain and remove nodes, the machines of the fleet
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show services and the health of their instances
+    #[command(subcommand)]
+    Service(ServiceCommand),
     /// Read, write and lock variables
     #[command(subcommand)]
     Var(VarCommand),
@@ -196,26 +201,6 @@ Example: sudo holdfast doctor || echo unhealthy")]
     /// Generate load on a server and measure its performance
     #[command(subcommand)]
     Bench(BenchCommand),
-}
-
-/// The subcommands of `holdfast node`.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum NodeCommand {
-    /// List nodes
-    #[command(after_help = "Example: holdfast node list --prefix 4f")]
-    #[command(visible_alias = "ls")]
-    List {
-        /// List only nodes whose ID begins with these digits
-        #[arg(long, value_name = "HEX", default_value = "")]
-        prefix: String,
-    },
-    /// Show one node
-    #[command(after_help = "Example: holdfast node status 4f29")]
-    Status {
-        /// ID of the node, or a unique prefix of it
-        #[arg(value_name = "ID")]
-        id: String,
-    },
 }
 
 /// The subcommands of `holdfast namespace`.
@@ -265,14 +250,15 @@ Example:
 /// Arguments of `holdfast events`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct EventsArgs {
-    /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key, or for a prefix
-    /// that ends with "*"; can be given more than once [default: all topics]
+    /// Print events of this topic (Node, Service, Variable, ACLToken, ACLPolicy), optionally only for one key (such as
+    /// the name of a node or service), or for a prefix that ends with "*"; can be given more than once [default: all
+    /// topics]
     #[arg(long, value_name = "TOPIC[:KEY]")]
     pub topic: Vec<String>,
     /// Start at this index; 0 is the oldest event that the server holds, -1 the next new event
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     pub index: i64,
-    /// Namespace of the variables whose events to print, or "*" for all namespaces
+    /// Namespace of the variables and services whose events to print, or "*" for all namespaces
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
 }
@@ -283,8 +269,8 @@ pub struct MonitorArgs {
     /// Lowest severity to print
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error"])]
     pub level: String,
-    /// Print the log of this node's agent instead of a server's log
-    #[arg(long, value_name = "ID", default_value = "")]
+    /// Print the log of this node's agent instead of a server's log; takes a name, an ID or a prefix of the ID
+    #[arg(long, value_name = "NODE", default_value = "")]
     pub node: String,
     /// Print the log of this server, given by name, by ID or as "leader" [default: the server that is called]
     #[arg(long, value_name = "NAME", default_value = "", conflicts_with = "node")]

@@ -3,6 +3,7 @@
 mod bench;
 mod cluster;
 mod nodes;
+mod services;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 mod endings;
 pub(crate) mod fake;
+mod services;
 mod sessions;
 
 use std::fs;

@@ -143,8 +143,11 @@ export function awaitLeaders() {
 	});
 }
 
-/** Keeps up with a list or an item: by blocking queries of `wait` ms, or by polling if this window may keep no request open. */
-export function watch(path, { signal, onData, onError, wait = 60000, rest = 0 }) {
+/**
+ * Keeps up with a list or an item: by blocking queries of `wait` ms, or by polling if this window may keep no request open.
+ * `onError` gets the refusal that ends the watch, `onFailure` every failed request.
+ */
+export function watch(path, { signal, onData, onError, onFailure = error => void error, wait = 60000, rest = 0 }) {
 	let index = 0;
 	whileShown(signal, async turn => {
 		const permit = holdPermit();
@@ -157,6 +160,7 @@ export function watch(path, { signal, onData, onError, wait = 60000, rest = 0 })
 		} catch (error) {
 			index = 0;
 			if (blocks && permit.aborted) return;
+			if (!turn.aborted) onFailure(error);
 			throw error;
 		}
 		// After a restore from a snapshot the index may be lower than before.

@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { form, h, mark, table } from './dom.js';
-import { session, varPath } from './session.js';
+import { session, spaced, varPath } from './session.js';
 
 // No variable ever has this index, and no node this ID.
 const NEVER = Number.MAX_SAFE_INTEGER;
@@ -13,8 +13,9 @@ const DEEDS = [
 	['Read the variable', 'variables:read', path => ['GET', varPath(path)]],
 	['Write the variable', 'variables:write', path => ['PUT', varPath(path, NEVER), { Items: { check: 'check' } }]],
 	['Delete the variable, break its lock', 'variables:destroy', path => ['DELETE', varPath(path, NEVER)]],
+	['See the services', 'read-job', () => ['GET', spaced('/v1/services')]],
 	['See the nodes', 'node:read', () => ['GET', '/v1/nodes?per_page=1']],
-	['Drain nodes, make them eligible', 'node:write', () => ['PUT', `/v1/node/${NOBODY}/eligibility`, { Eligibility: 'eligible' }]],
+	['Drain and remove nodes', 'node:write', () => ['PUT', `/v1/node/${NOBODY}/eligibility`, { Eligibility: 'eligible' }]],
 	['See the health of the servers', 'operator:read', () => ['GET', '/v1/operator/autopilot/configuration']],
 	['See the configuration of a server', 'agent:read', () => ['GET', '/v1/agent/self']],
 	['Manage tokens and policies', 'management', () => ['GET', '/v1/acl/tokens']],

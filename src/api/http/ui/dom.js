@@ -148,7 +148,7 @@ export function exactly(input, text) {
 }
 
 /** Asks in a window of its own. Says what `send` gave, or undefined when the user went back. */
-export function ask({ title, text, body, action, danger, send = () => true }) {
+export function ask({ title, text, body, action, dismiss = 'Cancel', danger, send = () => true }) {
 	return new Promise(resolve => {
 		let result;
 		const onclose = () => {
@@ -160,7 +160,7 @@ export function ask({ title, text, body, action, danger, send = () => true }) {
 		const dialog = h('dialog', { 'aria-label': title, onclose },
 			form(async el => { result = await send(el) ?? true; dialog.close(); },
 				h('h2', null, title), text && h('p', null, text), body,
-				h('div', { class: 'row end' }, h('button', { onclick: () => dialog.close() }, 'Cancel'), submit(action, danger ? 'danger' : 'main'))));
+				h('div', { class: 'row end' }, h('button', { onclick: () => dialog.close() }, dismiss), submit(action, danger ? 'danger' : 'main'))));
 		document.body.append(dialog);
 		dialog.showModal();
 	});

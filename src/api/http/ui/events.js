@@ -4,13 +4,15 @@ import { follow, whileShown } from './api.js';
 import { h } from './dom.js';
 import { matching, virtual } from './list.js';
 import { metrics } from './metrics.js';
+import { addressOf } from './services/instances.js';
 import { refuse, session, spaced } from './session.js';
 import { clock, count, time } from './words.js';
 
 const KEEP = 5000;
-const TOPICS = [['*', 'All topics'], ['Node', 'Nodes'], ['Variable', 'Variables and locks'], ['ACLToken', 'Tokens'], ['ACLPolicy', 'Policies']];
+const TOPICS = [['*', 'All topics'], ['Node', 'Nodes'], ['Service', 'Services'], ['Variable', 'Variables and locks'], ['ACLToken', 'Tokens'], ['ACLPolicy', 'Policies']];
 const WORDS = {
 	NodeRegistration: 'Node registered', NodeDeregistration: 'Node removed', NodeEligibility: 'Eligibility changed', NodeDrain: 'Drain changed',
+	ServiceRegistration: 'Instance listed', ServiceDeregistration: 'Instance unlisted',
 	ACLTokenUpserted: 'Token written', ACLTokenDeleted: 'Token removed', ACLPolicyUpserted: 'Policy written', ACLPolicyDeleted: 'Policy removed',
 };
 
@@ -18,12 +20,14 @@ let serial = 0;
 
 /** An event as a row: when, what, and whom it is about. */
 function entry(event, now) {
-	const { Node: node, Metadata: variable, ACLToken: token, ACLPolicy: policy, Deleted } = event.Payload;
+	const { Node: node, Service: service, Metadata: variable, ACLToken: token, ACLPolicy: policy, Deleted } = event.Payload;
 	const one = { id: serial += 1, event, at: now, what: WORDS[event.Type] ?? event.Type, name: event.Key, more: '' };
 	if (node) {
 		const last = node.Events?.at(-1);
 		if (event.Type === 'NodeStreamEvent') one.what = last?.Message ?? 'Node changed';
 		Object.assign(one, { name: node.Name, href: `/ui/clients/${node.ID}`, more: [node.Status, node.SchedulingEligibility].join(', '), at: now ?? time(last?.Timestamp) });
+	} else if (service) {
+		Object.assign(one, { name: service.ServiceName, href: `/ui/services/${encodeURIComponent(service.ServiceName)}`, more: addressOf(service) });
 	} else if (variable) {
 		one.what = Deleted ? 'Variable removed' : 'Variable written';
 		Object.assign(one, { name: variable.Path, href: `/ui/variables/var/${variable.Path}`, more: variable.Lock ? 'locked' : '', at: now ?? time(variable.ModifyTime) });

@@ -9,6 +9,7 @@ import { collect } from './metrics.js';
 import { node } from './node.js';
 import { nodes } from './nodes.js';
 import { overview } from './overview.js';
+import { services } from './services/views.js';
 import { exchange, refuse, session, signIn, start } from './session.js';
 import { variables } from './variables.js';
 import { clock } from './words.js';
@@ -16,6 +17,7 @@ import { clock } from './words.js';
 const VIEWS = [
 	['', 'Overview', overview],
 	['clients', 'Nodes', given => (given.parts[0] ? node(given) : nodes(given))],
+	['services', 'Services', services],
 	['variables', 'Variables', variables],
 	['locks', 'Locks', locks],
 	['events', 'Events', events],
@@ -60,7 +62,7 @@ function show(isFirst) {
 	main.replaceChildren(root);
 	const isSame = place === name;
 	place = name;
-	const view = session.isBlind && at < 5 ? signedOut : VIEWS[at][2];
+	const view = session.isBlind && name !== 'access' ? signedOut : VIEWS[at][2];
 	const title = view({ root, parts: parts.filter(Boolean), query: new URLSearchParams(location.search), signal: shown.signal });
 	document.title = `${title} · holdfast`;
 	if (isFirst) return;
@@ -81,7 +83,7 @@ document.addEventListener('click', event => {
 	const a = event.target.closest?.('a[href^="/ui/"]');
 	if (!a || event.button || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey || event.defaultPrevented) return;
 	event.preventDefault();
-	goTo(a.getAttribute('href'));
+	goTo(a.getAttribute('href'), false, a.dataset.namespace);
 });
 document.addEventListener('go', () => show());
 addEventListener('popstate', () => show());

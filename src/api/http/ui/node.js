@@ -1,8 +1,9 @@
-// One node: what it is, what happened to it, and whether it takes work.
+// One node: its facts, services and events, and the actions that drain and remove it.
 
 import { call, get, pause, serverNow, watch, whileShown } from './api.js';
-import { ask, command, copier, crumbs, facts, field, fill, h, mark } from './dom.js';
+import { ask, command, copier, crumbs, facts, field, fill, goTo, h, mark } from './dom.js';
 import { stateOf } from './nodes.js';
+import { isNomad, nodeServices } from './services/instances.js';
 import { refuse } from './session.js';
 import { clock, duration, sorted, span, time } from './words.js';
 
@@ -12,6 +13,7 @@ export function node({ root, parts: [id], signal }) {
 	const actions = h('div', { class: 'row' });
 	const fault = h('p', { class: 'fault', role: 'alert' });
 	const body = h('div');
+	const [summary, details] = [h('div'), h('div')];
 	const heard = h('span');
 	root.append(crumbs('/ui/clients', 'Nodes'),
 		h('div', { class: 'title' }, title, state, actions), fault, body);
@@ -25,22 +27,43 @@ export function node({ root, parts: [id], signal }) {
 	}
 
 	function drain(one) {
+		// Only Nomad has allocations to move, so only there does the deadline matter.
 		const deadline = h('input', { name: 'deadline', value: '1h', required: true, pattern: '([0-9.]+(h|m|s))+' });
 		return ask({
 			title: `Drain ${one.Name}?`,
-			text: 'The node takes no new work, and what runs on it is to move away.',
-			body: field('Deadline, such as 30m or 1h', deadline),
+			text: `The node becomes ineligible, and ${isNomad() ? 'its allocations move to other nodes' : 'its services are unlisted until you cancel the drain'}.`,
+			body: isNomad() && field('Deadline, such as 30m or 1h', deadline),
 			action: 'Drain',
 			send: () => call('PUT', `${api}/drain`, { body: { DrainSpec: { Deadline: Math.round(duration(deadline.value) * 1e6) } } }),
 		});
+	}
+
+	const cancelDrain = one => ask({
+		title: `Cancel the drain of ${one.Name}?`,
+		text: 'The node becomes eligible, and its healthy services are listed again.',
+		action: 'Cancel drain',
+		dismiss: 'Keep drained',
+		send: () => call('PUT', `${api}/drain`, { body: { DrainSpec: null, MarkEligible: true } }),
+	});
+
+	async function remove(one) {
+		const isDone = await ask({
+			title: `Remove ${one.Name}?`,
+			text: 'The node and its services are removed. If its agent is still running, it registers again.',
+			action: 'Remove',
+			danger: true,
+			send: () => call('PUT', `${api}/purge`),
+		});
+		if (isDone && !signal.aborted) goTo('/ui/clients');
 	}
 
 	function buttons(one) {
 		const eligible = one.SchedulingEligibility !== 'ineligible';
 		const button = (text, onclick) => h('button', { onclick }, text);
 		return [
-			one.Drain ? button('Cancel drain', () => put('drain', { DrainSpec: null, MarkEligible: true })) : button('Drain …', () => drain(one)),
-			!one.Drain && button(eligible ? 'Mark ineligible' : 'Mark eligible', () => put('eligibility', { Eligibility: eligible ? 'ineligible' : 'eligible' })),
+			isDrained(one) ? button('Cancel drain …', () => cancelDrain(one)) : button('Drain …', () => drain(one)),
+			!isDrained(one) && button(eligible ? 'Mark ineligible' : 'Mark eligible', () => put('eligibility', { Eligibility: eligible ? 'ineligible' : 'eligible' })),
+			button('Remove …', () => remove(one)),
 		];
 	}
 
@@ -51,25 +74,35 @@ export function node({ root, parts: [id], signal }) {
 			heard.textContent = at ? `${span(serverNow() - at / 1e6)} ago` : '–';
 			await pause(2000, turn);
 		});
+		if (!summary.parentNode) body.replaceChildren(summary, nodeServices(one.ID, signal), details);
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
-		fill(state, stateOf(one), () => mark(...stateOf(one)));
-		fill(actions, [one.Drain, one.SchedulingEligibility], () => buttons(one));
-		fill(body, one, () => details(one, heard));
+		const shown = one.Status === 'ready' && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
+		fill(state, shown, () => mark(...shown));
+		fill(actions, [isDrained(one), one.SchedulingEligibility], () => buttons(one));
+		fill(summary, one, () => summaryOf(one, heard));
+		fill(details, one, () => detailsOf(one));
 	}
 
 	watch(api, { signal, onData: show, onError: refuse(body) });
 	return 'Node';
 }
 
-function details(one, heard) {
+/** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
+function isDrained(one) {
+	if (one.Drain || one.SchedulingEligibility !== 'ineligible') return Boolean(one.Drain);
+	const cause = one.Events?.findLast(event => event.Subsystem === 'Drain' || event.Message.startsWith('Node marked as ineligible'));
+	return Boolean(one.LastDrain) && (!cause || cause.Subsystem === 'Drain');
+}
+
+function summaryOf(one, heard) {
 	const since = time(one.StatusUpdatedAt);
 	const up = one.Status === 'ready';
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
 		['Last heartbeat', heard],
 		[up ? 'Up since' : 'Down since', since ? `${clock(since)} (${span(serverNow() - since)})` : '–'],
-		['Address', one.HTTPAddr],
+		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
 		['Class', one.NodeClass || '–'],
 		['Pool', one.NodePool],
 		['Datacenter', one.Datacenter],
@@ -77,9 +110,12 @@ function details(one, heard) {
 		one.Drain && ['Drain deadline', deadline ? clock(deadline) : 'none'],
 		one.LastDrain && ['Last drain', `${one.LastDrain.Status}, ${clock(time(one.LastDrain.UpdatedAt))}`],
 	].filter(Boolean);
+	return facts('facts', list);
+}
+
+function detailsOf(one) {
 	const events = [...one.Events ?? []].reverse();
 	return [
-		facts('facts', list),
 		h('div', { class: 'columns' },
 			h('section', null, h('h2', null, 'Attributes'), pairs(one.Attributes)),
 			h('section', null, h('h2', null, 'Metadata'), pairs(one.Meta),

@@ -1,0 +1,94 @@
+// Instances of services with their health: the table that the views of a service and of a node share.
+
+import { watch } from '../api.js';
+import { h, inNamespace, mark, table } from '../dom.js';
+import { refuse, session } from '../session.js';
+import { clock, time } from '../words.js';
+
+/**
+ * An instance. One from Nomad servers has no node name and no health.
+ * @typedef {{ ID: string, ServiceName: string, Namespace: string, NodeID: string, Address: string, Port: number,
+ *   Tags: string[] | null, NodeName?: string, Status?: string, Reason?: string, Since?: number }} Instance
+ */
+
+/** @type {Record<string, string>} */
+const MARKS = { passing: 'good', draining: 'warn' };
+
+/** Whether the page is served by a relay in front of Nomad, which knows neither health nor counts. */
+export const isNomad = () => Boolean(/** @type {{ FrontsNomad: boolean } | null} */ (session.relay)?.FrontsNomad);
+
+/** @param {Instance} one */
+export const addressOf = one => `${one.Address.includes(':') ? `[${one.Address}]` : one.Address}:${one.Port}`;
+
+/** @param {string[] | null} tags */
+export const tagList = tags => (tags?.length ? h('span', { class: 'tags' }, tags.map(tag => h('bdi', { class: 'tag' }, tag))) : '–');
+
+/**
+ * Returns a link to a service, which may be in another namespace than the one shown.
+ * @param {{ ServiceName: string, Namespace: string }} service
+ */
+export function serviceLink({ ServiceName: name, Namespace: namespace }) {
+	const link = h('a', { 'data-namespace': namespace }, name);
+	link.setAttribute('href', inNamespace(`/ui/services/${encodeURIComponent(name)}`, namespace));
+	return link;
+}
+
+/**
+ * Returns a table of instances, whose first column is `heading` with the content that `first` returns.
+ * @param {string} label
+ * @param {string} heading
+ * @param {(one: Instance) => unknown} first
+ */
+export function instanceTable(label, heading, first) {
+	const list = table(label, [heading, ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide']]);
+	/** @param {Instance} one */
+	const cells = one => [
+		first(one), addressOf(one), one.Status ? mark(MARKS[one.Status] ?? 'bad', one.Status) : 'unknown',
+		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags),
+	];
+	/** @param {Instance} one */
+	const keyOf = one => `${one.Namespace}/${one.ID}`;
+	/** @param {Instance[]} instances */
+	const show = instances => list.show(instances, keyOf, cells, undefined);
+	return { el: list.el, show };
+}
+
+/**
+ * Keeps a list current by blocking queries. A refusal replaces the content of `box`; any other failure is shown in
+ * `status` while the query is retried.
+ * @template T
+ * @param {string} path
+ * @param {{ signal: AbortSignal, box: Element, status: Element }} view
+ * @param {(rows: T[]) => void} onData
+ */
+export function watchList(path, { signal, box, status }, onData) {
+	/** @param {Error} error */
+	const onRefused = error => { status.textContent = ''; refuse(box, signal)(error); };
+	/** @param {Error} error */
+	const onFailure = error => {
+		status.textContent = /can't find method/.test(error.message) ? 'The servers run a version without services. Upgrade them.' : error.message;
+	};
+	watch(`${path}${path.includes('?') ? '&' : '?'}stale`, { signal, rest: 500, onData, onError: onRefused, onFailure });
+}
+
+/**
+ * Returns the section that lists a node's instances, in all namespaces that the token may read.
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+export function nodeServices(id, signal) {
+	if (isNomad()) return '';
+	const list = instanceTable('Services of this node', 'Service',
+		one => [serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)]);
+	const status = h('p', { class: 'quiet' }, 'Loading …');
+	const box = h('div', { hidden: true }, list.el);
+	/** @param {Instance[]} instances */
+	function onData(instances) {
+		list.show(instances);
+		box.hidden = !instances.length;
+		status.textContent = instances.length ? '' : session.acl && !session.isManager ? 'None that you may see.' : 'None.';
+	}
+	const content = h('div', null, box);
+	watchList(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, { signal, box: content, status }, onData);
+	return h('section', { class: 'node-services' }, h('h2', null, 'Services'), status, content);
+}

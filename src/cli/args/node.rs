@@ -1,0 +1,112 @@
+//! The commands and flags of `holdfast node` and `holdfast service`.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Subcommand};
+
+use crate::base::time;
+
+/// The subcommands of `holdfast node`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+pub enum NodeCommand {
+    /// List nodes
+    #[command(after_help = "Example: holdfast node list --prefix 4f")]
+    #[command(visible_alias = "ls")]
+    List {
+        /// List only nodes whose ID begins with these digits
+        #[arg(long, value_name = "HEX", default_value = "")]
+        prefix: String,
+    },
+    /// Show one node, with its services and host statistics
+    #[command(after_help = "Example: holdfast node status web-03")]
+    Status {
+        /// Name of the node, its ID, or a unique prefix of the ID
+        #[arg(value_name = "NODE")]
+        id: String,
+    },
+    /// Take a node out of service, or put it back
+    #[command(after_help = "Examples:\n  holdfast node drain web-03\n  holdfast node drain --disable web-03")]
+    #[non_exhaustive]
+    Drain {
+        /// Make the node ineligible and stop listing its services (the default)
+        #[arg(long)]
+        enable: bool,
+        /// Cancel the drain: make the node eligible and list its services again
+        #[arg(long, conflicts_with_all = ["enable", "deadline"])]
+        disable: bool,
+        /// Time after which Nomad servers stop the remaining allocations; 0s for no limit
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = time::parse_duration)]
+        deadline: Duration,
+        /// Name of the node, its ID, or a unique prefix of the ID
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Mark a node as eligible or ineligible for new work
+    #[command(after_help = "Example: holdfast node eligibility --disable web-03")]
+    #[command(group = ArgGroup::new("mode").required(true).args(["enable", "disable"]))]
+    #[non_exhaustive]
+    Eligibility {
+        /// Mark the node as eligible
+        #[arg(long)]
+        enable: bool,
+        /// Mark the node as ineligible
+        #[arg(long)]
+        disable: bool,
+        /// Name of the node, its ID, or a unique prefix of the ID
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Remove a node and its services; an agent that is still running registers again
+    #[command(after_help = "Example: holdfast node purge web-03")]
+    #[command(visible_aliases = ["rm", "remove", "delete"])]
+    #[non_exhaustive]
+    Purge {
+        /// Name of the node, its ID, or a unique prefix of the ID
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+}
+
+/// The subcommands of `holdfast service`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[non_exhaustive]
+pub enum ServiceCommand {
+    /// List services, and their unhealthy instances with the reason
+    #[command(after_help = "Example: holdfast service list --namespace \"*\"")]
+    #[command(visible_alias = "ls")]
+    #[non_exhaustive]
+    List {
+        /// Namespace of the services, or "*" for all namespaces
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        namespace: String,
+        /// List only services whose name begins with this prefix
+        #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    /// Show all instances of a service with their health
+    #[command(after_help = "Example: holdfast service info web")]
+    #[non_exhaustive]
+    Info {
+        /// Namespace of the service, or "*" for all namespaces
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        namespace: String,
+        /// Name of the service
+        #[arg(value_name = "SERVICE")]
+        service: String,
+    },
+    /// Remove one instance of a service; an agent that still has it publishes it again
+    #[command(after_help = "Example: holdfast service delete web \"$ID\"")]
+    #[command(visible_aliases = ["rm", "purge"])]
+    #[non_exhaustive]
+    Delete {
+        /// Namespace of the service
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        namespace: String,
+        /// Name of the service
+        #[arg(value_name = "SERVICE")]
+        service: String,
+        /// ID of the instance, as "holdfast service info" shows it
+        #[arg(value_name = "ID")]
+        instance: String,
+    },
+}

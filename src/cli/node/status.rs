@@ -1,0 +1,169 @@
+//! `holdfast node status`.
+
+use std::io::Write;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::base::time::{self, GO_EPOCH_SECONDS};
+use crate::cli::node::host::{self, HostStats, HostStatsResponse};
+use crate::cli::node::resolve::{Purpose, resolve};
+use crate::cli::server::yes_no;
+use crate::cli::{Context, Exit, Failure, output, service};
+use crate::client::body::Node;
+use crate::client::{Client, Error, Settings};
+use crate::wire::body::node::{LastDrain, NodeEvent, go_zero_time};
+use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::service::ServiceInstance;
+use crate::wire::msgpack::{Bytes, Msg};
+
+/// Time limit for a call that needs the leader or the node's agent. After it, the node is shown without that part.
+const EXTRA_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The data that is shown beside the [`Node`].
+struct Extras {
+    /// Time of the last heartbeat.
+    heard: Option<String>,
+    last_drain: Option<LastDrain>,
+    /// `None` if the servers cannot list the services of a node.
+    services: Option<Result<Vec<ServiceInstance>, Error>>,
+    /// `None` if the node is not ready, or has no statistics.
+    stats: Option<Result<HostStats, Error>>,
+}
+
+pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<Exit, Failure> {
+    let id = resolve(context, out, text, Purpose::Read)?.id;
+    let request = NodeSpecificRequest { node_id: id.clone(), secret_id: String::new(), query: context.query() };
+    let reply: SingleNodeResponse = context.client().call("Node.GetNode", &request)?;
+    if reply.node.is_nil() {
+        return Err(Failure::Other(format!("there is no node {id:?}")));
+    }
+    let node =
+        Node::from_bytes(&reply.node.0).map_err(|error| Failure::Other(format!("the node cannot be read: {error}")))?;
+    let timeout = context.settings.timeout.min(EXTRA_QUERY_TIMEOUT);
+    let brief = || Client::new(Settings { timeout, ..context.settings.clone() });
+    // Only the leader knows the last heartbeat, and there may be no leader.
+    let of_leader = NodeSpecificRequest { query: context.fresh_query(), ..request.clone() };
+    let heard: NodeHeardResponse = brief().call("Holdfast.NodeHeard", &of_leader).unwrap_or_default();
+    let stats =
+        || brief().call::<_, HostStatsResponse>("ClientStats.Stats", &request).map(|reply| reply.stats).transpose();
+    let extras = Extras {
+        heard: (heard.last_heartbeat > 0).then(|| time::format_rfc3339(heard.last_heartbeat / 1_000_000_000, 0)),
+        last_drain: NodeListItem::from_bytes(&reply.node.0).ok().and_then(|item| item.last_drain),
+        services: Some(service::of_node(context, &id)).filter(is_supported),
+        stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
+    };
+    if context.json {
+        output::json(out, &node_json(&node, &extras))?;
+    } else {
+        print_node(out, &node, &extras)?;
+    }
+    Ok(Exit::Done)
+}
+
+fn is_supported<T>(result: &Result<T, Error>) -> bool {
+    !result.as_ref().is_err_and(service::is_unsupported)
+}
+
+fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), Failure> {
+    let mut pairs = vec![("ID", output::clean(&node.id)), ("Name", output::or_dash(&node.name))];
+    pairs.extend(host::facts(&node.attributes));
+    pairs.extend([
+        ("Agent", output::or_dash(&node.http_addr)),
+        ("Datacenter", output::or_dash(&node.datacenter)),
+        ("Pool", output::or_dash(&node.node_pool)),
+        ("Class", output::or_dash(&node.node_class)),
+        ("Status", output::or_dash(&node.status)),
+        ("Since", time::format_rfc3339(node.status_updated_at, 0)),
+        ("Last heartbeat", extras.heard.clone().unwrap_or_else(|| "-".to_owned())),
+        ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
+        ("Drain", yes_no(!node.drain.is_nil())),
+    ]);
+    if let Some(last) = &extras.last_drain {
+        pairs.push(("Last drain", format!("{}, {}", output::clean(&last.status), go_time_text(&last.updated_at))));
+    }
+    pairs.extend([("Create index", node.create_index.to_string()), ("Modify index", node.modify_index.to_string())]);
+    output::pairs(out, &pairs)?;
+    match &extras.services {
+        Some(Ok(instances)) if !instances.is_empty() => {
+            writeln!(out, "\nServices")?;
+            let with_namespace = instances.iter().any(|one| one.registration.namespace != "default");
+            service::print_instances(out, instances, with_namespace, &[service::SERVICE])?;
+        }
+        Some(Err(error)) => print_unavailable(out, "Services", error)?,
+        _ => {}
+    }
+    match &extras.stats {
+        Some(Ok(stats)) => {
+            writeln!(out, "\nHost statistics")?;
+            stats.print(out)?;
+        }
+        Some(Err(error)) => print_unavailable(out, "Host statistics", error)?,
+        None => {}
+    }
+    for (title, map) in [("Attributes", &node.attributes), ("Meta", &node.meta)] {
+        if !map.is_empty() {
+            writeln!(out, "\n{title}")?;
+            let rows: Vec<_> = map.iter().map(|(key, value)| vec![output::clean(key), output::clean(value)]).collect();
+            output::table(out, &rows)?;
+        }
+    }
+    if !node.events.is_empty() {
+        writeln!(out, "\nEvents")?;
+        let row = |event: &NodeEvent| {
+            vec![go_time_text(&event.timestamp), output::or_dash(&event.subsystem), output::clean(&event.message)]
+        };
+        output::table(out, &node.events.iter().map(row).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+fn print_unavailable(out: &mut dyn Write, title: &str, error: &Error) -> std::io::Result<()> {
+    writeln!(out, "\n{title}\nUnavailable: {}", output::clean(Failure::display_text(&error.to_string())))
+}
+
+fn node_json(node: &Node, extras: &Extras) -> Value {
+    let event = |event: &NodeEvent| json!({"time": go_time_text(&event.timestamp), "subsystem": event.subsystem, "message": event.message});
+    let services = extras.services.as_ref().and_then(|services| services.as_ref().ok());
+    json!({
+        "id": node.id, "name": node.name, "agent": node.http_addr, "datacenter": node.datacenter,
+        "node_pool": node.node_pool, "node_class": node.node_class, "status": node.status,
+        "status_description": node.status_description,
+        "status_updated_at": time::format_rfc3339(node.status_updated_at, 0), "last_heartbeat": extras.heard,
+        "eligibility": node.scheduling_eligibility, "drain": !node.drain.is_nil(),
+        "attributes": node.attributes, "meta": node.meta,
+        "events": node.events.iter().map(event).collect::<Vec<_>>(),
+        "create_index": node.create_index, "modify_index": node.modify_index,
+        "last_drain": extras.last_drain.as_ref().map(|last| json!({"status": last.status, "time": go_time_text(&last.updated_at)})),
+        "services": services.map(|all| all.iter().map(service::instance_json).collect::<Value>()),
+        "host_stats": extras.stats.as_ref().and_then(|stats| stats.as_ref().ok()).map(HostStats::to_json),
+    })
+}
+
+/// Formats a time in Go's binary encoding as UTC, ignoring its zone.
+fn go_time_text(time: &Bytes) -> String {
+    let read = || {
+        let seconds = i64::from_be_bytes(time.0.get(1..9)?.try_into().ok()?);
+        let nanos = u32::from_be_bytes(time.0.get(9..13)?.try_into().ok()?);
+        Some((seconds.checked_sub(GO_EPOCH_SECONDS)?, nanos))
+    };
+    match read() {
+        Some((seconds, nanos)) if *time != go_zero_time() && nanos < 1_000_000_000 => {
+            time::format_rfc3339(seconds, nanos)
+        }
+        _ => "-".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::body::node::go_time;
+
+    #[test]
+    fn go_times_are_shown_in_utc() {
+        assert_eq!(go_time_text(&go_time(1_700_000_000_500_000_000)), "2023-11-14T22:13:20.5Z");
+        assert_eq!(go_time_text(&go_zero_time()), "-");
+        assert_eq!(go_time_text(&Bytes(vec![1, 2])), "-");
+    }
+}

@@ -1,0 +1,269 @@
+//! `holdfast service`: list, info, delete.
+//!
+//! Nomad servers know neither health nor counts, so against them the commands show what Nomad's own methods return.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use serde_json::{Value, json};
+
+use crate::base::time::format_rfc3339;
+use crate::cli::args::ServiceCommand;
+use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestion};
+use crate::client::{Client, Error, Scope, Services};
+use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
+use crate::wire::body::service::{PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary};
+
+const ALL_NAMESPACES: &str = "*";
+/// Number of characters after which a table cuts a list of tags.
+const TAGS_CHARS_MAX: usize = 60;
+
+/// Runs a `service` subcommand.
+///
+/// # Errors
+/// Fails if a call fails, or if the service or the instance does not exist.
+pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceCommand) -> Result<Exit, Failure> {
+    let outcome = match command {
+        ServiceCommand::Info { service, .. } | ServiceCommand::Delete { service, .. } if service.is_empty() => {
+            Err(Failure::Usage("SERVICE is empty: give the name of a service".to_owned()))
+        }
+        ServiceCommand::List { namespace, prefix } => list(context, out, namespace, prefix),
+        ServiceCommand::Info { namespace, service } => info(context, out, namespace, service),
+        ServiceCommand::Delete { namespace, service, instance } => delete(context, out, namespace, service, instance),
+    };
+    outcome.map_err(|failure| match failure {
+        Failure::Call(error) if is_unsupported(&error) => {
+            Failure::Other("the server runs a version without services: upgrade all servers".to_owned())
+        }
+        other => other,
+    })
+}
+
+/// Whether the server does not have the method that was called.
+pub(super) fn is_unsupported(error: &Error) -> bool {
+    error.answer().is_some_and(|text| text.contains("rpc: can't find "))
+}
+
+/// Whether the server has none of holdfast's own methods.
+fn is_nomad(error: &Error) -> bool {
+    error.answer().is_some_and(|text| text.contains("rpc: can't find service Holdfast."))
+}
+
+fn handle(context: &Context, namespace: &str) -> Services<Client> {
+    let scope = Scope { region: context.region.clone(), namespace: namespace.to_owned(), token: context.token.clone() };
+    Services::new(&context.client(), scope)
+}
+
+fn query(context: &Context, namespace: &str) -> QueryOptions {
+    QueryOptions { namespace: namespace.to_owned(), ..context.query() }
+}
+
+/// Returns the services whose name begins with `prefix`, and whether their counts are known.
+pub(super) fn summaries(
+    context: &Context,
+    namespace: &str,
+    prefix: &str,
+) -> Result<(Vec<ServiceSummary>, bool), Error> {
+    match handle(context, namespace).list(prefix) {
+        Err(error) if is_nomad(&error) => Ok((nomad_summaries(context, namespace, prefix)?, false)),
+        listed => Ok((listed?, true)),
+    }
+}
+
+fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
+    let request = GenericRequest { query: query(context, namespace) };
+    let reply: ServiceListResponse = context.client().call("ServiceRegistration.List", &request)?;
+    let mut all = Vec::new();
+    for group in reply.services {
+        // Nomad ignores a prefix, and its order varies between calls.
+        for stub in group.services.into_iter().filter(|stub| stub.service_name.starts_with(prefix)) {
+            let (namespace, service_name, tags) = (group.namespace.clone(), stub.service_name, stub.tags);
+            all.push(ServiceSummary { namespace, service_name, tags, ..ServiceSummary::default() });
+        }
+    }
+    all.sort_by(|a, b| (&a.namespace, &a.service_name).cmp(&(&b.namespace, &b.service_name)));
+    Ok(all)
+}
+
+/// Returns all instances of a service. Those from Nomad have no status.
+pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<ServiceInstance>, Error> {
+    match handle(context, namespace).health(name) {
+        Err(error) if is_nomad(&error) => {}
+        listed => return listed,
+    }
+    let mut all = Vec::new();
+    // Nomad finds no instances in the namespace `*`, so ask in each namespace that has the service.
+    for service in nomad_summaries(context, namespace, name)?.iter().filter(|one| one.service_name == name) {
+        let listed = handle(context, &service.namespace).instances(name)?;
+        all.extend(listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() }));
+    }
+    Ok(all)
+}
+
+/// Returns the instances on a node, in all namespaces that the token may read.
+pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<ServiceInstance>, Error> {
+    handle(context, ALL_NAMESPACES).select("", node_id, &query(context, ALL_NAMESPACES))
+}
+
+fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
+    let (services, has_counts) = summaries(context, namespace, prefix)?;
+    let mut unhealthy = Vec::new();
+    if services.is_empty() {
+        warn_of_empty_list(context, namespace);
+    } else if services.iter().any(|service| service.unlisted > 0) {
+        let filter = format!("Status != \"{PASSING}\"");
+        let query = QueryOptions { prefix: prefix.to_owned(), filter, ..query(context, namespace) };
+        unhealthy = handle(context, namespace).select("", "", &query)?;
+    }
+    if context.json {
+        output::json(out, &list_json(&services, has_counts, &unhealthy))?;
+        return Ok(Exit::Done);
+    }
+    let count = |count: u64| if has_counts { count.to_string() } else { "-".to_owned() };
+    let mut rows = vec![["Namespace", "Service", "Healthy", "Unhealthy", "Tags"].map(str::to_owned).to_vec()];
+    for one in &services {
+        let (namespace, name) = (output::clean(&one.namespace), output::clean(&one.service_name));
+        rows.push(vec![namespace, name, count(one.listed), count(one.unlisted), tags_cell(&one.tags)]);
+    }
+    if namespace != ALL_NAMESPACES {
+        rows = rows.into_iter().map(|row| row.into_iter().skip(1).collect()).collect();
+    }
+    output::table(out, &rows)?;
+    if !unhealthy.is_empty() {
+        writeln!(out, "\nUnhealthy instances")?;
+        print_instances(out, &unhealthy, namespace == ALL_NAMESPACES, &[SERVICE, NODE])?;
+    }
+    Ok(Exit::Done)
+}
+
+fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy: &[ServiceInstance]) -> Value {
+    let mut by_service: BTreeMap<(&str, &str), Vec<Value>> = BTreeMap::new();
+    for one in unhealthy {
+        let key = (one.registration.namespace.as_str(), one.registration.service_name.as_str());
+        by_service.entry(key).or_default().push(instance_json(one));
+    }
+    let rows = services.iter().map(|one| {
+        let instances = by_service.remove(&(one.namespace.as_str(), one.service_name.as_str())).unwrap_or_default();
+        json!({
+            "namespace": one.namespace, "service": one.service_name, "tags": one.tags,
+            "healthy": has_counts.then_some(one.listed), "unhealthy": has_counts.then_some(one.unlisted),
+            "unhealthy_instances": instances,
+        })
+    });
+    rows.collect()
+}
+
+fn warn_of_empty_list(context: &Context, namespace: &str) {
+    namespace::warn_if_unknown(context, namespace);
+    diagnosis::warn_if_anonymous(context);
+}
+
+fn info(context: &Context, out: &mut dyn Write, namespace: &str, name: &str) -> Result<Exit, Failure> {
+    let instances = instances(context, namespace, name)?;
+    if instances.is_empty() {
+        return Err(unknown(context, namespace, name));
+    }
+    if context.json {
+        output::json(out, &instances.iter().map(instance_json).collect())?;
+    } else {
+        print_instances(out, &instances, namespace == ALL_NAMESPACES, &[ID, NODE, TAGS])?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns the error for a service without instances, which names a similar service or the namespace that has it.
+fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
+    warn_of_empty_list(context, namespace);
+    let (all, _) = summaries(context, ALL_NAMESPACES, "").unwrap_or_default();
+    let is_here = |one: &&ServiceSummary| namespace == ALL_NAMESPACES || one.namespace == namespace;
+    let hint = match all.iter().find(|one| one.service_name == name && !is_here(one)) {
+        Some(other) => format!("did you mean --namespace {:?}?", other.namespace),
+        None => suggestion(name, all.iter().filter(is_here).map(|one| &*one.service_name), "holdfast service list"),
+    };
+    let place = if namespace == ALL_NAMESPACES { "any namespace".to_owned() } else { format!("namespace {namespace}") };
+    Failure::Other(format!("there is no service {name:?} in {place}; {hint}"))
+}
+
+fn delete(context: &Context, out: &mut dyn Write, namespace: &str, name: &str, id: &str) -> Result<Exit, Failure> {
+    if namespace == ALL_NAMESPACES {
+        return Err(Failure::Usage("--namespace must name the one namespace of the instance".to_owned()));
+    }
+    // The servers delete by ID alone, so check the name here. A token may be allowed to delete but not to read.
+    match instances(context, namespace, name) {
+        Ok(all) if all.is_empty() => return Err(unknown(context, namespace, name)),
+        Ok(all) if all.iter().all(|one| one.registration.id != id) => {
+            let text = format!("the service {name:?} has no instance {id:?}; see \"holdfast service info\"");
+            return Err(Failure::Other(text));
+        }
+        Err(error) if error.refusal().is_none() => return Err(error.into()),
+        _ => {}
+    }
+    let write = WriteRequest { namespace: namespace.to_owned(), ..context.write() };
+    let request = ServiceDeleteRequest { id: id.to_owned(), write };
+    let reply: GenericResponse = context.client().call("ServiceRegistration.DeleteByID", &request)?;
+    context.done(out, "Removed instance", id, reply.meta.index)?;
+    if !context.json {
+        writeln!(out, "An agent that still has the service in its configuration publishes it again.")?;
+    }
+    Ok(Exit::Done)
+}
+
+/// The heading of a column, and the function that returns its escaped cell.
+pub(super) type Column = (&'static str, fn(&ServiceInstance) -> String);
+
+pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.registration.service_name));
+const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.registration.namespace));
+const ID: Column = ("ID", |one| output::clean(&one.registration.id));
+const TAGS: Column = ("Tags", |one| tags_cell(&one.registration.tags));
+const NODE: Column = ("Node", |one| match one.node_name.as_str() {
+    "" => output::or_dash(&output::short_id(&one.registration.node_id)),
+    name => output::clean(name),
+});
+/// The last columns of every table of instances.
+const HEALTH: [Column; 4] = [
+    ("Address", |one| output::clean(&address(one))),
+    ("Status", |one| output::or_dash(&one.status)),
+    ("Since", |one| since(one).unwrap_or_else(|| "-".to_owned())),
+    ("Reason", |one| output::or_dash(&one.reason)),
+];
+
+/// Prints a table of instances: their namespace if wanted, the columns `first`, then address and health.
+pub(super) fn print_instances(
+    out: &mut dyn Write,
+    instances: &[ServiceInstance],
+    with_namespace: bool,
+    first: &[Column],
+) -> io::Result<()> {
+    let columns: Vec<Column> =
+        with_namespace.then_some(NAMESPACE).into_iter().chain(first.iter().copied()).chain(HEALTH).collect();
+    let mut rows: Vec<Vec<String>> = vec![columns.iter().map(|(head, _)| (*head).to_owned()).collect()];
+    rows.extend(instances.iter().map(|one| columns.iter().map(|(_, cell)| cell(one)).collect()));
+    output::table(out, &rows)
+}
+
+pub(super) fn instance_json(one: &ServiceInstance) -> Value {
+    let own = &one.registration;
+    json!({
+        "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
+        "port": own.port, "tags": own.tags, "node_id": own.node_id, "node_name": one.node_name,
+        "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
+        "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,
+    })
+}
+
+pub(super) fn address(one: &ServiceInstance) -> String {
+    let (host, port) = (&one.registration.address, one.registration.port);
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn since(one: &ServiceInstance) -> Option<String> {
+    (one.since > 0).then(|| format_rfc3339(one.since / 1_000_000_000, 0))
+}
+
+fn tags_cell(tags: &[String]) -> String {
+    let all = tags.join(",");
+    match all.char_indices().nth(TAGS_CHARS_MAX).and_then(|(end, _)| all.get(..end)) {
+        Some(start) => output::clean(start) + "...",
+        None => output::or_dash(&all),
+    }
+}

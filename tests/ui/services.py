@@ -1,0 +1,116 @@
+"""Browser tests of services, and of draining and removing a node."""
+import contextlib
+
+import rpc
+from servers import Server, answer
+
+MARKUP = '<img src=x onerror="document.title=\'broken out\'">'
+ROW = '[...document.querySelectorAll("tbody tr")].find(row => row.innerText.includes(arguments[0]))?.innerText'
+SECRET = '5ec7e700-0001-0002-0003-00000000abcd'
+
+
+def instance(name, port, reason='', **more):
+    """An instance to publish; it fails if it has a reason."""
+    return {'Name': name, 'Address': '127.0.0.7', 'Port': port, 'Passing': not reason, 'Reason': reason, **more}
+
+
+def publish(server, node, instances):
+    """Replaces the instances of a node that registered with SECRET."""
+    link = rpc.Rpc(server.rpc)
+    link.send('Holdfast.ServicePublish', {
+        'Region': 'global', 'AuthToken': SECRET, 'NodeID': node, 'ServiceToken': server.token, 'Services': instances})
+    refused = link.reply()['Refused']
+    link.close()
+    assert not refused, refused
+
+
+@contextlib.contextmanager
+def with_node(page):
+    """A server with ACLs, the namespace shop, and the node web-03. Yields the server and the node's ID."""
+    server = Server(acl=True)
+    try:
+        server.api('PUT', '/v1/namespace/shop', {'Name': 'shop'})
+        link = rpc.Rpc(server.rpc)
+        node, = rpc.register(link, [{'Name': 'web-03', 'SecretID': SECRET}])
+        link.close()
+        yield server, node
+    finally:
+        page.open('about:blank')
+        server.stop()
+
+
+def row_has(page, row, text):
+    """Waits until the table row that contains `row` contains `text`."""
+    page.until(f'return {ROW}?.includes(arguments[1])', row, text)
+
+
+def services(page, _):
+    """The views follow changes, show text from nodes as text, and link services and nodes across namespaces."""
+    with with_node(page) as (server, node):
+        server.open(page, '/ui/services')
+        page.see('No services in the namespace default.')
+        cart = instance('cart', 9000, Namespace='shop')
+        publish(server, node, [instance('web', 8080, Tags=[MARKUP]), instance('web', 8081, MARKUP), cart])
+        row_has(page, MARKUP, 'degraded')
+        page.click('tbody a', 'web')
+        row_has(page, ':8081', MARKUP)
+        row_has(page, ':8081', 'failing')
+        assert page.run('return document.querySelectorAll("main img").length') == 0
+        publish(server, node, [instance('web', 8080), instance('web', 8081), cart])
+        row_has(page, ':8081', 'passing')
+        page.type('input[type=search]', '8080')
+        page.see('1 of 2 instances')
+        page.click('tbody a', 'web-03')
+        page.click('tbody a', 'cart')
+        page.see('holdfast service info --namespace shop cart')
+        row_has(page, ':9000', 'passing')
+        server.open(page, '/ui/services/a%3Bb')
+        page.see('has no service of this name')
+        assert 'From a shell' not in page.text()
+        server.open(page, '/ui/events')
+        page.see('Instance listed')
+
+
+def services_with_a_narrow_token(page, _):
+    """A token sees the services of its own namespace only, and is told the permission that it lacks elsewhere."""
+    with with_node(page) as (server, node):
+        publish(server, node, [instance('web', 8080), instance('cart', 9000, Namespace='shop')])
+        token = server.token_with('shop', 'namespace "shop" { capabilities = ["read-job"] }\nnode { policy = "read" }')['SecretID']
+        server.open(page, '/ui/services', token)
+        row_has(page, 'cart', 'healthy')
+        server.open(page, '/ui/services?namespace=default', token)
+        page.see('lacks the permission read-job')
+        server.open(page, f'/ui/clients/{node}', token)
+        page.see(':9000')
+        assert ':8080' not in page.text()
+        page.click('button', 'Remove …')
+        page.click('dialog button', 'Remove')
+        page.see('lacks the permission node:write')
+    return [answer('/v1/', 403)]
+
+
+def drain_and_remove(page, _):
+    """A drain unlists the node's services until it is cancelled. Nothing changes without confirmation."""
+    with with_node(page) as (server, node):
+        publish(server, node, [instance('web', 8080)])
+        server.open(page, f'/ui/clients/{node}')
+        page.click('button', 'Drain …')
+        page.click('dialog button', 'Drain')
+        row_has(page, ':8080', 'draining')
+        page.see('complete')
+        assert not server.api('GET', '/v1/service/web')
+        page.click('button', 'Cancel drain …')
+        page.click('dialog button', 'Cancel drain')
+        row_has(page, ':8080', 'passing')
+        page.click('button', 'Remove …')
+        page.see('registers again')
+        page.click('dialog button', 'Cancel')
+        assert len(server.api('GET', '/v1/nodes')) == 1
+        page.click('button', 'Remove …')
+        page.click('dialog button', 'Remove')
+        page.see('No nodes yet.')
+        assert not server.api('GET', '/v1/services')
+    return [answer('/v1/node/', 404), answer('/v1/holdfast/heartbeat/', 404)]
+
+
+TESTS = [services, services_with_a_narrow_token, drain_and_remove]

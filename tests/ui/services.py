@@ -75,7 +75,8 @@ def services_with_a_narrow_token(page, _):
     """A token sees the services of its own namespace only, and is told the permission that it lacks elsewhere."""
     with with_node(page) as (server, node):
         publish(server, node, [instance('web', 8080), instance('cart', 9000, Namespace='shop')])
-        token = server.token_with('shop', 'namespace "shop" { capabilities = ["read-job"] }\nnode { policy = "read" }')['SecretID']
+        rules = 'namespace "shop" { capabilities = ["read-job"] }\nnode { policy = "read" }'
+        token = server.token_with('shop', rules)['SecretID']
         server.open(page, '/ui/services', token)
         row_has(page, 'cart', 'healthy')
         server.open(page, '/ui/services?namespace=default', token)

@@ -147,7 +147,7 @@ export function awaitLeaders() {
  * Keeps up with a list or an item: by blocking queries of `wait` ms, or by polling if this window may keep no request open.
  * `onError` gets the refusal that ends the watch, `onFailure` every failed request.
  */
-export function watch(path, { signal, onData, onError, onFailure = error => void error, wait = 60000, rest = 0 }) {
+export function watch(path, { signal, onData, onError, onFailure = /** @type {(error: Error) => void} */ (() => {}), wait = 60000, rest = 0 }) {
 	let index = 0;
 	whileShown(signal, async turn => {
 		const permit = holdPermit();

@@ -121,7 +121,8 @@ function detailsOf(one) {
 			h('section', null, h('h2', null, 'Metadata'), pairs(one.Meta),
 				h('h2', null, 'Events'),
 				h('ol', { class: 'log' }, events.map(event => h('li', null, h('time', null, clock(time(event.Timestamp))), ' ', event.Message, event.Subsystem !== 'Cluster' && h('span', { class: 'quiet' }, ` ${event.Subsystem}`)))))),
-		h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast node status ${one.ID}`)),
+		// The agent chooses the ID: offer only a command that is safe to paste.
+		/^\w[\w-]*$/.test(one.ID) && h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast node status ${one.ID}`)),
 	];
 }
 

@@ -10,7 +10,7 @@ use crate::cli::args::{EventsArgs, MonitorArgs};
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, namespace, output};
 use crate::console::log_line;
-use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_VARIABLE};
+use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::QueryOptions;
@@ -109,7 +109,7 @@ fn selected(document: Vec<u8>, selectors: &[Selector]) -> Option<Vec<u8>> {
 
 /// Topics for which holdfast servers publish events.
 pub(crate) const PUBLISHED_TOPICS: [&str; 6] =
-    ["*", TOPIC_NODE, "Service", TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
+    ["*", TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
 /// Topics that only Nomad servers publish.
 const NOMAD_ONLY_TOPICS: [&str; 12] = [
     "ACLAuthMethod",

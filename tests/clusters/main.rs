@@ -30,6 +30,7 @@ mod relay;
 mod relay_matrix;
 mod relay_trust;
 mod restores;
+mod service_watch;
 mod sessions;
 mod slow_disks;
 mod space;

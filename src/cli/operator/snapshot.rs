@@ -128,7 +128,7 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         ("ID", output::clean(&meta.id)),
         ("Index", meta.index.to_string()),
         ("Term", meta.term.to_string()),
-        ("Bytes", format!("{} ({} packed)", state.len(), bytes.len())),
+        ("Bytes", format!("{} ({} compressed)", state.len(), bytes.len())),
     ];
     pairs.extend(figures.iter().map(|(name, count)| (*name, count.to_string())));
     // Without these keys its variables cannot be read.

@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { form, h, mark, table } from './dom.js';
-import { session, varPath } from './session.js';
+import { session, spaced, varPath } from './session.js';
 
 // No variable ever has this index, and no node this ID.
 const NEVER = Number.MAX_SAFE_INTEGER;
@@ -13,8 +13,9 @@ const DEEDS = [
 	['Read the variable', 'variables:read', path => ['GET', varPath(path)]],
 	['Write the variable', 'variables:write', path => ['PUT', varPath(path, NEVER), { Items: { check: 'check' } }]],
 	['Delete the variable, break its lock', 'variables:destroy', path => ['DELETE', varPath(path, NEVER)]],
+	['See the services', 'read-job', () => ['GET', spaced('/v1/services')]],
 	['See the nodes', 'node:read', () => ['GET', '/v1/nodes?per_page=1']],
-	['Drain nodes, make them eligible', 'node:write', () => ['PUT', `/v1/node/${NOBODY}/eligibility`, { Eligibility: 'eligible' }]],
+	['Drain and remove nodes', 'node:write', () => ['PUT', `/v1/node/${NOBODY}/eligibility`, { Eligibility: 'eligible' }]],
 	['See the health of the servers', 'operator:read', () => ['GET', '/v1/operator/autopilot/configuration']],
 	['See the configuration of a server', 'agent:read', () => ['GET', '/v1/agent/self']],
 	['Manage tokens and policies', 'management', () => ['GET', '/v1/acl/tokens']],
@@ -24,7 +25,7 @@ const DEEDS = [
 async function judge([method, address, body], options) {
 	try {
 		const { status } = await call(method, address, { ...options, body, accept: [403, 404, 409] });
-		return status === 403 ? ['bad', 'refused'] : ['good', 'permitted'];
+		return status === 403 ? ['bad', 'denied'] : ['good', 'permitted'];
 	} catch (error) {
 		// An unknown node is a 500, as in Nomad.
 		return error.status === 500 && error.message.endsWith('node not found') ? ['good', 'permitted'] : ['warn', 'unknown', error.message];
@@ -34,7 +35,7 @@ async function judge([method, address, body], options) {
 /** A form that asks, for the token with this secret. */
 export function check(secret, signal) {
 	const path = h('input', { value: 'app/db', required: true, pattern: '[A-Za-z0-9_~\\/\\-]+' });
-	const list = table('What the token may do', ['To do', 'Verdict', ['Right', 'mono']]);
+	const list = table('Permissions of the token', ['Action', 'Result', ['Permission', 'mono']]);
 	list.el.hidden = true;
 
 	async function send() {
@@ -44,7 +45,7 @@ export function check(secret, signal) {
 		list.show(found, one => one[1], ([text, right, [kind, verdict, reason]]) => [text, [mark(kind, verdict), reason && h('small', { class: 'quiet' }, ` ${reason}`)], right]);
 	}
 
-	return h('section', { class: 'check-token' }, h('h2', null, 'What it may do'),
+	return h('section', { class: 'check-token' }, h('h2', null, 'Permissions'),
 		h('p', { class: 'quiet' }, 'The server is asked with this token. Nothing is changed; the audit log shows the requests.'),
 		form(send, h('div', { class: 'row' }, h('label', null, 'For the variable ', path, ` in the namespace ${session.namespace}`), h('button', { type: 'submit' }, 'Check')), list.el));
 }

@@ -6,6 +6,9 @@ const RIGHTS = [
 	['DELETE', '/v1/var/', 'variables:destroy'],
 	['DELETE', '/v1/holdfast/lock/', 'variables:destroy'],
 	['GET', '/v1/holdfast/lock/', 'variables:lock-read'],
+	['GET', '/v1/holdfast/service', 'read-job'],
+	['GET', '/v1/service', 'read-job'],
+	['GET', '/v1/event/stream?topic=Service', 'read-job'],
 	['PUT', '/v1/node/', 'node:write'],
 	['GET', '/v1/node', 'node:read'],
 	['GET', '/v1/agent/members', 'node:read'],
@@ -23,5 +26,5 @@ export function refusal(method, path, hasToken) {
 	const [, , right] = RIGHTS.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start)) ?? [];
 	const [, name] = path.match(/^\/v1\/(?:holdfast\/lock|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
-	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the right ${right ?? 'to it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.`;
+	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.`;
 }

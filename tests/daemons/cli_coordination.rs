@@ -241,7 +241,7 @@ fn tokens_policies_and_roles_say_who_may_do_what() {
     assert!(daemon.holdfast_as(&boot, &["acl", "policy", "list"]).ok().contains("app-read   Reads"));
     assert!(daemon.holdfast_as(&boot, &["acl", "role", "list"]).ok().contains("writers"));
     let policy = daemon.holdfast_as(&boot, &["acl", "policy", "info", "app-read"]).ok();
-    assert!(policy.contains("Description       Reads") && policy.contains("path \"app/*\""), "{policy}");
+    assert!(policy.contains("Description   Reads") && policy.contains("path \"app/*\""), "{policy}");
     // Words for people stay when only the rules are given.
     daemon.holdfast_as(&boot, &["acl", "policy", "apply", "app-read", &file(&daemon, "r", APP_READ)]).ok();
     assert!(daemon.holdfast_as(&boot, &["acl", "policy", "list"]).ok().contains("app-read   Reads"));

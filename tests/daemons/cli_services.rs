@@ -117,6 +117,13 @@ fn services_are_shown_with_their_health_and_follow_their_node() {
     assert!(run(&server, "service info cart").failed(1).contains("did you mean --namespace \"shop\"?"));
     assert_eq!(complete(&server, "service info --namespace shop "), ["cart"]);
 
+    let snapshot = server.setup.folder().join("a.snap").display().to_string();
+    run(&server, &format!("operator snapshot save {snapshot}"));
+    assert_eq!(
+        run(&server, &format!("operator snapshot inspect --json {snapshot}")).json()["holds"]["service_instances"],
+        3
+    );
+
     let cart = || run(&server, "service info --namespace * --json cart").json()[0].clone();
     run(&server, "node drain web-03").ok();
     assert_eq!(cart()["status"], "draining");

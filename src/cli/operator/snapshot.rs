@@ -15,6 +15,7 @@ use crate::cli::{Context, Exit, Failure, read_bytes};
 use crate::client::Error;
 use crate::console::log_line;
 use crate::state;
+use crate::state::service::Status;
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::class::Class;
@@ -113,6 +114,8 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         let keys = usize::try_from(held.kv_usage().variables).unwrap_or(usize::MAX);
         figures.extend([("Consul keys", keys), ("Consul sessions", held.kv_session_count())]);
     }
+    let instances: usize = Status::ALL.into_iter().map(|status| held.instance_count(status)).sum();
+    figures.extend((instances > 0).then_some(("Service instances", instances)));
     let keys: Vec<String> = held.signing_keys().iter().map(|key| key.key_id.clone()).collect();
     if context.json {
         let counts: serde_json::Map<String, serde_json::Value> =

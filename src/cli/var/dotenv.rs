@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn an_unclear_line_is_refused_without_its_text() {
         for (text, part) in [
-            ("A=1\ns3cret\n", "line 2: NAME=VALUE"),
-            ("A: s3cret\n", "line 1: NAME=VALUE"),
+            ("A=1\ns3cret\n", "line 2: expected NAME=VALUE"),
+            ("A: s3cret\n", "line 1: expected NAME=VALUE"),
             ("A=1\n\nB='s3cret\n", "line 3: a single quote"),
             ("A=\"s3cret\nB=\"x\"\n", "line 1: there is text after"),
             ("A=\"s3cret\\\"\n", "a double quote"),

@@ -8,6 +8,7 @@ use crate::wire::body::node_call::AllocTarget;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
+use crate::wire::msgpack::Msg;
 
 use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body, coded};
 use super::auth::access::access;
@@ -43,6 +44,17 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
     if let Err((code, text)) = is_this_server(&args.server_id, ctx) {
         return no(code, &text);
     }
+    own_log(&args, level)
+}
+
+/// Agent.Monitor at a relay's own node. The server that passes the call on has authorized it.
+pub(crate) fn monitor_of_node(argument: &[u8]) -> StreamOutcome {
+    let args = MonitorRequest::from_bytes(argument).ok();
+    let outcome = args.and_then(|args| Some(own_log(&args, level(&args.log_level)?)));
+    outcome.unwrap_or_else(|| refuse("Agent.Monitor", 400, "Unknown log level"))
+}
+
+fn own_log(args: &MonitorRequest, level: log::Level) -> StreamOutcome {
     StreamOutcome::Monitor(MonitorOptions {
         level,
         json: args.log_json,

@@ -118,6 +118,8 @@ pub enum Effect {
     ResetHeartbeat(Arc<str>),
     /// The node is gone: its timer is dropped.
     ClearHeartbeat(Arc<str>),
+    /// Makes the heartbeat timer of a node whose agent is stopping expire soon.
+    ShortenHeartbeat(Arc<str>),
     /// A write that follows from this one and that nobody waits for.
     Propose(Command),
     /// Read the configuration again, as SIGHUP does.

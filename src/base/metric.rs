@@ -92,6 +92,12 @@ metrics! {
         "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,
         "Nodes behind this relay that have a session at a server.";
+    RelayNodeRegistered: Gauge "holdfast.relay.node_registered" "holdfast_relay_node_registered" None,
+        "1 if this relay has registered its machine as a node and holds that node, otherwise 0.";
+    RelayChecksFailing: Gauge "holdfast.relay.checks_failing" "holdfast_relay_checks_failing" Some("service"),
+        "Instances on this machine whose check fails, by NAMESPACE/NAME.";
+    RelayProbes: Counter "holdfast.relay.probes" "holdfast_relay_probes_total" Some("outcome"),
+        "Probes of the checks on this machine, by result: passed, failed.";
     ForwardRetry: Counter "holdfast.forward.retry" "holdfast_forwarded_calls_retried_total" None,
         "Calls passed on once more, or served here after all, since the first try surely changed nothing.";
     OutcomeUnknown: Counter "holdfast.forward.outcome_unknown" "holdfast_forwarded_writes_unknown_total" None,

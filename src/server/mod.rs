@@ -69,6 +69,7 @@ use self::io::Settings;
 use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
+use self::relay::agent::NodeAgent;
 use self::relay::discovery::Discovery;
 use self::relay::node_methods::NodeMethods;
 use self::relay::node_sessions::NodeSessions;
@@ -128,6 +129,7 @@ pub struct Server {
     node_sessions: NodeSessions,
     node_methods: NodeMethods,
     server_rules: ServerRules,
+    agent: NodeAgent,
     // The process itself.
     shutdown: Shutdown,
     health: HealthMonitor,
@@ -186,6 +188,7 @@ impl Server {
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
             server_rules: ServerRules::default(),
+            agent: NodeAgent::new(now, &settings),
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             health: HealthMonitor::new(now),
             status: UnitStatus::default(),

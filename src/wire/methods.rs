@@ -111,6 +111,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.NamespaceCas"),
     write("Holdfast.NamespaceDeleteCas"),
     read("Holdfast.NodeHeard"),
+    any_server("Holdfast.NodeHolder"),
     write("Holdfast.PolicyCas"),
     write("Holdfast.PolicyDeleteCas"),
     local("Holdfast.Relay"),

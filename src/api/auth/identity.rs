@@ -297,6 +297,11 @@ pub(in crate::api) fn admits(
             .is_some_and(|key| token.is_signed_by(key))
 }
 
+/// Whether a token is an introduction token whose time is over. The signature is not verified.
+pub(crate) fn introduction_has_expired(token: &str, now: WallTime) -> bool {
+    Token::<Introduction>::parse(token).is_some_and(|token| token.claims.exp < now.unix_seconds())
+}
+
 /// The result of verifying an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum Verification {

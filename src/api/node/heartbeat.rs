@@ -8,10 +8,12 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse, NodeUpdateStatusRequest};
+use crate::wire::body::node_agent::AgentHeartbeat;
+use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::class::HEARTBEAT_NOT_RESET;
 use crate::wire::entry::Command;
 
+use super::holder::require_holder;
 use super::pool;
 use super::register_args::NodeSummary;
 use super::version::{IDENTITY, at_least};
@@ -26,7 +28,7 @@ pub(super) const NODE_NOT_FOUND: &str = "node not found";
 
 /// Node.UpdateStatus.
 pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeUpdateStatusRequest = arguments(request)?;
+    let AgentHeartbeat { request: args, agent } = arguments(request)?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client status update".into());
@@ -47,6 +49,10 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         // registering again.
         Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
         Proof::Wrong => return Err(PERMISSION_DENIED.into()),
+    }
+    require_holder(node, &agent)?;
+    if agent.leaving {
+        return Ok(body_with(&servers_reply(node, state, ctx), vec![Effect::ShortenHeartbeat(node.id.clone())]));
     }
     let sign =
         (args.force_identity_renewal || wants_identity(node, &shown, state, ctx)) && knows_identities(&node.version);

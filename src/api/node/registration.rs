@@ -16,6 +16,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
 use super::heartbeat::{identity_for, pool_of, registers_for_identity, reset_heartbeat, servers_reply};
+use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
 use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body_with};
@@ -39,10 +40,13 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     }
     let Some(head) = args.node.head else { return Err("missing node for client registration".into()) };
     check(&head)?;
-    if let Some(stored) = state.node(&head.id)
-        && !same_secret(&head.secret_id, &stored.secret_id)
-    {
-        return Ok(conflict(&head, stored, request.caller, ctx));
+    if let Some(stored) = state.node(&head.id) {
+        if !same_secret(&head.secret_id, &stored.secret_id) {
+            return Ok(conflict(&head, stored, request.caller, ctx));
+        }
+        if holder::check_registration(stored, &args.node.raw.0, request)? {
+            return finish(&head.id, !args.write.forwarded, false, Index(0), state, ctx);
+        }
     }
     let sign = registers_for_identity(&head, &args.write.auth_token, state, ctx);
     let node = match active_signer(state, ctx).filter(|_| sign) {

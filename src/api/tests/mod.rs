@@ -6,6 +6,7 @@ mod callers;
 mod check_and_set;
 mod cluster;
 mod filters;
+mod holders;
 mod identities;
 mod kv;
 mod locks;

@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::base::time::Clock;
-use crate::server::io::{Input, Listener};
+use crate::server::io::{Input, Listener, NodeInput};
 use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
@@ -217,6 +217,7 @@ impl<M: Machine> EventLoop<M> {
                 self.stopping = true;
                 self.services.notifier.pass_on(pid);
                 self.notify_waiting();
+                self.feed(Input::Node(NodeInput::Replaced));
                 self.feed(Input::Stop);
             }
             Err(why) => {

@@ -383,6 +383,7 @@ impl Server {
                 }
             }
             Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
+            Effect::ShortenHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id),
             Effect::Propose(command) => self.writes.propose_own(command, OwnProposal::Other),
             Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.

@@ -195,6 +195,7 @@ impl Server {
                     self.with_peers(now, |peers, cx| peers.on_raft_ready(cx, id, &address))
                 }
                 Some(ConnOrigin::Pool(address)) => {
+                    self.agent.on_connected(now);
                     self.with_outbound(now, |calls, conns| calls.on_ready(now, conns, id, &address))
                 }
                 Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ready(context!(self, now), &node_id, id),

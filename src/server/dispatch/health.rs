@@ -57,6 +57,7 @@ impl Server {
             forwarding: &self.forwarding,
             discovery: &self.discovery,
             server_rules: &self.server_rules,
+            agent: &self.agent,
             backups_fail: self.tasks.backups.is_failing(),
             keys: [self.tasks.resealing.condition(), self.keys.files.condition()],
             unreachable_nodes: self.node_sessions.condition(),

@@ -6,6 +6,7 @@
 // `context!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
 
+mod agent;
 mod calls;
 mod cluster;
 mod conns;
@@ -43,6 +44,7 @@ use super::conns::rechecks;
 use super::context::context;
 use super::io::{ClusterOutput, Input, Output, Reload, Work};
 use super::peers::Peers;
+use super::relay::agent::NodeAgent;
 use super::report::stats;
 use super::streams::ServedStreams;
 use super::tasks::Input as Chore;
@@ -92,7 +94,7 @@ impl Server {
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
             Input::Stop => self.on_stop(now),
-            Input::Node(_) => {}
+            Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
             Input::DumpMetrics => {
                 self.refresh_gauges();
                 stats::dump_metrics(&mut self.outputs);
@@ -128,7 +130,8 @@ impl Server {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let rules = self.server_rules.next(&self.settings, &self.forwarding);
-        self.deadlines().into_iter().filter_map(|(_, at)| at).chain(self.health.next()).chain(rules).min()
+        let others = [self.health.next(), rules, self.agent.next(&self.forwarding)];
+        self.deadlines().into_iter().map(|(_, at)| at).chain(others).flatten().min()
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
@@ -265,6 +268,7 @@ impl Server {
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
         self.on_server_rules_due(now);
+        self.on_agent_due(now);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);
     }
@@ -286,6 +290,7 @@ impl Server {
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some(relay) = reload.relay {
             self.reload_relay(relay);
+            self.with_agent(now, NodeAgent::reload);
         }
         self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);

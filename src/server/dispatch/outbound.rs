@@ -130,6 +130,7 @@ impl Server {
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (Purpose::Liveness, how) => self.on_probed(now, to, how),
             (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
+            (Purpose::Agent, how) => self.with_agent(now, |agent, cx, links| agent.on_answer(cx, links, ticket, how)),
             (Purpose::Rules, how) => self.on_server_rules(now, how.answer()),
             (Purpose::Session, OutboundResult::Answered(result)) => {
                 self.on_session_open_result(now, SessionOpenResult::answered(result))

@@ -97,6 +97,9 @@ impl Server {
 
     /// Passes a server's call on to a node behind this relay.
     pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
+        if self.node_sessions.is_own(&node_id) {
+            return self.with_agent(now, |agent, cx, links| agent.on_call(cx, links, conn, &call));
+        }
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let method = match self.node_methods.unary(&call.method) {
             Ok(method) => method,

@@ -14,6 +14,7 @@ use crate::server::streams::ServedStreams;
 impl Server {
     /// Begins a graceful shutdown: stops accepting, answers waiting calls and exits. A second request exits at once.
     pub(super) fn on_stop(&mut self, now: Instant) {
+        self.with_agent(now, |agent, cx, links| agent.stop(cx, links, true));
         let has_heir = !self.shutdown.is_stopping() && self.peers.hand_over(context!(self, now));
         let action = self.shutdown.on_stop(now, has_heir);
         self.apply_shutdown_action(now, action);
@@ -26,8 +27,9 @@ impl Server {
     }
 
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
-        let conns = &self.conns;
-        let action = self.shutdown.poll_exit(now, || conns.accepted() == 0 && !conns.table.has_parting());
+        let (conns, agent) = (&self.conns, &self.agent);
+        let is_deserted = || conns.accepted() == 0 && !conns.table.has_parting() && !agent.is_leaving();
+        let action = self.shutdown.poll_exit(now, is_deserted);
         self.apply_shutdown_action(now, action);
     }
 

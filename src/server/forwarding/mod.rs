@@ -86,6 +86,8 @@ pub(super) enum Purpose {
     Probe,
     /// A relay's call that finds out whether a server answers.
     Liveness,
+    /// A call of this relay's node agent.
+    Agent,
 }
 
 impl Forwarding {

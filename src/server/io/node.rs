@@ -79,4 +79,6 @@ pub enum NodeInput {
     Address(Result<IpAddr, String>),
     /// Nomad's `HostStats` structure as msgpack, or the reason why it cannot be read.
     HostStats(Result<Vec<u8>, String>),
+    /// A new process has taken over the node. Precedes the request to stop.
+    Replaced,
 }

@@ -1,5 +1,7 @@
-//! The parts that only a relay uses: server discovery and probes, local calls and upstream sessions for its nodes.
+//! The parts that only a relay uses: server discovery and probes, local calls, upstream sessions for its nodes,
+//! and the agent of its own node.
 
+pub(super) mod agent;
 pub(super) mod authorization;
 pub(super) mod calls;
 pub(super) mod discovery;

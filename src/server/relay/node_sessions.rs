@@ -47,6 +47,8 @@ pub(in crate::server) struct NodeSessions {
     sweep_at: Option<Instant>,
     /// The connections on which a node is to be introduced.
     introductions: Vec<(Arc<str>, ConnId)>,
+    /// The ID of the relay's own node, while that has a session. The agent opens and closes it, not a connection.
+    own: Option<Arc<str>>,
 }
 
 impl NodeSessions {
@@ -135,7 +137,7 @@ impl NodeSessions {
         node_id: &Arc<str>,
         has_registered: bool,
     ) {
-        if !cx.settings.is_relay() || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
+        if !cx.settings.is_relay() || self.is_own(node_id) || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
         }
         let Some(node) = proven_on(cx, conn).filter(|proven| proven.id == *node_id) else { return };
@@ -157,9 +159,36 @@ impl NodeSessions {
 
     /// Closes a node's session once its last connection to the relay has ended.
     pub(in crate::server) fn node_left(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>) {
-        if cx.conns.nodes.of(node_id).next().is_none()
-            && let Some(one) = self.by_node.remove(node_id)
-        {
+        if cx.conns.nodes.of(node_id).next().is_none() && !self.is_own(node_id) {
+            self.close(cx, node_id);
+        }
+    }
+
+    /// Returns whether a session with this node ID is that of the relay's own node.
+    pub(in crate::server) fn is_own(&self, node_id: &str) -> bool {
+        self.own.as_deref() == Some(node_id)
+    }
+
+    /// Ensures that the relay's own node, which has just registered, has a session at a server.
+    pub(in crate::server) fn open_own(&mut self, cx: &mut ServerContext<'_>, node: ProvenNode) {
+        let node_id = Arc::clone(&node.id);
+        if !self.is_own(&node_id) {
+            self.close(cx, &node_id);
+            self.own = Some(Arc::clone(&node_id));
+            self.by_node.insert(Arc::clone(&node_id), NodeSession::new(cx.now, node));
+        }
+        self.step(cx, &node_id, NodeSession::on_registered);
+    }
+
+    /// Closes the session of the relay's own node, if it has one.
+    pub(in crate::server) fn close_own(&mut self, cx: &mut ServerContext<'_>) {
+        if let Some(node_id) = self.own.take() {
+            self.close(cx, &node_id);
+        }
+    }
+
+    fn close(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>) {
+        if let Some(one) = self.by_node.remove(node_id) {
             if let Some(at) = one.due() {
                 self.due.remove(&(at, Arc::clone(node_id)));
             }

@@ -11,6 +11,9 @@ use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::base::unordered_map::UnorderedMap;
 
+/// Time after which the node of an agent that has stopped is down. A restart takes less.
+const LEAVING_TTL: Duration = Duration::from_secs(10);
+
 /// The heartbeat timing settings.
 #[derive(Clone, Debug)]
 pub struct HeartbeatSettings {
@@ -84,6 +87,16 @@ impl Heartbeats {
             timer.at = timer.promised;
             self.timers.set(timer.at, key);
         }
+    }
+
+    /// Gives a node whose agent is stopping no more than [`LEAVING_TTL`] for its next heartbeat.
+    pub(crate) fn shorten(&mut self, now: Instant, node_id: &str) {
+        let Some(key) = self.by_node.get(node_id).copied() else { return };
+        let Some(timer) = self.slots.get_mut(key) else { return };
+        self.timers.cancel(timer.at, key);
+        timer.at = timer.at.min(now + LEAVING_TTL);
+        (timer.promised, timer.passed_on) = (timer.at, false);
+        self.timers.set(timer.at, key);
     }
 
     /// Returns the time of a tracked node's last heartbeat, if one has arrived during this leadership.
@@ -222,6 +235,20 @@ mod tests {
         all.clear("a");
         all.reset(at(16), &a, Duration::from_secs(2), true);
         assert_eq!(all.next(), Some(at(28)), "it came back");
+    }
+
+    #[test]
+    fn the_node_of_a_stopped_agent_is_missed_soon_unless_it_restarts() {
+        let at = |s| Instant::ZERO + Duration::from_secs(s);
+        let a: Arc<str> = "a".into();
+        let mut all = heartbeats();
+        all.reset(at(0), &a, Duration::from_secs(200), false);
+        all.shorten(at(1), "a");
+        all.shorten(at(5), "a");
+        all.shorten(at(5), "unknown");
+        assert_eq!((all.next(), all.len()), (Some(at(11)), 1));
+        all.reset(at(6), &a, Duration::from_secs(200), false);
+        assert_eq!(all.next(), Some(at(216)));
     }
 
     #[test]

@@ -131,6 +131,18 @@ impl<'a> Registration<'a> {
     }
 }
 
+impl node::Node {
+    /// Returns whether registering this encoded node would leave the fields that an agent sets as they are.
+    pub(crate) fn is_registered_as(&self, encoded: &[u8]) -> bool {
+        Registration::read(encoded).is_ok_and(|new| {
+            let pool = if new.node_pool.is_empty() { "default" } else { new.node_pool };
+            let stored = [&self.name, &self.datacenter, &self.node_pool, &self.node_class, &self.http_addr];
+            stored.map(|text| &**text) == [new.name, new.datacenter, pool, new.node_class, new.http_addr]
+                && self.rest == new.rest().0
+        })
+    }
+}
+
 /// Reads a map of strings and sorts it by name. If a name is repeated, the last value wins.
 fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
     let mut again = d.clone();

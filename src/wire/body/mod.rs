@@ -10,6 +10,8 @@ pub mod keyring;
 pub(crate) mod kv;
 pub mod namespace;
 pub mod node;
+#[cfg(feature = "server")]
+pub(crate) mod node_agent;
 pub mod node_call;
 pub mod node_pool;
 pub mod operator;

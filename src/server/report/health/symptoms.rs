@@ -12,6 +12,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::{ProcessStats, TlsStatus};
 use crate::server::peers::Peers;
+use crate::server::relay::agent::NodeAgent;
 use crate::server::relay::discovery::Discovery;
 use crate::server::relay::server_rules::ServerRules;
 use crate::wire::archive::MAX_STATE_BYTES;
@@ -52,6 +53,7 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) forwarding: &'a Forwarding,
     pub(in crate::server) discovery: &'a Discovery,
     pub(in crate::server) server_rules: &'a ServerRules,
+    pub(in crate::server) agent: &'a NodeAgent,
     pub(in crate::server) backups_fail: bool,
     /// The conditions of re-encryption and of the key files.
     pub(in crate::server) keys: [Option<Condition>; 2],
@@ -162,6 +164,7 @@ impl Observations {
         certain.extend(self.refused_certificate(cx));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(self.audit(cx.now));
+        certain.extend(subjects.agent.faults(cx.now, subjects.forwarding));
         if subjects.backups_fail {
             let remedy = "see the log for the error, and check the space and permissions of the backup directory";
             certain.push(Condition::degraded("backups_failing", "the last scheduled backup failed", remedy));
@@ -173,6 +176,7 @@ impl Observations {
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
         symptoms.extend(subjects.unreachable_nodes.clone().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
+        symptoms.extend(subjects.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
         symptoms
     }
 

@@ -1,0 +1,48 @@
+//! Ties the node of a holdfast agent to one running machine.
+//!
+//! Machines cloned from one disk share the node's ID and secret, but not the boot ID. The node belongs to the boot ID
+//! in its attributes. A machine with another one is either a clone or the same machine after a reboot, and finds out
+//! which by calling the holder. This guards against mistakes only, since both machines have the secret.
+
+use crate::state::State;
+use crate::state::node::{Node, NodeStatus};
+use crate::wire::body::node_agent::{AgentFields, BOOT_ID, NODE_HELD, NodeHolderRequest};
+use crate::wire::msgpack::Msg;
+use crate::wire::patch::text_at;
+
+use super::to_node::{NO_PATH, call};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments};
+use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
+use crate::api::outcome::Outcome;
+use crate::api::{Ctx, Request};
+
+/// Refuses a holdfast agent that does not hold the node. Other agents send no boot ID.
+pub(in crate::api) fn require_holder(node: &Node, agent: &AgentFields) -> Result<(), HandlerError> {
+    if agent.boot_id.is_empty() {
+        return Ok(());
+    }
+    match node.field("Attributes").and_then(|attributes| text_at(attributes, &[BOOT_ID])) {
+        Some(held_by) if held_by != agent.boot_id => Err(NODE_HELD.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the registration of a known node against its holder. Returns `true` if it comes from a holdfast agent and
+/// changes nothing, so that it needs no log entry.
+pub(super) fn check_registration(stored: &Node, node: &[u8], request: &Request<'_>) -> Result<bool, HandlerError> {
+    let agent = AgentFields::from_bytes(request.body).unwrap_or_default();
+    if stored.status != NodeStatus::Down && !agent.takes_over {
+        require_holder(stored, &agent)?;
+    }
+    Ok(!agent.boot_id.is_empty() && stored.is_registered_as(node))
+}
+
+/// Holdfast.NodeHolder: passes a machine's question on to the agent that holds its node.
+pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: NodeHolderRequest = arguments(request)?;
+    require_tls_name(request, ctx)?;
+    let shown = PresentedToken::new(&args.query.auth_token);
+    let node =
+        state.node(&args.node_id).filter(|node| prove(node, &shown, request.caller, state, ctx) == Proof::Proven);
+    Ok(Outcome::ToNode(call(node.ok_or(PERMISSION_DENIED)?, request, NO_PATH.to_owned())))
+}

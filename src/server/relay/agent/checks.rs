@@ -1,0 +1,156 @@
+//! Schedules the probes of the services' checks, and derives each instance's health from their results.
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::base::service::{Check, REASON_BYTES_MAX, Service};
+use crate::base::time::Instant;
+use crate::server::io::NodeOutput;
+
+use super::step::{Action, Step};
+
+/// Time beyond its timeout after which a probe that the I/O layer has not answered counts as failed.
+const ANSWER_MARGIN: Duration = Duration::from_secs(10);
+
+/// The health of an instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    /// No probe has passed yet, and too few have failed.
+    Unknown,
+    Passing,
+    /// The check fails, for the reason that made it reach its threshold.
+    Failing(String),
+}
+
+/// A service with the state of its check.
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) service: Service,
+    pub(super) health: Health,
+    /// Consecutive failed probes.
+    failures: u32,
+    /// Ticket and deadline of the probe in progress.
+    probing: Option<(u64, Instant)>,
+    /// Earliest start of the next probe.
+    next_at: Instant,
+}
+
+impl Instance {
+    fn new(now: Instant, service: Service) -> Instance {
+        let health = if service.check.is_some() { Health::Unknown } else { Health::Passing };
+        Instance { service, health, failures: 0, probing: None, next_at: now }
+    }
+
+    fn due(&self) -> Option<Instant> {
+        self.service.check.as_ref().map(|_| self.probing.map_or(self.next_at, |(_, deadline)| deadline))
+    }
+
+    /// Whether `other` is this instance with the same check, so that the results so far apply to it.
+    fn continues_as(&self, other: &Service) -> bool {
+        let own = &self.service;
+        (&own.namespace, &own.name, own.address, own.port, &own.check)
+            == (&other.namespace, &other.name, other.address, other.port, &other.check)
+    }
+
+    /// Records the result of the probe in progress. Returns whether the health has changed.
+    fn on_result(&mut self, step: &mut Step<'_>, result: Result<(), &str>) -> bool {
+        self.probing = None;
+        step.actions.push(Action::CountProbe { passed: result.is_ok() });
+        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        let threshold = self.service.check.as_ref().map_or(0, |check| check.failures);
+        match (result, &self.health) {
+            (Ok(()), Health::Unknown | Health::Failing(_)) => {
+                step.log(Level::Info, format!("check passes: {}", describe(&self.service)));
+                self.health = Health::Passing;
+            }
+            (Err(reason), Health::Unknown | Health::Passing) if self.failures >= threshold => {
+                let reason = bounded(reason);
+                step.log(Level::Warn, format!("check fails: {} reason={reason:?}", describe(&self.service)));
+                self.health = Health::Failing(reason);
+            }
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// Returns the fields that name an instance in the log.
+pub(super) fn describe(service: &Service) -> String {
+    let address = service.address.map(|address| format!(" address={address}")).unwrap_or_default();
+    format!("service={} namespace={}{address} port={}", service.name, service.namespace, service.port)
+}
+
+/// Returns a reason as the servers accept it: short, and without control characters.
+fn bounded(reason: &str) -> String {
+    let mut text = String::new();
+    for character in reason.chars().map(|character| if character.is_control() { ' ' } else { character }) {
+        if text.len() + character.len_utf8() > REASON_BYTES_MAX {
+            break;
+        }
+        text.push(character);
+    }
+    text
+}
+
+/// The instances on this machine, in the order of the configuration.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    instances: Vec<Instance>,
+    last_ticket: u64,
+    /// The earliest time at which an instance is due, which is asked for after every input of the relay.
+    due: Option<Instant>,
+}
+
+impl Checks {
+    pub(super) fn instances(&self) -> &[Instance] {
+        &self.instances
+    }
+
+    /// Returns the time at which to call [`Checks::on_due`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    fn update_due(&mut self) {
+        self.due = self.instances.iter().filter_map(Instance::due).min();
+    }
+
+    /// Replaces the services. An instance whose check is unchanged keeps its health and its schedule.
+    pub(super) fn configure(&mut self, now: Instant, services: &[Service]) {
+        let mut before = std::mem::take(&mut self.instances);
+        for service in services.iter().cloned() {
+            self.instances.push(match before.iter().position(|old| old.continues_as(&service)) {
+                Some(at) => Instance { service, ..before.swap_remove(at) },
+                None => Instance::new(now, service),
+            });
+        }
+        self.update_due();
+    }
+
+    /// Starts the probes that are due, and fails those that are overdue. Returns whether any health has changed.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
+        let now = step.now;
+        let mut has_changed = false;
+        for instance in self.instances.iter_mut().filter(|instance| instance.due().is_some_and(|at| at <= now)) {
+            if instance.probing.is_some() {
+                has_changed |= instance.on_result(step, Err("the probe did not end in time"));
+            } else if let Some(Check { probe, interval, timeout, .. }) = instance.service.check.clone() {
+                self.last_ticket += 1;
+                instance.probing = Some((self.last_ticket, now + timeout + ANSWER_MARGIN));
+                instance.next_at = now + interval;
+                step.actions.push(Action::Io(NodeOutput::Probe { ticket: self.last_ticket, probe, timeout }));
+            }
+        }
+        self.update_due();
+        has_changed
+    }
+
+    /// Records the result of a probe, unless a reload has removed its check. Returns whether a health has changed.
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
+        let instance = self.instances.iter_mut().find(|one| one.probing.is_some_and(|(its, _)| its == ticket));
+        let has_changed = instance.is_some_and(|instance| instance.on_result(step, result));
+        self.update_due();
+        has_changed
+    }
+}

@@ -1,0 +1,207 @@
+//! The agent's state machine, which connects the checks, the registration and the publisher.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::base::health::Condition;
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::server::io::NodeSetup;
+use crate::wire::body::node_agent::Claimant;
+
+use super::checks::{Checks, Instance};
+use super::publisher::Publisher;
+use super::registration::{Registration, not_registered};
+use super::requests::{Facts, Site};
+use super::step::{Action, Backoff, Lane, Step};
+
+/// Time after which a lookup of the address that has not been answered is repeated.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
+
+/// The machine's own description.
+#[derive(Debug)]
+struct Host {
+    site: Site,
+    setup: Arc<NodeSetup>,
+    /// The address towards the servers; `None` until it has been found.
+    address: Option<IpAddr>,
+}
+
+impl Host {
+    fn facts(&self) -> Option<Facts<'_>> {
+        Some(Facts { site: &self.site, setup: &self.setup, address: self.address? })
+    }
+}
+
+/// The agent of one node.
+#[derive(Debug)]
+pub(super) struct Agent {
+    host: Host,
+    lookup_at: Option<Instant>,
+    lookups: Backoff,
+    /// Whether the last lookup of the address failed.
+    has_lookup_failed: bool,
+    checks: Checks,
+    registration: Registration,
+    publisher: Publisher,
+}
+
+impl Agent {
+    /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
+    pub(super) fn new(now: Instant, site: Site, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
+        checks.configure(now, &setup.services);
+        Agent {
+            host: Host { site, setup, address: None },
+            lookup_at: Some(now),
+            lookups: Backoff::default(),
+            has_lookup_failed: false,
+            checks,
+            registration: Registration::default(),
+            publisher: Publisher::new(),
+        }
+    }
+
+    pub(super) fn setup(&self) -> &NodeSetup {
+        &self.host.setup
+    }
+
+    pub(super) fn instances(&self) -> &[Instance] {
+        self.checks.instances()
+    }
+
+    pub(super) fn is_holder(&self) -> bool {
+        self.registration.is_holder()
+    }
+
+    /// Returns the time at which to call [`Agent::on_due`]. `can_call` is true while a leader is known.
+    pub(super) fn due(&self, can_call: bool) -> Option<Instant> {
+        let of_services = self.publisher.due().filter(|_| self.is_holder());
+        let calls = [self.lookup_at, self.registration.due(), of_services].into_iter().flatten().filter(|_| can_call);
+        calls.chain(self.checks.due()).min()
+    }
+
+    /// Starts the probes, the lookup and the calls that are due.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
+        if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
+            self.publisher.on_health_changed();
+        }
+        if !can_call {
+            return;
+        }
+        if self.lookup_at.is_some_and(|at| at <= step.now) {
+            self.lookup_at = Some(step.now + LOOKUP_LIMIT);
+            step.actions.push(Action::FindAddress);
+        }
+        let Some(facts) = self.host.facts() else { return };
+        self.registration.on_due(step, facts);
+        if self.registration.is_holder() {
+            self.publisher.on_due(step, facts, self.checks.instances());
+        }
+    }
+
+    /// Adopts the setup of a reload.
+    pub(super) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
+        self.lookup_at = Some(now);
+        if setup != self.host.setup {
+            self.checks.configure(now, &setup.services);
+            self.host.setup = setup;
+            self.on_facts_changed(now);
+        }
+    }
+
+    fn on_facts_changed(&mut self, now: Instant) {
+        if self.host.address.is_some() {
+            self.registration.on_facts_changed(now);
+            self.publisher.publish_now(now, false);
+        }
+    }
+
+    /// Looks the address up again, because a new connection to a server may follow a change of the network.
+    pub(super) fn on_connected(&mut self, now: Instant) {
+        self.lookup_at = Some(now);
+    }
+
+    /// Handles the result of a lookup. After a failure, the previous address stays in use.
+    pub(super) fn on_address(&mut self, step: &mut Step<'_>, result: Result<IpAddr, String>) {
+        let had_failed = std::mem::replace(&mut self.has_lookup_failed, result.is_err());
+        match result.map(|address| address.to_canonical()) {
+            Ok(address) => {
+                self.lookup_at = None;
+                self.lookups.reset();
+                match self.host.address.replace(address) {
+                    Some(old) if old == address => return,
+                    Some(old) => step.log(Level::Info, format!("the node's address changed: from={old} to={address}")),
+                    None => {}
+                }
+                self.on_facts_changed(step.now);
+            }
+            Err(error) => {
+                if !had_failed {
+                    step.log(Level::Warn, format!("the node's address cannot be found: error={error:?}"));
+                }
+                self.lookup_at = Some(self.lookups.fail(step, Backoff::UNAVAILABLE_MAX));
+            }
+        }
+    }
+
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) {
+        if self.checks.on_probed(step, ticket, result) {
+            self.publisher.on_health_changed();
+        }
+    }
+
+    /// Handles the result of the call in a lane.
+    pub(super) fn on_answer(&mut self, step: &mut Step<'_>, lane: Lane, result: Result<&[u8], &Refusal>) {
+        let Some(facts) = self.host.facts() else { return };
+        match lane {
+            Lane::Node => {
+                if let Some(registered) = self.registration.on_answer(step, facts, result) {
+                    self.publisher.publish_now(step.now, registered.is_health_stale);
+                }
+            }
+            Lane::Services => {
+                self.publisher.on_answer(step, result);
+                self.registration.on_published(step, result.map(drop));
+            }
+        }
+    }
+
+    /// Answers a machine that asks for the holder of the node. Returns `None` if this machine is not the holder.
+    pub(super) fn on_asked(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
+        let facts = self.host.facts().filter(|_| self.registration.is_holder())?;
+        self.registration.on_asked(step, facts, claimant);
+        Some(facts.claimant())
+    }
+
+    /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the
+    /// checks, without instances.
+    pub(super) fn stop(mut self, step: &mut Step<'_>, leaves: bool) -> Checks {
+        if let Some(facts) = self.host.facts().filter(|_| leaves) {
+            self.registration.leave(step, facts);
+        }
+        self.checks.configure(step.now, &[]);
+        self.checks
+    }
+
+    /// Returns the conditions that will last until an operator acts.
+    pub(super) fn faults(&self, now: Instant) -> Vec<Condition> {
+        let of_services = self.publisher.fault().filter(|_| self.has_services_to_publish());
+        self.registration.fault(now).into_iter().chain(of_services).collect()
+    }
+
+    /// Returns the condition that may end by itself, if any.
+    pub(super) fn delay(&self) -> Option<Condition> {
+        if self.host.address.is_none() && self.has_lookup_failed {
+            return Some(not_registered("the machine's address cannot be found", "see the log for the reason"));
+        }
+        let is_unexplained = || self.has_services_to_publish() && self.publisher.fault().is_none();
+        self.registration.delay().or_else(|| self.publisher.delay().filter(|_| is_unexplained()))
+    }
+
+    fn has_services_to_publish(&self) -> bool {
+        self.is_holder() && !self.instances().is_empty()
+    }
+}

@@ -1,0 +1,301 @@
+//! The node agent of a relay: registers the relay's machine as a node, checks its services and publishes them.
+//!
+//! `machine` makes the decisions, with `checks`, `registration` and `publisher` as its parts. This module carries them
+//! out: it sends the calls over the relay's pooled connections, and keeps the node's session at a server, on which
+//! `served` answers the servers' calls.
+
+mod checks;
+mod machine;
+mod publisher;
+mod registration;
+mod requests;
+mod served;
+mod step;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::api::ProvenNode;
+use crate::base::health::Condition;
+use crate::base::id::ConnId;
+use crate::base::metric::{Id, Metrics};
+use crate::base::time::Instant;
+use crate::conn::{Refusal, RpcCall};
+use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
+use crate::server::context::ServerContext;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::io::{NodeInput, NodeOutput, Output, Settings};
+use crate::wire::body::node_agent::NodeHolderRequest;
+use crate::wire::class::Class;
+use crate::wire::msgpack::Msg;
+
+use self::checks::{Checks, Health};
+use self::machine::Agent;
+use self::registration::not_registered;
+use self::requests::Site;
+use self::served::{ReplyTo, STATS, StatsCalls};
+use self::step::{Action, Lane, Step};
+use super::node_sessions::{NO_PATH, NodeSessions};
+
+pub(in crate::server) use self::served::unsupported;
+
+/// The parts of the relay through which the agent acts.
+pub(in crate::server) struct Links<'a> {
+    pub(in crate::server) forwarding: &'a mut Forwarding,
+    pub(in crate::server) sessions: &'a mut NodeSessions,
+}
+
+/// A call of the agent that has not ended.
+#[derive(Debug)]
+struct InFlight {
+    ticket: Ticket,
+    to: Arc<str>,
+    deadline: Instant,
+}
+
+impl InFlight {
+    /// Returns the time at which to give the call up, which is at once if its server has fallen silent.
+    fn due(&self, forwarding: &Forwarding) -> Instant {
+        if forwarding.servers.is_alive(&self.to) { self.deadline } else { Instant::ZERO }
+    }
+}
+
+/// The agent with its calls. Idle on a server, and on a relay without a node.
+#[derive(Debug, Default)]
+pub(in crate::server) struct NodeAgent {
+    /// `None` if there is no node, or the agent has stopped.
+    agent: Option<Agent>,
+    /// The checks that a stopped agent has left for the next.
+    idle_checks: Checks,
+    calls: BTreeMap<Lane, InFlight>,
+    stats: StatsCalls,
+}
+
+/// Returns whether there is a leader to call. Nomad's servers name none.
+fn can_call(forwarding: &Forwarding) -> bool {
+    forwarding.servers.leader().is_some_and(|leader| forwarding.servers.is_alive(leader)) && !forwarding.fronts_nomad()
+}
+
+impl NodeAgent {
+    pub(in crate::server) fn new(now: Instant, settings: &Settings) -> NodeAgent {
+        let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
+        let agent = setup.map(|setup| Agent::new(now, Site::of(settings), setup, Checks::default()));
+        NodeAgent { agent, ..NodeAgent::default() }
+    }
+
+    /// Returns the time at which to call [`NodeAgent::on_due`].
+    pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
+        let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
+        self.calls.values().map(|call| call.due(forwarding)).chain(own).chain(self.stats.due()).min()
+    }
+
+    /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
+    pub(in crate::server) fn is_leaving(&self) -> bool {
+        self.agent.is_none() && !self.calls.is_empty()
+    }
+
+    /// Passes an event to the agent, and performs the resulting actions.
+    fn step<R>(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        links: &mut Links<'_>,
+        event: impl FnOnce(&mut Agent, &mut Step<'_>) -> R,
+    ) -> Option<R> {
+        let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
+        let result = event(self.agent.as_mut()?, &mut step);
+        for action in step.actions {
+            self.perform(cx, links, action);
+        }
+        Some(result)
+    }
+
+    fn perform(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, action: Action) {
+        match action {
+            Action::Call { lane, method, body, limit } => {
+                let servers = &mut links.forwarding.servers;
+                // Another server may still reach a leader that this relay cannot.
+                let other = if servers.leader_has_failed() { servers.alive_drawn(cx.rng).pop() } else { None };
+                let Some(to) = other.or_else(|| servers.leader().cloned()) else { return };
+                let ticket = links.forwarding.call(cx, &to, Purpose::Agent, OutboundRequest::call(method, body));
+                self.calls.insert(lane, InFlight { ticket, to, deadline: cx.now + limit });
+            }
+            Action::FindAddress => match server_address(cx, links.forwarding) {
+                Some(towards) => cx.outputs.output(Output::Node(NodeOutput::FindAddress { towards })),
+                None => {
+                    let error = "the IP address of no server is known".to_owned();
+                    self.step(cx, links, |agent, step| agent.on_address(step, Err(error)));
+                }
+            },
+            Action::Io(output) => cx.outputs.output(Output::Node(output)),
+            Action::OpenSession => {
+                if let Some(setup) = self.agent.as_ref().map(Agent::setup) {
+                    let (id, secret_id) = (setup.id.as_str().into(), setup.secret.0.as_str().into());
+                    links.sessions.open_own(cx, ProvenNode { id, secret_id, abroad: None });
+                }
+            }
+            Action::CloseSession => links.sessions.close_own(cx),
+            Action::CountProbe { passed } => {
+                cx.outputs.metrics.count_labelled(Id::RelayProbes, if passed { "passed" } else { "failed" })
+            }
+            Action::Log(level, text) => cx.outputs.log(level, text),
+        }
+    }
+
+    /// Gives up the calls that are overdue, and starts the work that is due.
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        self.stats.on_due(cx);
+        for lane in [Lane::Node, Lane::Services] {
+            if self.calls.get(&lane).is_some_and(|call| call.due(links.forwarding) <= cx.now) {
+                self.give_up(cx, links, lane);
+                let error = Refusal { text: "no answer in time".to_owned(), class: Class::Broken };
+                self.step(cx, links, |agent, step| agent.on_answer(step, lane, Err(&error)));
+            }
+        }
+        let can_call = can_call(links.forwarding);
+        self.step(cx, links, |agent, step| agent.on_due(step, can_call));
+    }
+
+    fn give_up(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, lane: Lane) {
+        if let Some(call) = self.calls.remove(&lane) {
+            links.forwarding.outbound.give_up(cx.now, &mut cx.conns.table, call.ticket);
+        }
+    }
+
+    /// Handles the result of one of the agent's calls.
+    pub(in crate::server) fn on_answer(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        links: &mut Links<'_>,
+        ticket: Ticket,
+        how: OutboundResult,
+    ) {
+        let Some(lane) = self.calls.iter().find(|(_, call)| call.ticket == ticket).map(|(lane, _)| *lane) else {
+            return;
+        };
+        self.calls.remove(&lane);
+        let result = match how {
+            OutboundResult::Unsent { error, .. } => Err(Refusal { text: error.to_string(), class: Class::NotSent }),
+            how => how.answer(),
+        };
+        self.step(cx, links, |agent, step| agent.on_answer(step, lane, result.as_deref()));
+    }
+
+    /// Handles the result of I/O that the agent has asked for.
+    pub(in crate::server) fn on_input(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, input: NodeInput) {
+        match input {
+            NodeInput::Probed { ticket, result } => {
+                let result = result.as_ref().copied().map_err(String::as_str);
+                self.step(cx, links, |agent, step| agent.on_probed(step, ticket, result));
+            }
+            NodeInput::Address(result) => {
+                self.step(cx, links, |agent, step| agent.on_address(step, result));
+            }
+            NodeInput::HostStats(sample) => self.stats.on_sample(cx, sample),
+            NodeInput::Replaced => self.stop(cx, links, false),
+        }
+    }
+
+    /// Notes a new pooled connection to a server.
+    pub(in crate::server) fn on_connected(&mut self, now: Instant) {
+        if let Some(agent) = &mut self.agent {
+            agent.on_connected(now);
+        }
+    }
+
+    /// Answers a server's call to the relay's own node.
+    pub(in crate::server) fn on_call(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        links: &mut Links<'_>,
+        conn: ConnId,
+        call: &RpcCall,
+    ) {
+        let to = ReplyTo::of(conn, call);
+        let result = match call.method.as_str() {
+            STATS => return self.stats.on_call(cx, to),
+            "Holdfast.NodeHolder" => {
+                let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;
+                let holder = self.step(cx, links, |agent, step| agent.on_asked(step, &claimant)).flatten();
+                holder.map(|holder| holder.to_bytes()).ok_or_else(|| NO_PATH.to_owned())
+            }
+            method => Err(unsupported(method)),
+        };
+        to.send(cx, &call.method, &result);
+    }
+
+    /// Adopts the reloaded settings, which may also start or stop the agent.
+    pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        let setup = cx.settings.relay.as_ref().and_then(|relay| relay.node.clone());
+        let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else { return self.stop(cx, links, true) };
+        if let Some(agent) = self.agent.as_mut().filter(|agent| agent.setup().id == setup.id) {
+            return agent.configure(cx.now, setup);
+        }
+        self.stop(cx, links, false);
+        self.give_up(cx, links, Lane::Node);
+        let checks = std::mem::take(&mut self.idle_checks);
+        self.agent = Some(Agent::new(cx.now, Site::of(cx.settings), setup, checks));
+    }
+
+    /// Ends the heartbeats, probes and publications. The services are not withdrawn. If `leaves` is true, the servers
+    /// are asked to mark the node down unless another process sends a heartbeat soon.
+    pub(in crate::server) fn stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, leaves: bool) {
+        let Some(agent) = self.agent.take() else { return };
+        self.give_up(cx, links, Lane::Node);
+        self.give_up(cx, links, Lane::Services);
+        links.sessions.close_own(cx);
+        let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
+        self.idle_checks = agent.stop(&mut step, leaves);
+        for action in step.actions {
+            self.perform(cx, links, action);
+        }
+    }
+
+    /// Returns the conditions that will last until an operator acts.
+    pub(in crate::server) fn faults(&self, now: Instant, forwarding: &Forwarding) -> Vec<Condition> {
+        match &self.agent {
+            Some(_) if forwarding.fronts_nomad() => {
+                let cause = "the servers are Nomad's, which would place allocations on the node";
+                vec![not_registered(cause, "set node.enabled to false, and run Nomad's agent on this machine")]
+            }
+            Some(agent) => agent.faults(now),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the condition that may end by itself, if any. A relay without a leader reports that instead.
+    pub(in crate::server) fn delay(&self, forwarding: &Forwarding) -> Option<Condition> {
+        self.agent.as_ref().filter(|_| can_call(forwarding))?.delay()
+    }
+
+    /// Sets the agent's gauges.
+    pub(in crate::server) fn count(&self, metrics: &mut Metrics) {
+        metrics.set(Id::RelayNodeRegistered, f64::from(self.agent.as_ref().is_some_and(Agent::is_holder)));
+        let mut failing: BTreeMap<String, u32> = BTreeMap::new();
+        for instance in self.agent.iter().flat_map(Agent::instances) {
+            let label = format!("{}/{}", instance.service.namespace, instance.service.name);
+            *failing.entry(label).or_default() += u32::from(matches!(instance.health, Health::Failing(_)));
+        }
+        metrics.clear_labelled(Id::RelayChecksFailing);
+        for (label, count) in failing {
+            metrics.set_labelled(Id::RelayChecksFailing, &label, f64::from(count));
+        }
+    }
+}
+
+/// Returns the IP address of the server towards which the machine's own is looked up.
+///
+/// The choice does not depend on the leader, and prefers a server on another machine, so that the result is stable.
+fn server_address(cx: &ServerContext<'_>, forwarding: &Forwarding) -> Option<IpAddr> {
+    let parse = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
+    let of_server = |address: &Arc<str>| {
+        let connected = || cx.conns.pooled(|to| *to == **address).first().map(|conn| cx.conns.peer_of(*conn));
+        parse(address).or_else(|| parse(&connected()?))
+    };
+    let known = forwarding.servers.neighbours().iter().filter_map(|server| of_server(&server.address));
+    // Servers may advertise names, to which no connection is open yet.
+    let any = || cx.conns.pooled(|_| true).first().and_then(|conn| parse(&cx.conns.peer_of(*conn)));
+    known.min_by_key(|address| (address.is_loopback(), *address)).or_else(any)
+}

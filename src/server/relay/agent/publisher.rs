@@ -1,0 +1,177 @@
+//! Publishes the machine's instances when they change.
+//!
+//! **Invariant:** at most one publication is in flight, and each carries the current set, never a stored request. One
+//! that ends without an answer may still take effect after its successor, so the current set is then repeated at
+//! growing intervals. The servers write only differences.
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::base::health::Condition;
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
+use crate::wire::class::Class;
+use crate::wire::msgpack::Msg;
+
+use super::checks::{Health, Instance, describe};
+use super::requests::Facts;
+use super::step::{Action, Backoff, Lane, Step};
+
+/// Time allowed for a publication.
+const REPLY_LIMIT: Duration = Duration::from_secs(15);
+/// Minimum pause after a publication, within which changes are coalesced.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Bounds of the intervals at which the set is repeated after a publication whose outcome is unknown.
+const REPEAT_MIN: Duration = Duration::from_secs(1);
+const REPEAT_MAX: Duration = Duration::from_secs(64);
+/// Parts of the errors of a server that lacks the method, and of a leader some of whose members lack the command.
+const NEEDS_UPGRADE: [&str; 2] = ["can't find ", "all servers must run this version first"];
+
+const UNPUBLISHED: &str = "services_unpublished";
+
+/// The state machine that publishes the instances.
+#[derive(Debug, Default)]
+pub(super) struct Publisher {
+    /// Time of the next publication; `None` if the servers have the current set.
+    due: Option<Instant>,
+    /// The earliest time to which a change of health may advance it.
+    not_before: Instant,
+    /// The names of the instances in the publication in flight.
+    in_flight: Option<Vec<String>>,
+    /// Whether a check without a result is published as failing, instead of keeping the stored health.
+    is_health_stale: bool,
+    /// Interval after which a successful publication is repeated.
+    repeat_after: Option<Duration>,
+    backoff: Backoff,
+    /// The error of the last publication.
+    error: Option<Refusal>,
+    /// The instances that the last publication was refused for, with the reasons, as they were logged.
+    refused: Vec<String>,
+}
+
+impl Publisher {
+    /// Creates a publisher that repeats its first set, because the previous process may have left one in flight.
+    pub(super) fn new() -> Publisher {
+        Publisher { repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
+    }
+
+    /// Returns the time at which to call [`Publisher::on_due`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.due.filter(|_| self.in_flight.is_none())
+    }
+
+    /// Publishes a change of health as soon as the pause or the backoff allows.
+    pub(super) fn on_health_changed(&mut self) {
+        self.due = Some(self.not_before);
+    }
+
+    /// Publishes at once, after a registration or a change of the configuration.
+    pub(super) fn publish_now(&mut self, now: Instant, is_health_stale: bool) {
+        (self.due, self.not_before) = (Some(now), now);
+        self.is_health_stale |= is_health_stale;
+    }
+
+    /// Sends the current set, if that is due.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, facts: Facts<'_>, instances: &[Instance]) {
+        if self.due().is_none_or(|at| at > step.now) {
+            return;
+        }
+        let published = |Instance { service, health, .. }: &Instance| {
+            let (passing, reason) = match health {
+                Health::Passing => (Some(true), ""),
+                Health::Failing(reason) => (Some(false), reason.as_str()),
+                Health::Unknown if self.is_health_stale => (Some(false), "the check has not passed yet"),
+                Health::Unknown => (None, ""),
+            };
+            PublishedService {
+                namespace: service.namespace.clone(),
+                name: service.name.clone(),
+                address: service.address.unwrap_or(facts.address).to_string(),
+                port: i64::from(service.port),
+                tags: service.tags.clone(),
+                passing,
+                reason: reason.to_owned(),
+            }
+        };
+        let body = facts.publication(instances.iter().map(published).collect());
+        self.due = None;
+        self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
+        step.actions.push(Action::Call {
+            lane: Lane::Services,
+            method: "Holdfast.ServicePublish",
+            body,
+            limit: REPLY_LIMIT,
+        });
+    }
+
+    /// Handles the result of the publication in flight.
+    pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
+        let Some(sent) = self.in_flight.take() else { return };
+        match result.map(ServicePublishResponse::from_bytes) {
+            Ok(Ok(reply)) => self.on_published(step, &sent, &reply.refused),
+            Ok(Err(error)) => self.on_error(step, &sent, Refusal { text: error.to_string(), class: Class::Broken }),
+            Err(error) => self.on_error(step, &sent, error.clone()),
+        }
+    }
+
+    fn on_published(&mut self, step: &mut Step<'_>, sent: &[String], refused: &[RefusedService]) {
+        if self.error.take().is_some() && !sent.is_empty() {
+            step.log(Level::Info, "the services are published again".to_owned());
+        }
+        let line = |one: &RefusedService| {
+            let instance = sent.get(usize::try_from(one.position).ok()?)?;
+            Some(format!("the servers refuse a service: {instance} reason={:?}", one.reason))
+        };
+        let lines: Vec<String> = refused.iter().filter_map(line).collect();
+        for line in lines.iter().filter(|line| !self.refused.contains(line)) {
+            step.log(Level::Error, line.clone());
+        }
+        self.refused = lines;
+        self.not_before = step.now + PAUSE;
+        if self.due.is_some() {
+            self.due = Some(self.not_before);
+            return;
+        }
+        self.is_health_stale = false;
+        if self.refused.is_empty() {
+            self.backoff.reset();
+            self.due = self.repeat_after.map(|time| step.within(time));
+            self.repeat_after = self.repeat_after.map(|time| time * 4).filter(|time| *time <= REPEAT_MAX);
+        } else {
+            self.due = Some(self.backoff.fail(step, Backoff::REFUSED_MAX));
+        }
+    }
+
+    fn on_error(&mut self, step: &mut Step<'_>, sent: &[String], error: Refusal) {
+        let is_refused = error.class == Class::Refused;
+        if !error.class.surely_not_applied() {
+            self.repeat_after = Some(REPEAT_MIN);
+        }
+        if !sent.is_empty() && self.error.as_ref().is_none_or(|last| is_refused && last.text != error.text) {
+            step.log(Level::Warn, format!("the services are not published: error={:?}", error.text));
+        }
+        let at = self.backoff.fail(step, if is_refused { Backoff::REFUSED_MAX } else { Backoff::UNAVAILABLE_MAX });
+        (self.due, self.not_before, self.error) = (Some(at), at, Some(error));
+    }
+
+    /// Returns the condition that will last until an operator acts, if any.
+    pub(super) fn fault(&self) -> Option<Condition> {
+        if self.error.as_ref().is_some_and(|error| NEEDS_UPGRADE.iter().any(|part| error.text.contains(part))) {
+            let cause = "the services wait for the upgrade of the servers";
+            return Some(Condition::degraded(UNPUBLISHED, cause, "upgrade all servers to the version of this relay"));
+        }
+        (!self.refused.is_empty()).then(|| {
+            let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
+            let remedy = "see the log for their reason; with ACLs, node.token_file needs submit-job in the namespace";
+            Condition::degraded("services_refused", cause, remedy)
+        })
+    }
+
+    /// Returns the condition that may end by itself, if any.
+    pub(super) fn delay(&self) -> Option<Condition> {
+        let cause = "changes of this machine's services do not reach the servers";
+        self.error.as_ref().map(|_| Condition::degraded(UNPUBLISHED, cause, "see the log for the reason"))
+    }
+}

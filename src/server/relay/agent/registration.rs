@@ -1,0 +1,359 @@
+//! Registers the node, keeps it alive with heartbeats, and finds out whether another machine holds it.
+//!
+//! The servers refuse a machine whose boot ID is not the node's, unless the node is down. That machine then calls the
+//! holder through the servers. If the holder answers, this machine is a clone. If it stays silent, this machine has
+//! rebooted and takes the node over.
+//!
+//! **Invariant:** a process that knows itself to be a clone never takes the node over, not even while the node is down.
+//! It would otherwise attract the traffic of a machine that is only restarting.
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::api::auth::identity::introduction_has_expired;
+use crate::api::node::to_node::NO_PATH;
+use crate::base::health::Condition;
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::wire::body::node_agent::{Claimant, NODE_HELD};
+use crate::wire::body::node_call::NodeUpdateResponse;
+use crate::wire::class::{Class, PERMISSION_DENIED};
+use crate::wire::msgpack::Msg;
+
+use super::requests::Facts;
+use super::step::{Action, Backoff, Lane, Step};
+
+/// Time allowed for a registration, for a heartbeat, for the holder's answer, and for the last heartbeat of a process.
+const REGISTER_LIMIT: Duration = Duration::from_secs(10);
+const HEARTBEAT_LIMIT: Duration = Duration::from_secs(5);
+const ASK_LIMIT: Duration = Duration::from_secs(3);
+const LEAVE_LIMIT: Duration = Duration::from_secs(1);
+/// Longest time by which a heartbeat precedes the end of its TTL.
+const EARLY_MAX: Duration = Duration::from_secs(2);
+/// Shortest TTL that is followed, which keeps a faulty reply from causing a busy loop.
+const TTL_MIN: Duration = Duration::from_millis(20);
+/// Longest delay of a process's first heartbeat. It corrects the last one of the previous process, if that came late.
+const FIRST_HEARTBEAT_MAX: Duration = Duration::from_secs(5);
+/// Longest interval between registrations. They write nothing unless the servers' copy differs, as after a restore.
+const REFRESH_MAX: Duration = Duration::from_secs(360);
+/// Time for which the holder must be silent before the first takeover. It grows with each takeover, up to the maximum,
+/// so that two machines that cannot be called do not keep taking the node from each other.
+const PATIENCE_MIN: Duration = Duration::from_secs(10);
+const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+/// Longest interval at which a clone checks whether the node is still held.
+const CLONE_POLL_MAX: Duration = Duration::from_secs(30);
+/// Time for which the holder reports a clone after its last question.
+const CLONE_LINGER: Duration = Duration::from_secs(90);
+
+const NOT_REGISTERED: &str = "node_not_registered";
+const NODE_NOT_FOUND: &str = "node not found";
+
+/// The relation of this machine to its node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Standing {
+    #[default]
+    Unregistered,
+    Holder,
+    /// The node has another boot ID, whose machine has been asked in vain for this long.
+    Contested(Duration),
+    /// Another running machine holds the node.
+    Clone,
+}
+
+/// A call in [`Lane::Node`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Request {
+    Register { takes_over: bool },
+    Heartbeat,
+    AskHolder,
+}
+
+/// The news in a successful registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Registered {
+    /// Whether the health that the servers have stored is from before an outage or a reboot.
+    pub(super) is_health_stale: bool,
+}
+
+/// The state machine of the node's registration.
+#[derive(Debug, Default)]
+pub(super) struct Registration {
+    standing: Standing,
+    in_flight: Option<Request>,
+    register_at: Option<Instant>,
+    /// The next heartbeat or question, and its time.
+    next_call: Option<(Request, Instant)>,
+    /// Time from which the node may be down. It is then registered again instead of being revived by a heartbeat.
+    lapses_at: Instant,
+    /// Whether the node is down and its heartbeat waits, so that no instance is listed with an outdated health.
+    awaits_publication: bool,
+    /// Whether this process has ever registered the node.
+    has_registered: bool,
+    takeovers: u32,
+    backoff: Backoff,
+    refusals: Backoff,
+    /// The servers' reason for refusing the last registration.
+    refusal: Option<String>,
+    /// The error of the last call, if it failed otherwise.
+    failure: Option<String>,
+    /// Time at which a clone of this machine last asked for the holder.
+    clone_seen_at: Option<Instant>,
+}
+
+impl Registration {
+    pub(super) fn is_holder(&self) -> bool {
+        self.standing == Standing::Holder
+    }
+
+    /// Returns the time at which to call [`Registration::on_due`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        let call_at = self.next_call.filter(|_| !self.awaits_publication).map(|(_, at)| at);
+        self.register_at.into_iter().chain(call_at).min().filter(|_| self.in_flight.is_none())
+    }
+
+    /// Registers the node at once, because the facts about it are new.
+    pub(super) fn on_facts_changed(&mut self, now: Instant) {
+        if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
+            self.register_at = Some(now);
+        }
+    }
+
+    /// Notes the end of a publication. Only servers that accept one skip an unchanged registration, so only those get
+    /// periodic ones.
+    pub(super) fn on_published(&mut self, step: &mut Step<'_>, result: Result<(), &Refusal>) {
+        self.awaits_publication = false;
+        match result {
+            _ if !self.is_holder() => {}
+            Ok(()) if self.register_at.is_none() => self.register_at = Some(step.within(REFRESH_MAX)),
+            // A heartbeat confirms this in the lane in which the standing changes.
+            Err(Refusal { text, .. }) if text.contains(NODE_HELD) || text.contains(NODE_NOT_FOUND) => {
+                self.next_call = Some((Request::Heartbeat, step.now));
+            }
+            _ => {}
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        PATIENCE_MIN.saturating_mul(1 << (2 * self.takeovers.min(8))).min(PATIENCE_MAX)
+    }
+
+    /// Sends the call that is due.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, facts: Facts<'_>) {
+        let now = step.now;
+        if self.due().is_none_or(|at| at > now) {
+            return;
+        }
+        let has_lapsed = self.is_holder() && self.lapses_at < now && self.refusal.is_none();
+        let request = if has_lapsed || self.register_at.is_some_and(|at| at <= now) {
+            self.register_at = None;
+            let takes_over = matches!(self.standing, Standing::Contested(silence) if silence >= self.patience());
+            Request::Register { takes_over }
+        } else {
+            self.next_call.take().map_or(Request::Heartbeat, |(request, _)| request)
+        };
+        let (method, body, limit) = match request {
+            Request::Register { takes_over } => {
+                ("Node.Register", facts.registration(self.token(step, facts), takes_over), REGISTER_LIMIT)
+            }
+            Request::Heartbeat => ("Node.UpdateStatus", facts.heartbeat(false), HEARTBEAT_LIMIT),
+            Request::AskHolder => ("Holdfast.NodeHolder", facts.question(), ASK_LIMIT),
+        };
+        self.in_flight = Some(request);
+        step.actions.push(Action::Call { lane: Lane::Node, method, body, limit });
+    }
+
+    /// Returns the token of a registration: the introduction token until it has been used or has expired, and then the
+    /// node's secret.
+    fn token<'f>(&self, step: &Step<'_>, facts: Facts<'f>) -> &'f str {
+        let introduction = facts.setup.intro_token.as_ref().filter(|_| !self.has_registered);
+        let usable = introduction.filter(|token| !introduction_has_expired(&token.0, step.wall));
+        &usable.unwrap_or(&facts.setup.secret).0
+    }
+
+    /// Tells the servers that the agent is stopping.
+    pub(super) fn leave(&self, step: &mut Step<'_>, facts: Facts<'_>) {
+        if self.is_holder() {
+            let body = facts.heartbeat(true);
+            step.actions.push(Action::Call { lane: Lane::Node, method: "Node.UpdateStatus", body, limit: LEAVE_LIMIT });
+        }
+    }
+
+    /// Handles the result of the call in flight.
+    pub(super) fn on_answer(
+        &mut self,
+        step: &mut Step<'_>,
+        facts: Facts<'_>,
+        result: Result<&[u8], &Refusal>,
+    ) -> Option<Registered> {
+        let request = self.in_flight.take()?;
+        if request == Request::AskHolder {
+            self.on_holder_answer(step, facts, result);
+            return None;
+        }
+        let reply = match result.map(NodeUpdateResponse::from_bytes) {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(error)) => {
+                self.on_error(step, request, &Refusal { text: error.to_string(), class: Class::Broken });
+                return None;
+            }
+            Err(error) => {
+                self.on_error(step, request, error);
+                return None;
+            }
+        };
+        self.backoff.reset();
+        self.failure = None;
+        let ttl = Duration::from_nanos(u64::try_from(reply.heartbeat_ttl).unwrap_or(0));
+        match request {
+            Request::Register { takes_over } => return Some(self.on_registered(step, facts, ttl, takes_over)),
+            _ if self.is_holder() => self.schedule_heartbeat(step.now, ttl, Duration::MAX),
+            // A restore has given the node back to this machine.
+            _ => self.start_over(step),
+        }
+        None
+    }
+
+    fn schedule_heartbeat(&mut self, now: Instant, ttl: Duration, at_latest: Duration) {
+        let ttl = ttl.max(TTL_MIN);
+        self.next_call = Some((Request::Heartbeat, now + (ttl - (ttl / 4).min(EARLY_MAX)).min(at_latest)));
+        self.lapses_at = now + ttl + EARLY_MAX;
+    }
+
+    fn on_registered(&mut self, step: &mut Step<'_>, facts: Facts<'_>, ttl: Duration, took_over: bool) -> Registered {
+        // A node that is down gets no TTL.
+        let is_down = ttl.is_zero();
+        if !self.is_holder() {
+            let (setup, address) = (facts.setup, facts.address);
+            let news = if took_over { "node taken over from a silent holder" } else { "node registered" };
+            step.log(Level::Info, format!("{news}: node_id={} name={:?} address={address}", setup.id, setup.name));
+        }
+        self.schedule_heartbeat(step.now, ttl, if self.has_registered { Duration::MAX } else { FIRST_HEARTBEAT_MAX });
+        if is_down {
+            // The publication may be slow, and another registration would not revive the node.
+            self.lapses_at = step.now + REFRESH_MAX;
+        }
+        (self.standing, self.has_registered, self.awaits_publication) = (Standing::Holder, true, is_down);
+        self.takeovers = self.takeovers.saturating_add(u32::from(took_over));
+        self.refusal = None;
+        self.refusals.reset();
+        step.actions.push(Action::OpenSession);
+        Registered { is_health_stale: is_down || took_over }
+    }
+
+    /// Registers the node anew, after a short delay that spreads the registrations of a fleet.
+    fn start_over(&mut self, step: &mut Step<'_>) {
+        step.actions.push(Action::CloseSession);
+        (self.standing, self.next_call, self.awaits_publication) = (Standing::Unregistered, None, false);
+        self.register_at = Some(self.backoff.fail(step, Backoff::UNAVAILABLE_MAX));
+    }
+
+    fn on_error(&mut self, step: &mut Step<'_>, request: Request, error: &Refusal) {
+        let text = &error.text;
+        let is_heartbeat = request == Request::Heartbeat;
+        if text.contains(NODE_HELD) {
+            if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
+                step.log(Level::Info, format!("{NODE_HELD}: asking the holder"));
+                step.actions.push(Action::CloseSession);
+                self.standing = Standing::Contested(Duration::ZERO);
+            }
+            (self.register_at, self.refusal, self.failure, self.awaits_publication) = (None, None, None, false);
+            self.next_call = Some((Request::AskHolder, step.now));
+        } else if is_heartbeat && (text.contains(NODE_NOT_FOUND) || text.ends_with(PERMISSION_DENIED)) {
+            step.log(Level::Warn, format!("the servers have lost the node, registering it again: error={text:?}"));
+            self.start_over(step);
+        } else if !is_heartbeat && error.class == Class::Refused {
+            if self.refusal.replace(text.clone()).as_ref() != Some(text) {
+                step.log(Level::Error, format!("the servers refuse to register the node: error={text:?}"));
+            }
+            // A holder goes on sending heartbeats for its previous registration.
+            let at = self.refusals.fail(step, Backoff::REFUSED_MAX);
+            self.register_at.get_or_insert(at);
+        } else {
+            if self.failure.replace(text.clone()).is_none() {
+                step.log(Level::Warn, format!("the node's registration or heartbeat failed: error={text:?}"));
+            }
+            let at = self.backoff.fail(step, Backoff::UNAVAILABLE_MAX);
+            if is_heartbeat || self.is_holder() {
+                self.next_call = Some((Request::Heartbeat, at));
+            }
+            if !is_heartbeat {
+                self.register_at = Some(at);
+            }
+        }
+    }
+
+    fn on_holder_answer(&mut self, step: &mut Step<'_>, facts: Facts<'_>, result: Result<&[u8], &Refusal>) {
+        let holder = result.ok().and_then(|body| Claimant::from_bytes(body).ok());
+        // This machine's own session may not have closed yet.
+        if let Some(holder) = holder.filter(|holder| holder.boot_id != facts.setup.boot_id)
+            && std::mem::replace(&mut self.standing, Standing::Clone) != Standing::Clone
+        {
+            let node = format!("node_id={} holder={:?}", facts.setup.id, holder.address);
+            step.log(Level::Error, format!("this machine is a clone of the one that holds its node: {node}"));
+        }
+        let Standing::Contested(silence) = self.standing else {
+            self.next_call = Some((Request::Heartbeat, step.within(CLONE_POLL_MAX)));
+            return;
+        };
+        // Only the time of questions counts, so that an outage of the servers is not taken for the holder's silence.
+        let pause = self.patience() / 10;
+        let silence = match result {
+            Err(error) if error.text.contains(NO_PATH) => silence + pause,
+            // The call may have been given up before its limit.
+            Err(error) if error.class == Class::Broken => silence + pause + ASK_LIMIT / 2,
+            _ => Duration::ZERO,
+        };
+        self.standing = Standing::Contested(silence);
+        let is_silent = !silence.is_zero();
+        self.register_at =
+            Some(if is_silent { step.now + pause } else { self.backoff.fail(step, Backoff::UNAVAILABLE_MAX) });
+    }
+
+    /// Notes that a machine has asked for the holder of the node.
+    pub(super) fn on_asked(&mut self, step: &mut Step<'_>, facts: Facts<'_>, claimant: &Claimant) {
+        if claimant.boot_id != facts.setup.boot_id
+            && self.clone_seen_at.replace(step.now).is_none_or(|at| step.now - at >= CLONE_LINGER)
+        {
+            let node = format!("node_id={} clone={:?}", facts.setup.id, claimant.address);
+            step.log(Level::Warn, format!("a clone of this machine claims its node: {node}"));
+        }
+    }
+
+    /// Returns the condition that will last until an operator acts, if any.
+    pub(super) fn fault(&self, now: Instant) -> Option<Condition> {
+        let remedy = "on the clone, stop the relay, empty the directory node.state_dir and start the relay again";
+        if self.standing == Standing::Clone {
+            let cause = "this machine is a clone of another that holds its node, so its services are not published";
+            return Some(Condition::degraded("node_cloned", cause, remedy));
+        }
+        if let Some(refusal) = &self.refusal {
+            let remedy = match refusal.ends_with(PERMISSION_DENIED) {
+                true => "check that the relay's certificate is for client.REGION.nomad, and node.intro_token_file",
+                false => "see the log for their reason",
+            };
+            return Some(Condition::degraded(NOT_REGISTERED, "the servers refuse to register the node", remedy));
+        }
+        let cause = "a clone of this machine claims its node, and is refused; the log has its address";
+        self.clone_seen_at
+            .filter(|at| now - *at < CLONE_LINGER)
+            .map(|_| Condition::degraded("node_cloned", cause, remedy))
+    }
+
+    /// Returns the condition that may end by itself, if any.
+    pub(super) fn delay(&self) -> Option<Condition> {
+        let (cause, remedy) = match self.standing {
+            _ if self.refusal.is_some() => return None,
+            Standing::Contested(_) => (NODE_HELD, "wait: this machine takes the node over if the holder stays silent"),
+            Standing::Unregistered => ("the node is not registered yet", "see the log for the reason"),
+            Standing::Holder if self.failure.is_some() => ("the node's heartbeats fail", "see the log for the reason"),
+            Standing::Holder | Standing::Clone => return None,
+        };
+        Some(not_registered(cause, remedy))
+    }
+}
+
+/// Returns the condition of a node that the servers do not have.
+pub(super) fn not_registered(cause: &str, remedy: &str) -> Condition {
+    Condition::degraded(NOT_REGISTERED, cause, remedy)
+}

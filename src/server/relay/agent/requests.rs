@@ -1,0 +1,169 @@
+//! Builds the bodies of the agent's calls.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::server::io::{NodeSetup, Settings};
+use crate::state::node::NodeStatus;
+use crate::wire::body::node_agent::{
+    AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
+    NodeHolderRequest,
+};
+use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
+use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::service::{PublishedService, ServicePublishRequest};
+use crate::wire::msgpack::{Msg, Raw};
+use crate::wire_structs;
+
+/// The attribute `nomad.version`, from which servers conclude what an agent supports. Those of 1.10 accept calls,
+/// authenticate with their secret and take no signed identity.
+const NOMAD_VERSION: &str = concat!("1.10.0+holdfast.", env!("CARGO_PKG_VERSION"));
+
+wire_structs! {
+    /// A node as the agent registers it.
+    pub struct OwnNode {
+        meta: BTreeMap<String, String> = "Meta",
+        resources: Resources = "NodeResources",
+        // The `nomad` CLI expects this field to be present.
+        reserved: Resources = "ReservedResources",
+        tls_enabled: bool = "TLSEnabled",
+        ..head: NodeHead,
+    }
+    /// Nomad's `NodeResources`.
+    pub struct Resources {
+        cpu: Cpu = "Cpu",
+        memory: Memory = "Memory",
+        disk: Disk = "Disk",
+    }
+    /// The processors of a node.
+    pub struct Cpu {
+        mhz: u64 = "CpuShares",
+        cores: u32 = "TotalCpuCores",
+    }
+    /// The memory of a node.
+    pub struct Memory {
+        mib: u64 = "MemoryMB",
+    }
+    /// The disk space for allocations, of which there is none.
+    pub struct Disk {
+        mib: u64 = "DiskMB",
+    }
+}
+
+/// The settings of the relay that describe its node. They change only with a restart.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Site {
+    pub(super) region: String,
+    pub(super) datacenter: String,
+    pub(super) version: String,
+    pub(super) http_port: u16,
+    pub(super) has_https: bool,
+}
+
+impl Site {
+    pub(super) fn of(settings: &Settings) -> Site {
+        let port = settings.advertise_http.rsplit(':').next().and_then(|port| port.parse().ok());
+        Site {
+            region: settings.region.clone(),
+            datacenter: settings.datacenter.clone(),
+            version: settings.version.clone(),
+            http_port: port.unwrap_or(0),
+            has_https: settings.http_security.tls.is_some(),
+        }
+    }
+}
+
+/// All that the agent says about its machine.
+#[derive(Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub(super) site: &'a Site,
+    pub(super) setup: &'a NodeSetup,
+    pub(super) address: IpAddr,
+}
+
+impl Facts<'_> {
+    /// Returns the options of a write. It is marked as forwarded, so that the server does not tie the connection, which
+    /// the relay's clients share, to this node.
+    fn write(self, token: &str) -> WriteRequest {
+        let region = self.site.region.clone();
+        WriteRequest { region, auth_token: token.to_owned(), forwarded: true, ..WriteRequest::default() }
+    }
+
+    fn agent(self) -> AgentFields {
+        AgentFields { boot_id: self.setup.boot_id.clone(), ..AgentFields::default() }
+    }
+
+    fn node(self) -> OwnNode {
+        let Facts { site, setup, address } = self;
+        let mut attributes = setup.attributes.clone();
+        let own = [
+            ("nomad.version", NOMAD_VERSION.to_owned()),
+            (AGENT_VERSION, site.version.clone()),
+            (BOOT_ID, setup.boot_id.clone()),
+            ("unique.network.ip-address", address.to_string()),
+        ];
+        attributes.extend(own.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, it)| (key.to_owned(), it)));
+        let head = NodeHead {
+            id: setup.id.clone(),
+            secret_id: setup.secret.0.clone(),
+            datacenter: site.datacenter.clone(),
+            name: setup.name.clone(),
+            http_addr: SocketAddr::new(address, site.http_port).to_string(),
+            attributes,
+            node_pool: setup.pool.clone(),
+            node_class: setup.class.clone(),
+            // A new node begins with this status. A known one keeps its own, and its drain and eligibility too.
+            status: NodeStatus::Ready.as_str().to_owned(),
+        };
+        let (cpu, memory) = (Cpu { mhz: setup.cpu_mhz, cores: setup.cpu_cores }, Memory { mib: setup.memory_mib });
+        let resources = Resources { cpu, memory, disk: Disk::default() };
+        OwnNode {
+            meta: setup.meta.clone(),
+            resources,
+            reserved: Resources::default(),
+            tls_enabled: site.has_https,
+            head,
+        }
+    }
+
+    /// Returns the body of Node.Register.
+    pub(super) fn registration(self, token: &str, takes_over: bool) -> Arc<[u8]> {
+        let node = NodeArgument { head: None, raw: Raw(self.node().to_shared()) };
+        let request = NodeRegisterRequest { node, write: self.write(token), ..NodeRegisterRequest::default() };
+        AgentRegistration { request, agent: AgentFields { takes_over, ..self.agent() } }.to_shared()
+    }
+
+    /// Returns the body of Node.UpdateStatus.
+    pub(super) fn heartbeat(self, leaving: bool) -> Arc<[u8]> {
+        let request = NodeUpdateStatusRequest {
+            node_id: self.setup.id.clone(),
+            status: NodeStatus::Ready.as_str().to_owned(),
+            write: self.write(&self.setup.secret.0),
+            ..NodeUpdateStatusRequest::default()
+        };
+        AgentHeartbeat { request, agent: AgentFields { leaving, ..self.agent() } }.to_shared()
+    }
+
+    pub(super) fn claimant(self) -> Claimant {
+        Claimant { boot_id: self.setup.boot_id.clone(), address: self.address.to_string() }
+    }
+
+    /// Returns the body of Holdfast.NodeHolder.
+    pub(super) fn question(self) -> Arc<[u8]> {
+        let (region, auth_token) = (self.site.region.clone(), self.setup.secret.0.clone());
+        let query = QueryOptions { region, auth_token, forwarded: true, ..QueryOptions::default() };
+        NodeHolderRequest { node_id: self.setup.id.clone(), claimant: self.claimant(), query }.to_shared()
+    }
+
+    /// Returns the body of Holdfast.ServicePublish.
+    pub(super) fn publication(self, services: Vec<PublishedService>) -> Arc<[u8]> {
+        let request = ServicePublishRequest {
+            node_id: self.setup.id.clone(),
+            service_token: self.setup.service_token.as_ref().map(|token| token.0.clone()).unwrap_or_default(),
+            services,
+            write: self.write(&self.setup.secret.0),
+        };
+        AgentPublication { request, agent: self.agent() }.to_shared()
+    }
+}

@@ -1,0 +1,83 @@
+//! The context in which the agent's state machines handle an event, and the actions that they ask for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::base::rng::Rng;
+use crate::base::time::{Instant, WallTime};
+use crate::server::io::NodeOutput;
+
+/// A kind of call to the servers. Each lane has at most one call in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    /// Registrations, heartbeats and questions to the node's holder.
+    Node,
+    /// Publications of the services.
+    Services,
+}
+
+/// An action that the agent asks its owner to perform.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Action {
+    /// Call the servers, and report the result within `limit`.
+    Call { lane: Lane, method: &'static str, body: Arc<[u8]>, limit: Duration },
+    /// Look up the machine's address towards the servers.
+    FindAddress,
+    /// Pass this to the I/O layer.
+    Io(NodeOutput),
+    /// Open the node's session at a server, or introduce the node on it again.
+    OpenSession,
+    /// Close the node's session.
+    CloseSession,
+    /// Count a probe that has passed or failed.
+    CountProbe { passed: bool },
+    /// Write a line to the log.
+    Log(Level, String),
+}
+
+/// The context of one event.
+pub(super) struct Step<'a> {
+    pub(super) now: Instant,
+    pub(super) wall: WallTime,
+    pub(super) rng: &'a mut Rng,
+    pub(super) actions: Vec<Action>,
+}
+
+impl Step<'_> {
+    pub(super) fn log(&mut self, level: Level, text: String) {
+        self.actions.push(Action::Log(level, text));
+    }
+
+    /// Returns a random time in the second half of `time` from now.
+    pub(super) fn within(&mut self, time: Duration) -> Instant {
+        self.now + time / 2 + self.rng.jitter(time / 2)
+    }
+}
+
+/// An exponential backoff with jitter.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    failures: u32,
+}
+
+impl Backoff {
+    /// Delay after the first failure.
+    const MIN: Duration = Duration::from_millis(250);
+    /// Longest delay while the servers cannot be reached or have no leader.
+    pub(super) const UNAVAILABLE_MAX: Duration = Duration::from_secs(4);
+    /// Longest delay after a refusal, which lasts until an operator acts.
+    pub(super) const REFUSED_MAX: Duration = Duration::from_secs(30);
+
+    /// Records a failure, and returns the time of the next attempt.
+    pub(super) fn fail(&mut self, step: &mut Step<'_>, max: Duration) -> Instant {
+        let time = Backoff::MIN.saturating_mul(1 << self.failures.min(10)).min(max);
+        self.failures = self.failures.saturating_add(1);
+        step.within(time)
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.failures = 0;
+    }
+}

@@ -1,0 +1,392 @@
+//! Tests of the agent's state machine, against scripted servers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::checks::Checks;
+use super::machine::Agent;
+use super::requests::Site;
+use super::step::{Action, Lane, Step};
+use crate::base::rng::Rng;
+use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
+use crate::base::time::{Instant, WallTime};
+use crate::conn::Refusal;
+use crate::server::io::{NodeOutput, NodeSetup, Token};
+use crate::wire::body::node_agent::{AgentHeartbeat, AgentRegistration, Claimant, NODE_HELD};
+use crate::wire::body::node_call::NodeUpdateResponse;
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
+use crate::wire::msgpack::Msg;
+
+const SECRET: &str = "5ec0de00-0000-4000-8000-000000000001";
+const SERVICE_TOKEN: &str = "5ec0de00-0000-4000-8000-000000000002";
+const REGISTER: &str = "Node.Register";
+const HEARTBEAT: &str = "Node.UpdateStatus";
+const ASK: &str = "Holdfast.NodeHolder";
+const PUBLISH: &str = "Holdfast.ServicePublish";
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn setup() -> NodeSetup {
+    let check =
+        Check { probe: Probe::Tcp("127.0.0.1:80".into()), interval: seconds(5), timeout: seconds(8), failures: 2 };
+    let (namespace, name) = ("default".into(), "web".into());
+    NodeSetup {
+        id: "node".into(),
+        secret: Token(SECRET.into()),
+        name: "web-1".into(),
+        class: String::new(),
+        pool: "default".into(),
+        meta: BTreeMap::new(),
+        attributes: BTreeMap::new(),
+        cpu_cores: 2,
+        cpu_mhz: 4000,
+        memory_mib: 1024,
+        boot_id: "boot".into(),
+        service_token: Some(Token(SERVICE_TOKEN.into())),
+        intro_token: None,
+        services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
+    }
+}
+
+fn ttl(time: Duration) -> Option<Result<Vec<u8>, &'static str>> {
+    Some(Ok(NodeUpdateResponse { heartbeat_ttl: time.as_nanos() as i64, ..Default::default() }.to_bytes()))
+}
+
+/// An agent whose calls and probes are answered at once, as the fields say. `None` leaves them unanswered.
+struct Rig {
+    agent: Agent,
+    now: Instant,
+    rng: Rng,
+    answers: BTreeMap<&'static str, Option<Result<Vec<u8>, &'static str>>>,
+    probe: Option<Result<(), String>>,
+    address: &'static str,
+    calls: Vec<(&'static str, Arc<[u8]>)>,
+    probes: Vec<u64>,
+    log: Vec<String>,
+    has_session: bool,
+}
+
+impl Rig {
+    fn new(setup: NodeSetup) -> Rig {
+        let published = Some(Ok(ServicePublishResponse::default().to_bytes()));
+        Rig {
+            agent: Agent::new(Instant::ZERO, Site::default(), Arc::new(setup), Checks::default()),
+            now: Instant::ZERO,
+            rng: Rng::from_seed(1),
+            answers: [(REGISTER, ttl(seconds(12))), (HEARTBEAT, ttl(seconds(12))), (PUBLISH, published)].into(),
+            probe: Some(Ok(())),
+            address: "10.0.0.7",
+            calls: Vec::new(),
+            probes: Vec::new(),
+            log: Vec::new(),
+            has_session: false,
+        }
+    }
+
+    /// Returns an agent that has run until it has nothing left to repeat.
+    fn settled() -> Rig {
+        let mut rig = Rig::new(setup());
+        rig.run(seconds(100));
+        rig.calls.clear();
+        rig.log.clear();
+        rig
+    }
+
+    fn step(&mut self, event: impl FnOnce(&mut Agent, &mut Step<'_>)) {
+        let wall = WallTime::from_unix_nanos(2_000_000_000_000);
+        let mut step = Step { now: self.now, wall, rng: &mut self.rng, actions: Vec::new() };
+        event(&mut self.agent, &mut step);
+        for action in step.actions {
+            match action {
+                Action::Call { lane, method, body, .. } => {
+                    self.calls.push((method, body));
+                    if let Some(answer) = self.answers[method].clone() {
+                        self.answer(lane, answer);
+                    }
+                }
+                Action::FindAddress => {
+                    let address = self.address.parse().map_err(|_| "no route".to_owned());
+                    self.step(|agent, step| agent.on_address(step, address));
+                }
+                Action::Io(NodeOutput::Probe { ticket, .. }) => {
+                    self.probes.push(ticket);
+                    if let Some(result) = self.probe.clone() {
+                        let result = result.as_ref().copied().map_err(String::as_str);
+                        self.step(|agent, step| agent.on_probed(step, ticket, result));
+                    }
+                }
+                Action::OpenSession => self.has_session = true,
+                Action::CloseSession => self.has_session = false,
+                Action::Log(_, line) => {
+                    assert!(!line.contains("5ec0de00"), "{line}");
+                    self.log.push(line);
+                }
+                Action::Io(_) | Action::CountProbe { .. } => {}
+            }
+        }
+    }
+
+    fn answer(&mut self, lane: Lane, answer: Result<Vec<u8>, &str>) {
+        let answer = answer.map_err(Refusal::from);
+        self.step(|agent, step| agent.on_answer(step, lane, answer.as_deref()));
+    }
+
+    fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        for _ in 0..100_000 {
+            let Some(at) = self.agent.due(true).filter(|at| *at <= end) else {
+                self.now = end;
+                return;
+            };
+            self.now = self.now.max(at);
+            self.step(|agent, step| agent.on_due(step, true));
+        }
+        panic!("the agent is due without end");
+    }
+
+    fn fail(&mut self, method: &'static str, error: &'static str) {
+        self.answers.insert(method, Some(Err(error)));
+    }
+
+    fn recover(&mut self) {
+        self.answers = Rig::new(setup()).answers;
+    }
+
+    fn sent<T: Msg>(&self, wanted: &str) -> Vec<T> {
+        self.calls
+            .iter()
+            .filter(|(method, _)| *method == wanted)
+            .map(|(_, body)| T::from_bytes(body).unwrap())
+            .collect()
+    }
+
+    fn registrations(&self) -> Vec<AgentRegistration> {
+        self.sent(REGISTER)
+    }
+
+    fn heartbeats(&self) -> Vec<AgentHeartbeat> {
+        self.sent(HEARTBEAT)
+    }
+
+    /// Returns the first instance of each publication.
+    fn published(&self) -> Vec<PublishedService> {
+        self.sent::<ServicePublishRequest>(PUBLISH).into_iter().map(|sent| sent.services[0].clone()).collect()
+    }
+
+    fn healths(&self) -> Vec<Option<bool>> {
+        self.published().iter().map(|instance| instance.passing).collect()
+    }
+
+    fn conditions(&self) -> Vec<&'static str> {
+        self.agent.faults(self.now).into_iter().chain(self.agent.delay()).map(|condition| condition.name).collect()
+    }
+}
+
+#[test]
+fn a_new_process_keeps_the_stored_health_until_a_probe_has_passed() {
+    let mut rig = Rig::new(setup());
+    rig.probe = None;
+    rig.run(seconds(1));
+    let node = rig.registrations().remove(0).request.node.head.unwrap();
+    assert_eq!((node.status.as_str(), node.http_addr.as_str()), ("ready", "10.0.0.7:0"));
+    assert_eq!((rig.healths(), rig.has_session, rig.conditions()), (vec![None], true, vec![]));
+    rig.step(|agent, step| agent.on_probed(step, 1, Ok(())));
+    rig.run(Duration::ZERO);
+    assert_eq!((rig.healths(), rig.published()[1].address.as_str()), (vec![None, Some(true)], "10.0.0.7"));
+}
+
+#[test]
+fn an_idle_agent_sends_heartbeats_and_repeats_itself_every_few_minutes() {
+    let mut rig = Rig::settled();
+    rig.run(seconds(3600));
+    assert!((330..=360).contains(&rig.heartbeats().len()), "{}", rig.heartbeats().len());
+    assert!((9..=21).contains(&rig.published().len()), "{}", rig.published().len());
+    assert_eq!(rig.log, [""; 0]);
+}
+
+#[test]
+fn consecutive_failures_unlist_and_one_success_lists() {
+    let mut rig = Rig::settled();
+    for result in [Err("refused".to_owned()), Ok(()), Err("refused".to_owned())] {
+        rig.probe = Some(result);
+        rig.run(seconds(5));
+    }
+    assert_eq!(rig.healths(), []);
+    rig.probe = Some(Err("\u{e9}\n".repeat(200)));
+    rig.run(seconds(20));
+    let reason = &rig.published()[0].reason;
+    assert!(reason.len() <= REASON_BYTES_MAX && !reason.contains('\n'), "{reason}");
+    assert_eq!(rig.conditions(), [""; 0]);
+    rig.probe = Some(Ok(()));
+    rig.run(seconds(5));
+    assert_eq!((rig.healths(), rig.log.len()), (vec![Some(false), Some(true)], 2));
+}
+
+#[test]
+fn a_check_has_one_probe_at_a_time_and_a_lost_one_fails() {
+    let mut rig = Rig::new(setup());
+    rig.probe = None;
+    rig.run(seconds(17));
+    assert_eq!(rig.probes, [1]);
+    rig.run(seconds(20));
+    assert_eq!((rig.healths().pop(), &rig.probes), (Some(Some(false)), &vec![1, 2, 3]));
+}
+
+#[test]
+fn a_reload_keeps_the_health_of_unchanged_checks_only() {
+    let mut rig = Rig::settled();
+    rig.probe = None;
+    let mut changed = setup();
+    rig.agent.configure(rig.now, Arc::new(changed.clone()));
+    rig.run(Duration::ZERO);
+    assert_eq!(rig.calls.len(), 0);
+    changed.services[0].tags = vec!["new".into()];
+    rig.agent.configure(rig.now, Arc::new(changed.clone()));
+    rig.run(seconds(1));
+    assert_eq!((rig.healths().pop(), rig.registrations().len()), (Some(Some(true)), 1));
+    changed.services[0].check.as_mut().unwrap().failures = 3;
+    rig.agent.configure(rig.now, Arc::new(changed));
+    rig.run(seconds(1));
+    assert_eq!(rig.healths().pop(), Some(None));
+}
+
+#[test]
+fn a_retry_carries_the_current_health_and_is_repeated_after_an_unknown_outcome() {
+    let mut rig = Rig::settled();
+    rig.answers.insert(PUBLISH, None);
+    rig.probe = Some(Err("refused".into()));
+    rig.run(seconds(10));
+    rig.probe = Some(Ok(()));
+    rig.run(seconds(10));
+    assert_eq!(rig.healths(), [Some(false)]);
+    rig.recover();
+    rig.answer(Lane::Services, Err("stream closed"));
+    assert_eq!(rig.conditions(), ["services_unpublished"]);
+    rig.run(seconds(2));
+    assert_eq!((rig.healths(), rig.conditions()), (vec![Some(false), Some(true), Some(true)], vec![]));
+}
+
+#[test]
+fn refusals_are_retried_with_backoff_and_logged_once() {
+    let refused = vec![RefusedService { position: 0, reason: "no right".into() }];
+    let partial = Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
+    for (method, answer, condition) in [
+        (PUBLISH, partial, "services_refused"),
+        (PUBLISH, Some(Err("rpc: can't find method Holdfast.ServicePublish")), "services_unpublished"),
+        (REGISTER, Some(Err("Permission denied")), "node_not_registered"),
+    ] {
+        let mut rig = Rig::new(setup());
+        rig.answers.insert(method, answer);
+        rig.run(seconds(170));
+        let attempts = rig.calls.iter().filter(|(called, _)| *called == method).count();
+        assert!((8..25).contains(&attempts), "{condition}: {attempts}");
+        assert_eq!(rig.agent.faults(rig.now)[0].name, condition);
+        assert_eq!(rig.log.iter().filter(|line| line.contains("error=") || line.contains("reason=")).count(), 1);
+        // The quota of new nodes counts each ID once.
+        assert!(rig.registrations().iter().all(|sent| sent.request.node.head.as_ref().unwrap().id == "node"));
+        rig.recover();
+        rig.run(seconds(30));
+        assert_eq!(rig.conditions(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_refused_change_does_not_stop_the_heartbeats() {
+    let mut rig = Rig::settled();
+    rig.fail(REGISTER, "invalid node pool");
+    rig.agent.configure(rig.now, Arc::new(NodeSetup { pool: "all".into(), ..setup() }));
+    rig.run(seconds(100));
+    assert_eq!((rig.heartbeats().len(), rig.conditions()), (10, vec!["node_not_registered"]));
+}
+
+#[test]
+fn a_lost_node_is_registered_again_with_its_secret_and_its_services() {
+    let mut rig = Rig::new(NodeSetup { intro_token: Some(Token("introduction".into())), ..setup() });
+    rig.run(seconds(100));
+    rig.fail(HEARTBEAT, "node not found");
+    let published = rig.published().len();
+    rig.run(seconds(10));
+    let tokens: Vec<String> = rig.registrations().into_iter().map(|sent| sent.request.write.auth_token).collect();
+    assert_eq!(tokens, ["introduction", SECRET]);
+    assert_eq!(rig.published().len(), published + 1);
+}
+
+#[test]
+fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
+    let mut rig = Rig::new(setup());
+    rig.probe = None;
+    rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
+    rig.run(seconds(5));
+    assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
+    rig.answer(Lane::Services, Ok(ServicePublishResponse::default().to_bytes()));
+    rig.run(Duration::ZERO);
+    assert_eq!(rig.heartbeats().len(), 1);
+
+    let mut rig = Rig::settled();
+    rig.now = rig.now + seconds(60);
+    rig.run(Duration::ZERO);
+    assert_eq!(rig.calls[0].0, REGISTER, "after a pause, the node may be down");
+}
+
+#[test]
+fn a_new_address_is_registered_and_a_failed_lookup_keeps_the_old_one() {
+    let mut rig = Rig::settled();
+    rig.address = "";
+    rig.agent.on_connected(rig.now);
+    rig.run(seconds(20));
+    assert_eq!((rig.registrations().len(), rig.conditions()), (0, vec![]));
+    rig.address = "10.0.0.8";
+    rig.run(seconds(5));
+    assert_eq!((rig.registrations().len(), rig.published()[0].address.as_str()), (1, "10.0.0.8"));
+}
+
+#[test]
+fn a_clone_publishes_nothing_and_never_takes_over() {
+    let mut rig = Rig::new(setup());
+    rig.fail(REGISTER, NODE_HELD);
+    rig.fail(HEARTBEAT, NODE_HELD);
+    let other = Claimant { boot_id: "other".into(), address: "10.0.0.9".into() };
+    rig.answers.insert(ASK, Some(Ok(other.to_bytes())));
+    rig.run(seconds(1));
+    rig.fail(ASK, "No path to node");
+    rig.run(seconds(600));
+    assert_eq!((rig.conditions(), rig.registrations().len()), (vec!["node_cloned"], 1));
+    assert_eq!((rig.published().len(), rig.has_session), (0, false));
+
+    let mut holder = Rig::settled();
+    for _ in 0..3 {
+        holder.step(|agent, step| assert_eq!(agent.on_asked(step, &other).unwrap().boot_id, "boot"));
+        holder.run(seconds(30));
+    }
+    assert_eq!((holder.conditions(), holder.log.len()), (vec!["node_cloned"], 1));
+    holder.run(seconds(60));
+    assert_eq!(holder.conditions(), [""; 0]);
+}
+
+#[test]
+fn a_rebooted_machine_takes_over_from_a_silent_holder_but_not_during_an_outage() {
+    for (error, takes_over) in [("No path to node", true), ("stream closed", true), ("No cluster leader", false)] {
+        let mut rig = Rig::new(setup());
+        rig.fail(REGISTER, NODE_HELD);
+        rig.fail(ASK, error);
+        rig.run(seconds(3));
+        assert!(rig.registrations().iter().all(|sent| !sent.agent.takes_over), "{error}");
+        rig.run(seconds(8));
+        assert_eq!(rig.registrations().pop().unwrap().agent.takes_over, takes_over, "{error}");
+        assert_eq!(rig.conditions(), ["node_not_registered"]);
+    }
+}
+
+#[test]
+fn only_a_process_without_a_successor_says_that_it_leaves() {
+    for leaves in [false, true] {
+        let Rig { agent, mut rng, now, .. } = Rig::settled();
+        let mut step = Step { now, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+        assert_eq!(agent.stop(&mut step, leaves).due(), None);
+        let is_leaving = |action: &Action| matches!(action, Action::Call { body, .. } if AgentHeartbeat::from_bytes(body).unwrap().agent.leaving);
+        assert_eq!(step.actions.iter().map(is_leaving).collect::<Vec<_>>(), vec![true; usize::from(leaves)]);
+    }
+}

@@ -1,0 +1,57 @@
+//! The fields and calls by which holdfast's own node agent differs from Nomad's. Servers that do not know the fields
+//! skip them.
+
+use crate::wire_structs;
+
+use super::node_call::{NodeRegisterRequest, NodeUpdateStatusRequest};
+use super::query::QueryOptions;
+use super::service::ServicePublishRequest;
+
+/// The node attribute that identifies the running kernel of the machine that holds the node.
+pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
+/// The node attribute with the version of holdfast's agent.
+pub(crate) const AGENT_VERSION: &str = "holdfast.version";
+/// Error text for an agent whose boot ID is not that of the node.
+pub(crate) const NODE_HELD: &str = "the node is held by another machine, or by an earlier boot of this one";
+
+wire_structs! {
+    /// The fields that the agent adds to its writes.
+    pub struct AgentFields {
+        /// The boot ID of the agent's machine; empty from any other agent.
+        boot_id: String = "HoldfastBootID",
+        /// In a registration: the holder of the node has not answered, so this machine replaces it.
+        takes_over: bool = "HoldfastTakesOver",
+        /// In a heartbeat: the agent is stopping, so the node is down unless another process follows soon.
+        leaving: bool = "HoldfastLeaving",
+    }
+    /// Arguments of Node.Register.
+    pub struct AgentRegistration {
+        ..request: NodeRegisterRequest,
+        ..agent: AgentFields,
+    }
+    /// Arguments of Node.UpdateStatus.
+    pub struct AgentHeartbeat {
+        ..request: NodeUpdateStatusRequest,
+        ..agent: AgentFields,
+    }
+    /// Arguments of Holdfast.ServicePublish.
+    pub struct AgentPublication {
+        ..request: ServicePublishRequest,
+        ..agent: AgentFields,
+    }
+    /// A machine that has a node's ID and secret. The reply of Holdfast.NodeHolder.
+    pub struct Claimant {
+        /// The machine's boot ID.
+        boot_id: String = "BootID",
+        /// The machine's address towards the servers.
+        address: String = "Address",
+    }
+    /// Arguments of Holdfast.NodeHolder, which a server passes on to the agent that holds the node.
+    pub struct NodeHolderRequest {
+        /// ID of the node.
+        node_id: String = "NodeID",
+        /// The machine that asks.
+        claimant: Claimant = "Claimant",
+        ..query: QueryOptions,
+    }
+}

@@ -37,6 +37,7 @@ mod kill_sync_order;
 mod kill_torn_log;
 mod limits;
 mod locks;
+mod node_host;
 mod operator;
 mod options;
 #[cfg(feature = "postgres")]
@@ -48,6 +49,7 @@ mod postgres_history;
 mod proxy;
 mod regions;
 mod relay_operators;
+mod services;
 mod small_log;
 mod stopped_holders;
 mod unread;

@@ -18,6 +18,7 @@ mod operators;
 mod permissions;
 mod policies;
 mod quotas;
+mod services;
 mod streams;
 mod subscriptions;
 mod tokens;

@@ -37,6 +37,7 @@ mod kill_sync_order;
 mod kill_torn_log;
 mod limits;
 mod locks;
+mod node_agent;
 mod node_host;
 mod operator;
 mod options;

@@ -10,6 +10,7 @@ use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
 use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
 use crate::api::node::heartbeat::NODE_NOT_FOUND;
+use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
@@ -18,10 +19,9 @@ use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
 use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
+use crate::wire::body::node_agent::AgentPublication;
 use crate::wire::body::query::WriteMeta;
-use crate::wire::body::service::{
-    PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishRequest, ServicePublishResponse,
-};
+use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
@@ -40,7 +40,7 @@ const NO_RESULT: &str = "the check has no result yet";
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ServicePublishRequest = arguments(request)?;
+    let AgentPublication { request: args, agent } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     match prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) {
@@ -49,6 +49,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
         Proof::Wrong => return Err(PERMISSION_DENIED.into()),
     }
+    require_holder(node, &agent)?;
     let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {

@@ -1,0 +1,296 @@
+//! The node agent of a relay with a real server: registration, services, restarts, rights, clones and calls to it.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::rig::heard::{ACK, Item, WINDOW, frame};
+use crate::rig::talk::call_once;
+use crate::rig::tls::{Authority, Files};
+use crate::rig::{self, Daemon, Setup, Talk, Value, Web, eventually, json, msgpack, nodes};
+
+const ACLS: &str = "[acl]\nenabled = true\n";
+const QUICK_HEARTBEATS: &str = "heartbeat.min_ttl = \"100ms\"\n";
+const DB: &str = "[[node.service]]\nname = \"db\"\nport = 5432\n";
+const REGISTERED: &str = "node registered: node_id=";
+
+/// Returns the configuration of an agent whose state directory is beside the server's files.
+fn config(server: &Daemon, lines: &str) -> String {
+    let (rpc, state) = (server.rpc, server.setup.folder().join("state"));
+    format!(
+        "role = 'relay'\nname = 'n1'\nrelay.servers = ['{rpc}']\nnode.enabled = true\nnode.state_dir = {state:?}\n{lines}"
+    )
+}
+
+fn start_agent(server: &Daemon, lines: &str) -> Daemon {
+    Setup::new(&config(server, lines)).start()
+}
+
+fn reconfigure(agent: &Daemon, server: &Daemon, lines: &str) {
+    agent.setup.clone().config(&config(server, lines));
+    agent.reload();
+}
+
+/// Returns a listener and the service `web`, whose check connects to it.
+fn web_service() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let check = format!("{{ tcp = '{address}', interval = '1s', failures = 1 }}");
+    (listener, format!("[[node.service]]\nname = 'web'\nport = {}\ncheck = {check}\n", address.port()))
+}
+
+fn secret_file(server: &Daemon, name: &str, text: &str) -> PathBuf {
+    let path = server.setup.folder().join(name);
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    path
+}
+
+/// Returns the field `id` or `secret` of the node's identity.
+fn identity(server: &Daemon, field: &str) -> String {
+    let text = fs::read_to_string(server.setup.folder().join("state/node-identity")).unwrap();
+    text.lines().find_map(|line| line.strip_prefix(field)).unwrap().trim().to_owned()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+fn call(server: &Daemon, token: &str, method: &str, mut body: Value) -> rig::Reply {
+    (body["Region"], body["AuthToken"]) = (json!("global"), json!(token));
+    call_once(server.rpc, method, &body)
+}
+
+fn get(daemon: &Daemon, token: &str, path: &str) -> rig::http::Answer {
+    Web::dial(daemon.http).ask("GET", path, &[&format!("X-Nomad-Token: {token}")], b"")
+}
+
+fn until_listed(server: &Daemon, token: &str, name: &str, count: usize) -> Value {
+    eventually("the list of instances", || {
+        Some(get(server, token, &format!("/v1/service/{name}")).json())
+            .filter(|all| all.as_array().unwrap().len() == count)
+    })
+}
+
+fn until_conditions(agent: &Daemon, wanted: &[&str]) {
+    eventually("the conditions", || {
+        let health = get(agent, "", "/v1/holdfast/health").json();
+        let names: Vec<String> = health["Conditions"].as_array()?.iter().map(|one| text(&one["Name"])).collect();
+        (names == wanted).then_some(())
+    });
+}
+
+fn token_with(server: &Daemon, root: &str, name: &str, rules: &str) -> String {
+    call(server, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": name, "Rules": rules }] })).ok();
+    let asked = json!({ "Tokens": [{ "Type": "client", "Policies": [name] }] });
+    text(&call(server, root, "ACL.UpsertTokens", asked).ok()["Tokens"][0]["SecretID"])
+}
+
+fn bootstrap(server: &Daemon) -> String {
+    text(&call(server, "", "ACL.Bootstrap", json!({})).ok()["Tokens"][0]["SecretID"])
+}
+
+#[test]
+fn a_machine_registers_follows_reloads_and_unlists_a_failing_service() {
+    let server = Daemon::start("");
+    let (listener, web) = web_service();
+    let agent = start_agent(&server, &format!("node.class = 'small'\nnode.meta.rack = 'r4'\n{web}"));
+    let instance = until_listed(&server, "", "web", 1)[0].clone();
+    let id = identity(&server, "id");
+    assert_eq!((&instance["NodeID"], &instance["Address"]), (&json!(id), &json!("127.0.0.1")));
+    let read = || get(&server, "", &format!("/v1/node/{id}")).json();
+    let node = read();
+    assert_eq!(
+        [&node["Name"], &node["Status"], &node["NodeClass"], &node["Meta"]["rack"]],
+        ["n1", "ready", "small", "r4"]
+    );
+    assert!(node["NodeResources"]["Memory"]["MemoryMB"].as_u64() > Some(0), "{node}");
+    assert!(node["Attributes"]["holdfast.version"].is_string(), "{node}");
+
+    call(&server, "", "Node.UpdateEligibility", json!({ "NodeID": id, "Eligibility": "ineligible" })).ok();
+    reconfigure(&agent, &server, &format!("node.meta.rack = 'r5'\n{web}{DB}"));
+    until_listed(&server, "", "db", 1);
+    let node = eventually("the new metadata", || Some(read()).filter(|node| node["Meta"]["rack"] == "r5"));
+    assert_eq!(node["SchedulingEligibility"], "ineligible");
+    assert_eq!(until_listed(&server, "", "web", 1)[0], instance);
+
+    drop(listener);
+    until_listed(&server, "", "web", 0);
+    agent.log.until("check fails: service=web");
+    assert_eq!(agent.metrics().labelled("holdfast.relay.checks_failing", "default/web"), 1.0);
+    until_conditions(&agent, &[]);
+    assert_eq!((agent.log.count("check passes"), agent.log.count("check fails")), (1, 1));
+}
+
+/// A process that the relay has started, which is killed when the test ends.
+struct Successor(Pid);
+
+impl Drop for Successor {
+    fn drop(&mut self) {
+        let _ = kill_process(self.0, Signal::KILL);
+    }
+}
+
+#[test]
+fn a_restart_and_an_upgrade_write_nothing() {
+    let server = Daemon::start("").with_keys();
+    let (_listener, web) = web_service();
+    let mut agent = start_agent(&server, &web);
+    until_listed(&server, "", "web", 1);
+    let indexes = || {
+        ["/v1/nodes", "/v1/service/web"].map(|path| get(&server, "", path).header("X-Nomad-Index").unwrap().to_owned())
+    };
+    let before = indexes();
+    let until_published = |earlier: usize| server.log.until_count("Holdfast.ServicePublish", earlier + 1);
+
+    agent.stop();
+    let earlier = server.log.count("Holdfast.ServicePublish");
+    let mut agent = agent.setup.start();
+    until_published(earlier);
+    agent.signal(Signal::USR2);
+    let line = agent.log.until("the new process is ready, this one ends: successor=");
+    let _successor = Successor(Pid::from_raw(line.rsplit('=').next().unwrap().trim().parse().unwrap()).unwrap());
+    assert_eq!(agent.exit().code(), Some(0));
+    agent.log.until_count(REGISTERED, 2);
+    agent.log.until_count("check passes", 2);
+    until_published(earlier + 1);
+    let stats = format!("/v1/client/stats?node_id={}", identity(&server, "id"));
+    eventually("a call to the successor", || (get(&server, "", &stats).status == 200).then_some(()));
+    assert_eq!(indexes(), before);
+}
+
+#[test]
+fn the_node_outlasts_a_restart_of_the_server_and_a_purge_but_not_its_agent() {
+    let mut server = Daemon::start(&format!("{QUICK_HEARTBEATS}heartbeat.grace = '2s'"));
+    let mut agent = start_agent(&server, DB);
+    let instances = until_listed(&server, "", "db", 1);
+    server.stop();
+    let server = server.setup.clone().rpc(&server.rpc.to_string()).start();
+    assert_eq!(get(&server, "", "/v1/service/db").json(), instances);
+    call(&server, "", "Node.Deregister", json!({ "NodeID": identity(&server, "id") })).ok();
+    assert_eq!(until_listed(&server, "", "db", 1)[0]["ID"], instances[0]["ID"]);
+    agent.stop();
+    until_listed(&server, "", "db", 0);
+    let _agent = agent.setup.start();
+    until_listed(&server, "", "db", 1);
+}
+
+#[test]
+fn services_and_calls_to_the_node_need_their_rights() {
+    let server = Daemon::start(ACLS);
+    let root = bootstrap(&server);
+    let nodes = token_with(&server, &root, "nodes", "node {\n policy = \"read\"\n}\n");
+    let logs = token_with(&server, &root, "logs", "agent {\n policy = \"read\"\n}\n");
+    let rules = "namespace \"default\" {\n capabilities = [\"submit-job\"]\n}\n";
+    let publisher = token_with(&server, &root, "publisher", rules);
+    let file = secret_file(&server, "token", &nodes);
+    let agent = start_agent(&server, &format!("relay.token_file = {file:?}\nnode.token_file = {file:?}\n{DB}"));
+    until_conditions(&agent, &["services_refused"]);
+    agent.log.until("the servers refuse a service: service=db");
+    until_listed(&server, &root, "db", 0);
+    secret_file(&server, "token", &publisher);
+    agent.reload();
+    until_listed(&server, &root, "db", 1);
+    until_conditions(&agent, &[]);
+
+    let id = identity(&server, "id");
+    let path = format!("/v1/client/stats?node_id={id}");
+    let stats = eventually("the statistics", || Some(get(&agent, &nodes, &path)).filter(|answer| answer.status == 200));
+    assert!(stats.json()["Memory"]["Total"].as_u64() > Some(0), "{}", stats.text());
+    assert_eq!([get(&agent, &logs, &path).status, get(&server, "", &path).status], [403, 403]);
+    let error = call(&server, &nodes, "NodeMeta.Read", json!({ "NodeID": id })).err();
+    assert!(error.contains("holdfast's agent, which does not support NodeMeta.Read"), "{error}");
+
+    let path = format!("/v1/agent/monitor?node_id={id}&plain=true");
+    assert_eq!(get(&server, &nodes, &path).status, 403);
+    let monitor = rig::cli::Follow::start(server.cli().env("HOLDFAST_TOKEN", &root).args(["monitor", "--node", &id]));
+    eventually("the relay's log", || {
+        agent.reload();
+        (monitor.out.count("configuration reloaded") > 0).then_some(())
+    });
+    for secret in [nodes, publisher, identity(&server, "secret")] {
+        assert_eq!(agent.log.count(&secret) + server.log.count(&secret), 0);
+    }
+}
+
+#[test]
+fn an_introduction_token_must_fit_until_it_expires() {
+    let server = Daemon::start(ACLS);
+    let root = bootstrap(&server);
+    let introduce = |name: &str, seconds: u64| {
+        let asked = json!({ "NodeName": name, "NodePool": "default", "TTL": seconds * 1_000_000_000 });
+        let made = eventually("a key to sign with", || {
+            Some(call(&server, &root, "ACL.CreateClientIntroductionToken", asked.clone()))
+                .filter(|it| it.error.is_empty())
+        });
+        secret_file(&server, "intro", &text(&made.ok()["JWT"]))
+    };
+    let (file, token) = (introduce("another", 300), secret_file(&server, "token", &root));
+    let mut agent = start_agent(&server, &format!("relay.token_file = {token:?}\nnode.intro_token_file = {file:?}"));
+    until_conditions(&agent, &["node_not_registered"]);
+    introduce("n1", 300);
+    agent.reload();
+    agent.log.until(REGISTERED);
+    until_conditions(&agent, &[]);
+
+    // The servers refuse this token at once, so only its expiry lets the agent register.
+    introduce("another", 1);
+    agent.stop();
+    agent.setup.start().log.until(REGISTERED);
+}
+
+#[test]
+fn with_tls_the_relay_needs_the_certificate_of_a_node() {
+    let (setup, authority) = (Setup::new(""), Authority::new());
+    let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
+    let server = setup.config(&files.table("verify_server_hostname = true")).start();
+    let relay = Setup::new("");
+    let files = Files::write(relay.folder(), &authority, &authority.issue("relay.global.nomad", 2));
+    let agent = relay.config(&config(&server, &format!("{DB}{}", files.table("").replace("rpc = true\n", "")))).start();
+    until_conditions(&agent, &["node_not_registered"]);
+    assert!(get(&agent, "", "/v1/holdfast/health").text().contains("client.REGION.nomad"));
+    files.show(&authority.issue("client.global.nomad", 3));
+    agent.reload();
+    until_listed(&server, "", "db", 1);
+    let stats = format!("/v1/client/stats?node_id={}", identity(&server, "id"));
+    eventually("a call to the node", || (get(&server, "", &stats).status == 200).then_some(()));
+}
+
+/// The test plays the other machine, because all processes of one machine have the same boot ID.
+#[test]
+fn clones_are_named_and_only_the_holder_publishes() {
+    let server = Daemon::start(QUICK_HEARTBEATS);
+    let agent = start_agent(&server, DB);
+    until_listed(&server, "", "db", 1);
+    let (id, secret) = (identity(&server, "id"), identity(&server, "secret"));
+    let other = json!({ "BootID": "other", "Address": "192.0.2.9" });
+    let mut registration = nodes::registration(&id);
+    registration["Node"]["SecretID"] = json!(secret);
+    registration["Node"]["Attributes"]["unique.holdfast.boot_id"] = json!("other");
+    registration["HoldfastBootID"] = json!("other");
+    assert!(call_once(server.rpc, "Node.Register", &registration).err().contains("held by another machine"));
+    let withdrawal = json!({ "NodeID": id, "Services": [], "HoldfastBootID": "other" });
+    assert!(call(&server, &secret, "Holdfast.ServicePublish", withdrawal).err().contains("held by another machine"));
+    let question = json!({ "NodeID": id, "Claimant": other });
+    eventually("the holder", || {
+        call(&server, &secret, "Holdfast.NodeHolder", question.clone()).error.is_empty().then_some(())
+    });
+    until_conditions(&agent, &["node_cloned"]);
+    assert!(agent.log.until("a clone of this machine claims its node").contains("192.0.2.9"));
+    until_listed(&server, "", "db", 1);
+
+    registration["HoldfastTakesOver"] = json!(true);
+    let mut holder = Talk::dial(server.rpc, 6);
+    let stream = holder.open();
+    holder.call(stream, "Node.Register", &registration).ok();
+    assert_eq!(holder.item(2), Item::Kind(1));
+    let head = holder.value(2);
+    holder.peer.write(&frame(WINDOW, ACK, 2, 0));
+    let reply = json!({ "Error": "", "Seq": head["Seq"], "ServiceMethod": "Holdfast.NodeHolder" });
+    holder.say(2, &[msgpack::pack(&reply), msgpack::pack(&other)].concat());
+    assert!(agent.log.until("this machine is a clone").contains("192.0.2.9"));
+    assert_eq!(agent.metric("holdfast.relay.node_registered"), 0.0);
+}

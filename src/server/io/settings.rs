@@ -55,7 +55,7 @@ pub struct Relay {
     /// Maximum size of a write that is kept for resending, in bytes.
     pub replay_bytes: usize,
     /// The node that the relay registers for its own machine, if any.
-    pub node: Option<std::sync::Arc<super::NodeSetup>>,
+    pub node: Option<Arc<super::NodeSetup>>,
 }
 
 /// A token's secret, which is never shown.

@@ -99,7 +99,12 @@ impl Rig {
         let wall = WallTime::from_unix_nanos(2_000_000_000_000);
         let mut step = Step { now: self.now, wall, rng: &mut self.rng, actions: Vec::new() };
         event(&mut self.agent, &mut step);
-        for action in step.actions {
+        let actions = step.actions;
+        self.perform(actions);
+    }
+
+    fn perform(&mut self, actions: Vec<Action>) {
+        for action in actions {
             match action {
                 Action::Call { lane, method, body, .. } => {
                     self.calls.push((method, body));

@@ -25,7 +25,7 @@ pub struct Metric {
     pub prometheus: &'static str,
     /// Type of the metric.
     pub kind: Kind,
-    /// The name of its label, where it has one.
+    /// The name of its label, where it has one. The names of several labels, and their texts, are joined by commas.
     pub label: Option<&'static str>,
     /// Help text: what the metric measures, and its unit.
     pub help: &'static str,
@@ -92,6 +92,12 @@ metrics! {
         "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,
         "Nodes behind this relay that have a session at a server.";
+    RelayNodeRegistered: Gauge "holdfast.relay.node_registered" "holdfast_relay_node_registered" None,
+        "1 if this relay has registered its machine as a node and holds that node, otherwise 0.";
+    RelayChecksFailing: Gauge "holdfast.relay.checks_failing" "holdfast_relay_checks_failing" Some("service"),
+        "Instances on this machine whose check fails, by NAMESPACE/NAME.";
+    RelayProbes: Counter "holdfast.relay.probes" "holdfast_relay_probes_total" Some("outcome"),
+        "Probes of the checks on this machine, by result: passed, failed.";
     ForwardRetry: Counter "holdfast.forward.retry" "holdfast_forwarded_calls_retried_total" None,
         "Calls passed on once more, or served here after all, since the first try surely changed nothing.";
     OutcomeUnknown: Counter "holdfast.forward.outcome_unknown" "holdfast_forwarded_writes_unknown_total" None,
@@ -179,15 +185,15 @@ metrics! {
     BackupTaken: Counter "holdfast.backup.taken" "holdfast_backups_taken_total" None,
         "Backups taken, read back from disk and found good.";
     BackupFailed: Counter "holdfast.backup.failed" "holdfast_backup_failures_total" None,
-        "Times that a backup could not be taken, or the folder of backups could not be looked through.";
+        "Times that a backup could not be taken, or the directory of backups could not be looked through.";
     BackupAge: Gauge "holdfast.backup.age" "holdfast_backup_age_seconds" None,
         "Seconds by the calendar since the newest good backup was taken; 0 without one, and on any but the leader.";
     BackupSize: Gauge "holdfast.backup.size" "holdfast_backup_size_bytes" None,
         "Size of that backup, bytes; 0 without one, and on any but the leader.";
     BackupKept: Gauge "holdfast.backup.kept" "holdfast_backups" None,
-        "Good backups in the folder, as they were last read back; 0 on any but the leader.";
+        "Good backups in the directory, as they were last read back; 0 on any but the leader.";
     BackupDamaged: Gauge "holdfast.backup.damaged" "holdfast_backups_damaged" None,
-        "Damaged backups in the folder, as they were last read back; 0 on any but the leader.";
+        "Damaged backups in the directory, as they were last read back; 0 on any but the leader.";
     Connections: Gauge "holdfast.connections" "holdfast_connections" Some("protocol"),
         "Open connections by what they speak.";
     Streams: Gauge "holdfast.streams" "holdfast_streams" None,
@@ -232,6 +238,12 @@ metrics! {
         "Registered nodes.";
     NodesReady: Gauge "holdfast.nodes.ready" "holdfast_nodes_ready" None,
         "Registered nodes whose status is ready.";
+    ServiceInstances: Gauge "holdfast.service.instances" "holdfast_service_instances" Some("status"),
+        "Instances of services by status: passing, failing, node-down, draining.";
+    ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),
+        "Instances that are not listed, for up to 200 services that have any, first those without a listed one.";
+    ServiceListed: Gauge "holdfast.service.listed" "holdfast_service_listed_instances" Some("namespace,service"),
+        "Listed instances of the services that holdfast_service_unlisted_instances shows.";
     NodeConns: Gauge "holdfast.node_conns" "holdfast_node_connections" None,
         "Connections that lead to a node.";
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,
@@ -239,7 +251,7 @@ metrics! {
     RaftTerm: Gauge "holdfast.raft.term" "holdfast_raft_term" None,
         "The term.";
     DiskFree: Gauge "holdfast.disk.free" "holdfast_disk_free_bytes" None,
-        "Bytes free on the disk of the data folder, as they were last looked at.";
+        "Bytes free on the disk of the data directory, as they were last looked at.";
     DiskFloor: Gauge "holdfast.disk.min_free" "holdfast_disk_min_free_bytes" None,
         "With fewer bytes free this server refuses writes: cluster.min_free_space plus the size of a snapshot.";
     WritesRefused: Gauge "holdfast.disk.writes_refused" "holdfast_disk_writes_refused" None,

@@ -39,8 +39,8 @@ const PURGE_BYTES: ReadableSize = ReadableSize::mb(16);
 
 /// Number of attempts to take a lock. A log that was just closed may stay locked briefly by a child, of this process or
 /// its predecessor, that has not called `exec` yet.
-pub(super) const LOCK_TRIES: u32 = 100;
-pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(10);
+pub(in crate::edge) const LOCK_TRIES: u32 = 100;
+pub(in crate::edge) const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The log of one server.
 pub struct RaftEngineLog {
@@ -62,7 +62,7 @@ impl RaftEngineLog {
     /// the position and the remedy.
     pub fn open(data_dir: &Path) -> Result<RaftEngineLog, String> {
         let folder = data_dir.join(FOLDER);
-        make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
+        make_private_folder(&folder).map_err(|error| unusable("making the directory", &folder, &error))?;
         sync_folder(&folder)?;
         // The engine opens this one by itself, and does not name it when it may not.
         let lock = folder.join("LOCK");

@@ -83,13 +83,18 @@ impl ServiceUser {
         let secret = ("cluster.secret_file", &config.secret_file);
         let files = used.chain([&secret]).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
+        let node = &config.node;
+        let of_node = [("node.token_file", &node.token_file), ("node.intro_token_file", &node.intro_token_file)];
+        let of_node = of_node.into_iter().filter_map(|(key, file)| Some((key, file.as_deref()?)));
+        let token = token.chain(of_node.filter(|_| node.enabled));
         files.chain(token).filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()
     }
 
     fn refused(&self, key: &'static str, file: &Path) -> Fault {
         let (name, path) = (&self.name, secret::path(file));
         let group = self.gids.first().map_or_else(|| name.clone(), |gid| named("/etc/group", *gid));
-        let remedy = format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the folders above it");
+        let remedy =
+            format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the directories above it");
         Fault::new(key, file, format!("the user {name}, who runs the server, may not read it"), remedy)
     }
 }

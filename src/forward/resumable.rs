@@ -34,6 +34,9 @@ pub struct ResumableStream {
     is_passed_on: bool,
     /// Whether the stream goes on where others end: see [`is_persistent`].
     is_persistent: bool,
+    /// Whether the next server starts with its next event. A persistent stream would otherwise ask forever for an entry
+    /// whose events exceed the size of a message.
+    skips: bool,
     /// Whether the client has been told that the stream has begun.
     has_begun: bool,
     /// Whether the current server has yet to send a message.
@@ -103,7 +106,8 @@ impl ResumableStream {
         let Some(seen) = self.seen else { return Arc::clone(&self.argument) };
         let Ok(asked) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
         let next = i64::try_from(seen.saturating_add(u64::from(self.parts_passed == 0))).unwrap_or(i64::MAX);
-        EventStreamRequest { index: next.max(self.wanted), ..asked }.to_bytes().into()
+        let index = if self.skips { -1 } else { next.max(self.wanted) };
+        EventStreamRequest { index, ..asked }.to_bytes().into()
     }
 
     /// Consumes bytes from the server and returns the whole messages to pass to the client.
@@ -113,8 +117,10 @@ impl ResumableStream {
     pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
         let before = (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read);
         // After an error, the client gets none of the messages before it either.
-        self.take_messages(bytes, max_bytes)
-            .inspect_err(|_| (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read) = before)
+        self.take_messages(bytes, max_bytes).inspect_err(|_| {
+            (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read) = before;
+            self.skips = self.is_persistent && self.has_begun;
+        })
     }
 
     fn take_messages(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
@@ -142,13 +148,18 @@ impl ResumableStream {
             return Ok(Some(message.into()));
         }
         let had_begun = std::mem::replace(&mut self.has_begun, true);
+        let has_skipped = std::mem::take(&mut self.skips);
         let Some((index, rest)) = index_of(&document) else {
             // Pass on only the first server's opening heartbeat.
             return Ok((!is_first || !had_begun).then(|| message.into()));
         };
         if rest == b"}" {
             // The starting index. Only a client that forwards the stream gets it; others get a heartbeat.
+            let from = self.seen().saturating_add(1);
             self.seen = self.seen.max(Some(index));
+            if has_skipped && from <= index {
+                return Ok(Some(gap_message(from, index)));
+            }
             return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { heartbeat_message() }));
         }
         let wanted = std::mem::take(&mut self.wanted);
@@ -219,6 +230,11 @@ fn wrap(document: Vec<u8>) -> Arc<[u8]> {
 
 fn heartbeat_message() -> Arc<[u8]> {
     wrap(HEARTBEAT.to_vec())
+}
+
+/// Returns a gap as a document without events that names its bounds: clients that do not know the field pass over it.
+pub(crate) fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
+    wrap(format!("{{\"Index\":{to},\"Events\":[],\"Gap\":{{\"From\":{from},\"To\":{to}}}}}").into_bytes())
 }
 
 /// Returns whether the request comes from a forwarder that can resume the stream on another server.
@@ -343,6 +359,16 @@ mod tests {
         let gap = wrap(br#"{"Index":9,"Events":[],"Gap":{"From":0,"To":9}}"#.to_vec());
         assert_eq!(stream.take(&[&gap[..], &entry(10)].concat(), 1000).unwrap(), [gap, entry(10).into()]);
         assert_eq!((stream.can_move(), index_asked(&stream.go_on())), (true, 11));
+    }
+
+    #[test]
+    fn a_stream_of_services_skips_an_entry_that_is_too_large() {
+        let mut stream = of_services();
+        stream.take(&entry(5), 1000).unwrap();
+        assert!(stream.take(&entry(7), 10).is_err());
+        assert_eq!(index_asked(&stream.go_on()), -1);
+        assert_eq!(stream.take(&beginning(8), 1000).unwrap(), [gap_message(6, 8)]);
+        assert_eq!(index_asked(&stream.go_on()), 9);
     }
 
     #[test]

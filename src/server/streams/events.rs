@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::api::outcome::EventFilter;
+use crate::forward::resumable;
 use crate::state::events::{Event, Events};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
@@ -217,7 +218,7 @@ pub fn error_message(message: &str, code: i64) -> Arc<[u8]> {
 
 /// A gap as a document without events that names its bounds: clients that do not know the field pass over it.
 pub fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
-    wrap(format!("{{\"Index\":{to},\"Events\":[],\"Gap\":{{\"From\":{from},\"To\":{to}}}}}"))
+    resumable::gap_message(from, to)
 }
 
 fn event_message(index: u64, events: &[&Event]) -> Arc<[u8]> {

@@ -83,6 +83,21 @@ fn a_nodes_status_flips_the_listing_in_the_same_entry() {
 }
 
 #[test]
+fn a_change_wakes_only_the_watchers_of_its_service_and_of_the_lists() {
+    let mut world = World::with_two_nodes();
+    let db = InstanceSpec { name: InstanceName { service: "db".into(), ..name("db") }, ..spec("db", None) };
+    world.publish("a", vec![db]);
+    let scopes = [("default", "web"), ("*", "web"), ("default", ""), ("*", ""), ("default", "db"), ("shop", "")];
+    for (failure, count) in [(Some("refused"), 0), (Some("timed out"), 0), (None, 4), (Some("refused"), 4)] {
+        let keys = world.publish("a", vec![spec("1", failure)]).touched.keys;
+        for (nth, (namespace, service)) in scopes.into_iter().enumerate() {
+            assert_eq!(keys.contains(&Scope::listed(namespace, service).watch_key()), nth < count);
+            assert_eq!(keys.contains(&Scope::all(namespace, service).watch_key()), nth < 4);
+        }
+    }
+}
+
+#[test]
 fn a_drained_node_stays_out_until_it_is_eligible() {
     let mut world = World::with_two_nodes();
     world.publish("a", vec![spec("1", None)]);

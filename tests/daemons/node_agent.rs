@@ -141,7 +141,7 @@ fn a_restart_and_an_upgrade_write_nothing() {
     let mut agent = start_agent(&server, &web);
     until_listed(&server, "", "web", 1);
     let indexes = || {
-        ["/v1/nodes", "/v1/service/web"].map(|path| get(&server, "", path).header("X-Nomad-Index").unwrap().to_owned())
+        ["/v1/nodes", "/v1/service/web"].map(|path| get(&server, "", path).header("x-nomad-index").unwrap().to_owned())
     };
     let before = indexes();
     let until_published = |earlier: usize| server.log.until_count("Holdfast.ServicePublish", earlier + 1);

@@ -10,6 +10,7 @@ use crate::wire::body::node_agent::{AgentFields, BOOT_ID, NODE_HELD, NodeHolderR
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
+use super::heartbeat::NODE_NOT_FOUND;
 use super::to_node::{NO_PATH, call};
 use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments};
 use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
@@ -41,8 +42,10 @@ pub(super) fn check_registration(stored: &Node, node: &[u8], request: &Request<'
 pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeHolderRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
-    let shown = PresentedToken::new(&args.query.auth_token);
-    let node =
-        state.node(&args.node_id).filter(|node| prove(node, &shown, request.caller, state, ctx) == Proof::Proven);
-    Ok(Outcome::ToNode(call(node.ok_or(PERMISSION_DENIED)?, request, NO_PATH.to_owned())))
+    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
+        Proof::Proven => Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned()))),
+        Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND.into()),
+        Proof::Wrong => Err(PERMISSION_DENIED.into()),
+    }
 }

@@ -65,6 +65,7 @@ fn only_a_machine_with_the_secret_may_ask_for_the_holder() {
     register(&mut world, "a", "r1", false).body::<NodeUpdateResponse>();
     world.caller = World::connection();
     let mut ask = |token| world.call("Holdfast.NodeHolder", &[("NodeID", text(NODE)), ("AuthToken", text(token))]);
-    assert_eq!(ask("").error(), "Permission denied");
+    assert_eq!(ask("").error(), "node not found");
+    assert_eq!(ask("another secret").error(), "Permission denied");
     assert!(matches!(ask(SECRET), CallResult::ToNode(_)));
 }

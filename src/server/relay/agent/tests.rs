@@ -331,7 +331,7 @@ fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     assert_eq!(rig.heartbeats().len(), 1);
 
     let mut rig = Rig::settled();
-    rig.now = rig.now + seconds(60);
+    rig.now += seconds(60);
     rig.run(Duration::ZERO);
     assert_eq!(rig.calls[0].0, REGISTER, "after a pause, the node may be down");
 }

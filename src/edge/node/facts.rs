@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use super::stats::local_mounts;
 use crate::edge::net::own_address::machine_addresses;
 
 /// Maximum number of addresses that are reported. A host of containers may have thousands.
@@ -40,7 +41,10 @@ impl Facts {
         let uname = rustix::system::uname();
         let machine = uname.machine().to_string_lossy().into_owned();
         let addresses: Vec<String> = machine_addresses().iter().take(ADDRESSES_MAX).map(ToString::to_string).collect();
+        let mounts = local_mounts(&fs::read_to_string("/proc/self/mounts").unwrap_or_default());
         let attributes = [
+            // `nomad node status` shows the use of this disk.
+            ("unique.storage.volume", mounts.into_iter().next().map(|(device, _)| device).unwrap_or_default()),
             ("unique.hostname", uname.nodename().to_string_lossy().into_owned()),
             ("unique.network.ip-addresses", addresses.join(",")),
             ("kernel.name", uname.sysname().to_string_lossy().to_lowercase()),

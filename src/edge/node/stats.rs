@@ -132,7 +132,7 @@ fn cores(before: &str, after: &str, core_mhz: u64) -> Vec<Core> {
 
 /// Returns the device and the mount point of the root and of each file system on a local disk, from the text of
 /// `/proc/self/mounts`. Network file systems are left out, because asking them may block forever.
-fn local_mounts(mounts: &str) -> Vec<(String, String)> {
+pub(super) fn local_mounts(mounts: &str) -> Vec<(String, String)> {
     let mut by_point = BTreeMap::new();
     for line in mounts.lines() {
         if let [device, point, kind, ..] = line.split(' ').collect::<Vec<_>>()[..] {

@@ -4,12 +4,11 @@
 //!
 //! **Invariant:** the index never decreases, except when a restored snapshot replaces the whole state.
 
-use std::cmp::Ordering;
+mod tree;
+
 use std::sync::Arc;
 
-use equivalent::{Comparable, Equivalent};
-use imbl::OrdMap;
-
+use self::tree::Tree;
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
 
@@ -24,87 +23,49 @@ pub(super) struct EntryPosition {
     pub(super) date_unix_nanos: i64,
 }
 
-/// A key, ordered by its text. Most comparisons of IDs are decided by `head`, without loading the text from memory.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    head: u64,
-    text: Arc<str>,
-}
-
-/// A borrowed key, for lookups.
-struct KeyRef<'a> {
-    head: u64,
-    text: &'a str,
-}
-
-impl KeyRef<'_> {
-    fn new(text: &str) -> KeyRef<'_> {
-        KeyRef { head: head_of(text), text }
-    }
-}
-
-impl Equivalent<Key> for KeyRef<'_> {
-    fn equivalent(&self, key: &Key) -> bool {
-        self.compare(key).is_eq()
-    }
-}
-
-impl Comparable<Key> for KeyRef<'_> {
-    #[inline]
-    fn compare(&self, key: &Key) -> Ordering {
-        self.head.cmp(&key.head).then_with(|| self.text.cmp(&key.text))
-    }
-}
-
-/// Returns the first eight bytes, padded with zeros.
-fn head_of(text: &str) -> u64 {
-    let filled = || std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0));
-    u64::from_be_bytes(text.as_bytes().first_chunk().copied().unwrap_or_else(filled))
-}
-
 /// Rows by key, and the index of the last change to any of them.
 #[derive(Clone, Debug)]
 pub struct Table<T> {
-    rows: OrdMap<Key, Arc<T>>,
+    rows: Tree<T>,
     index: Index,
 }
 
 impl<T> Default for Table<T> {
     fn default() -> Table<T> {
-        Table { rows: OrdMap::new(), index: Index(0) }
+        Table { rows: Tree::default(), index: Index(0) }
     }
 }
 
 impl<T> Table<T> {
     /// Returns the row with this key.
     pub fn row(&self, key: &str) -> Option<&Arc<T>> {
-        self.rows.get(&KeyRef::new(key))
+        self.rows.get(key).map(|(_, row)| row)
     }
 
     /// Returns the last row and its key.
     pub(super) fn last(&self) -> Option<(&Arc<str>, &Arc<T>)> {
-        self.rows.get_max().map(|(key, row)| (&key.text, row))
+        self.rows.range("").next_back()
     }
 
     /// Returns the table's own copy of a key, so that the caller can share it.
     pub(super) fn key(&self, key: &str) -> Option<&Arc<str>> {
-        self.rows.get_key_value(&KeyRef::new(key)).map(|(key, _)| &key.text)
+        self.rows.get(key).map(|(key, _)| key)
     }
 
     /// Returns a row for modification. The caller must call [`Table::touch`] if the modification counts as a change.
     pub(super) fn row_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
-        self.rows.get_mut(&KeyRef::new(key))
+        self.rows.get_mut(key)
     }
 
     /// Adds or replaces a row.
     pub fn put(&mut self, index: Index, key: Arc<str>, row: Arc<T>) {
-        self.rows.insert(Key { head: head_of(&key), text: key }, row);
+        self.rows.insert(key, row);
         self.touch(index);
     }
 
     /// Removes and returns a row, if it exists.
     pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
-        let removed = self.rows.remove(&KeyRef::new(key))?;
+        let removed = self.rows.remove(key)?;
         self.touch(index);
         Some(removed)
     }
@@ -128,9 +89,11 @@ impl<T> Table<T> {
 
     /// Replaces each row for which `changed`, given its key, returns a new one.
     pub(super) fn rewrite(&mut self, changed: impl Fn(&str, &T) -> Option<T>) {
-        let changed: Vec<(Key, Arc<T>)> =
-            self.rows.iter().filter_map(|(key, row)| Some((key.clone(), Arc::new(changed(&key.text, row)?)))).collect();
-        self.rows.extend(changed);
+        for (key, row) in self.rows.clone().range("") {
+            if let Some(new) = changed(key, row) {
+                self.rows.insert(Arc::clone(key), Arc::new(new));
+            }
+        }
     }
 
     /// Gives the index of a restore to each row that clients may have seen with other contents, so that blocking
@@ -149,17 +112,22 @@ impl<T> Table<T> {
 
     /// Returns whether the table has no rows.
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.len() == 0
     }
 
     /// Returns all rows in key order.
     pub(super) fn rows(&self) -> impl ExactSizeIterator<Item = &Arc<T>> + DoubleEndedIterator {
-        self.rows.values()
+        self.rows.rows()
     }
 
     /// Returns the rows in key order, starting at the first key at or after `from`.
     pub fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
-        self.rows.range(KeyRef::new(from)..).map(|(_, row)| row)
+        self.rows.range(from).map(|(_, row)| row)
+    }
+
+    /// Returns whether more than `most` keys have this prefix. Reads no row.
+    pub(super) fn has_more_under(&self, prefix: &str, most: usize) -> bool {
+        self.rows.range(prefix).nth(most).is_some_and(|(key, _)| key.starts_with(prefix))
     }
 }
 
@@ -176,14 +144,6 @@ mod tests {
 
     fn texts(table: &Table<u32>, from: &str) -> Vec<u32> {
         table.rows_from(from).map(|row| **row).collect()
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn keys_are_in_the_order_of_their_texts(a in "a{0,9}[\0aé]{0,3}", b in "a{0,9}[\0aé]{0,3}") {
-            let key = |text: &str| Key { head: head_of(text), text: text.into() };
-            assert_eq!((key(&a).cmp(&key(&b)), KeyRef::new(&a).compare(&key(&b))), (a.cmp(&b), a.cmp(&b)));
-        }
     }
 
     #[test]

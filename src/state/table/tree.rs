@@ -1,0 +1,353 @@
+//! A persistent B+ tree with string keys, in which a search rarely reads the text of a key.
+//!
+//! In a large table, each text that a search compares is a cache miss. Paths share long prefixes, so a fixed number of
+//! leading bytes, which is all that the key of a general map could hold, does not tell them apart. Each node therefore
+//! holds the eight bytes of every key that follow the prefix common to that node's keys (Graefe, "Modern B-Tree
+//! Techniques", prefix truncation and poor man's normalized keys).
+//!
+//! **Invariants:** all rows are at the same depth; a node other than the root has at least [`ENTRIES_MIN`] entries; the
+//! key of a child is the first key of the rows below it.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+/// Number of entries at which a node is split. A write to a shared tree copies one node of each level.
+const ENTRIES_MAX: usize = 32;
+/// Number of entries below which a node is merged with a neighbour.
+const ENTRIES_MIN: usize = ENTRIES_MAX / 3;
+
+/// An ordered map. A clone shares all nodes with the original.
+pub(super) struct Tree<T> {
+    root: Arc<Node<T>>,
+    len: usize,
+}
+
+struct Node<T> {
+    /// The entries in key order: either all rows or all children.
+    entries: Vec<(Arc<str>, Slot<T>)>,
+    /// Length of a prefix that all keys of `entries` share.
+    shared_bytes: usize,
+    /// For each entry, [`head_of`] its key after that prefix.
+    heads: [u64; ENTRIES_MAX],
+}
+
+enum Slot<T> {
+    Row(Arc<T>),
+    Child(Arc<Node<T>>),
+}
+
+impl<T> Default for Tree<T> {
+    fn default() -> Tree<T> {
+        Tree { root: Arc::new(Node::of(Vec::new())), len: 0 }
+    }
+}
+
+impl<T> Clone for Tree<T> {
+    fn clone(&self) -> Tree<T> {
+        Tree { root: Arc::clone(&self.root), len: self.len }
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Tree<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.range("")).finish()
+    }
+}
+
+impl<T> Clone for Node<T> {
+    fn clone(&self) -> Node<T> {
+        let copy = |(key, slot): &(Arc<str>, Slot<T>)| match slot {
+            Slot::Row(row) => (Arc::clone(key), Slot::Row(Arc::clone(row))),
+            Slot::Child(child) => (Arc::clone(key), Slot::Child(Arc::clone(child))),
+        };
+        Node { entries: self.entries.iter().map(copy).collect(), ..*self }
+    }
+}
+
+impl<T> Tree<T> {
+    /// Returns the number of rows.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns a row, and the tree's own copy of its key.
+    pub(super) fn get(&self, key: &str) -> Option<(&Arc<str>, &Arc<T>)> {
+        let mut node = &*self.root;
+        loop {
+            let (found, slot) = node.entries.get(node.count_through(key.as_bytes()).checked_sub(1)?)?;
+            match slot {
+                Slot::Child(child) => node = child,
+                Slot::Row(row) => return (**found == *key).then_some((found, row)),
+            }
+        }
+    }
+
+    /// Returns a row for modification.
+    pub(super) fn get_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
+        let mut node = Arc::make_mut(&mut self.root);
+        loop {
+            let at = node.count_through(key.as_bytes()).checked_sub(1)?;
+            match node.entries.get_mut(at)? {
+                (_, Slot::Child(child)) => node = Arc::make_mut(child),
+                (found, Slot::Row(row)) => return (**found == *key).then_some(row),
+            }
+        }
+    }
+
+    /// Adds a row, or replaces a row and its key.
+    pub(super) fn insert(&mut self, key: Arc<str>, row: Arc<T>) {
+        let root = Arc::make_mut(&mut self.root);
+        self.len += usize::from(root.insert(key, row));
+        if root.entries.len() == ENTRIES_MAX {
+            let mut lower = std::mem::take(&mut root.entries);
+            let upper = lower.split_off(ENTRIES_MAX / 2);
+            *root = Node::of(vec![child_of(lower), child_of(upper)]);
+        }
+    }
+
+    /// Removes and returns a row.
+    pub(super) fn remove(&mut self, key: &str) -> Option<Arc<T>> {
+        // A key that is absent must not make the tree copy shared nodes.
+        let removed = Arc::clone(self.get(key)?.1);
+        Arc::make_mut(&mut self.root).remove(key.as_bytes());
+        self.len -= 1;
+        if let [(_, Slot::Child(only))] = self.root.entries.as_slice() {
+            self.root = Arc::clone(only);
+        }
+        Some(removed)
+    }
+
+    /// Returns all rows in key order.
+    pub(super) fn rows(&self) -> Rows<'_, T> {
+        Rows { range: self.range(""), left: self.len }
+    }
+
+    /// Returns the rows whose keys are at least `from`, in key order.
+    pub(super) fn range(&self, from: &str) -> Range<'_, T> {
+        let (mut node, mut runs) = (&*self.root, SmallVec::new());
+        loop {
+            let count = node.count_through(from.as_bytes());
+            let (through, after) = node.entries.split_at(count);
+            match through.last() {
+                Some((_, Slot::Child(child))) => node = child,
+                last => {
+                    let is_exact = last.is_some_and(|(key, _)| **key == *from);
+                    runs.push(node.entries[count - usize::from(is_exact)..].iter());
+                    return Range { runs };
+                }
+            }
+            runs.push(after.iter());
+        }
+    }
+}
+
+impl<T> Node<T> {
+    /// Creates a node of at most [`ENTRIES_MAX`] sorted entries.
+    fn of(entries: Vec<(Arc<str>, Slot<T>)>) -> Node<T> {
+        let mut node = Node { entries, shared_bytes: 0, heads: [0; ENTRIES_MAX] };
+        node.compute_heads();
+        node
+    }
+
+    fn compute_heads(&mut self) {
+        let (Some((first, _)), Some((last, _))) = (self.entries.first(), self.entries.last()) else { return };
+        self.shared_bytes = first.bytes().zip(last.bytes()).take_while(|(a, b)| a == b).count();
+        for (head, (key, _)) in self.heads.iter_mut().zip(&self.entries) {
+            *head = head_of(&key.as_bytes()[self.shared_bytes..]);
+        }
+    }
+
+    /// Returns the number of entries whose keys are at most `key`.
+    fn count_through(&self, key: &[u8]) -> usize {
+        let Some((first, _)) = self.entries.first() else { return 0 };
+        let Some(rest) = key.strip_prefix(&first.as_bytes()[..self.shared_bytes]) else {
+            return if key < first.as_bytes() { 0 } else { self.entries.len() };
+        };
+        let (head, heads) = (head_of(rest), &self.heads[..self.entries.len()]);
+        let below = heads.iter().filter(|other| **other < head).count();
+        let equal = heads[below..].iter().take_while(|other| **other == head).count();
+        let (mut low, mut high) = (below, below + equal);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.entries[middle].0.as_bytes() <= key { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+
+    /// Adds an entry to a node that is not full.
+    fn add_entry(&mut self, at: usize, entry: (Arc<str>, Slot<T>)) {
+        let prefix = self.entries.first().map(|(first, _)| &first.as_bytes()[..self.shared_bytes]);
+        let head = prefix.and_then(|prefix| entry.0.as_bytes().strip_prefix(prefix)).map(head_of);
+        self.heads.copy_within(at..self.entries.len(), at + 1);
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact(ENTRIES_MAX - self.entries.len());
+        }
+        self.entries.insert(at, entry);
+        match head {
+            Some(head) => self.heads[at] = head,
+            None => self.compute_heads(),
+        }
+    }
+
+    fn remove_entry(&mut self, at: usize) -> Slot<T> {
+        self.heads.copy_within(at + 1.., at);
+        self.entries.remove(at).1
+    }
+
+    /// Adds or replaces a row below this node, which may leave it full. Returns whether the key is new.
+    fn insert(&mut self, key: Arc<str>, row: Arc<T>) -> bool {
+        let count = self.count_through(key.as_bytes());
+        let at = count.saturating_sub(1);
+        match self.entries.get_mut(at) {
+            Some((_, Slot::Child(child))) => {
+                let child = Arc::make_mut(child);
+                let is_new = child.insert(key, row);
+                let upper = (child.entries.len() == ENTRIES_MAX).then(|| child.split());
+                self.follow_first_key(at);
+                if let Some(upper) = upper {
+                    self.add_entry(at + 1, upper);
+                }
+                is_new
+            }
+            Some((found, slot)) if *found == key => {
+                (*found, *slot) = (key, Slot::Row(row));
+                false
+            }
+            _ => {
+                self.add_entry(count, (key, Slot::Row(row)));
+                true
+            }
+        }
+    }
+
+    /// Moves the upper half of the entries to a new node, and returns the parent's entry for it.
+    fn split(&mut self) -> (Arc<str>, Slot<T>) {
+        let upper = self.entries.split_off(self.entries.len() / 2);
+        self.entries.shrink_to_fit();
+        self.compute_heads();
+        child_of(upper)
+    }
+
+    /// Removes a row that exists below this node, which may leave it with too few entries.
+    fn remove(&mut self, key: &[u8]) {
+        let at = self.count_through(key) - 1;
+        let Slot::Child(child) = &mut self.entries[at].1 else {
+            self.remove_entry(at);
+            return;
+        };
+        let child = Arc::make_mut(child);
+        child.remove(key);
+        let is_sparse = child.entries.len() < ENTRIES_MIN;
+        self.follow_first_key(at);
+        if is_sparse {
+            self.merge(at.saturating_sub(1));
+        }
+    }
+
+    /// Replaces the child at `at` and the next one by one child, or by two of equal size if one would be full.
+    fn merge(&mut self, at: usize) {
+        let (Slot::Child(lower), Slot::Child(upper)) = (self.remove_entry(at), self.remove_entry(at)) else {
+            unreachable!("the neighbour of a child is a child")
+        };
+        let mut entries = Arc::unwrap_or_clone(lower).entries;
+        entries.extend(Arc::unwrap_or_clone(upper).entries);
+        if entries.len() >= ENTRIES_MAX {
+            self.add_entry(at, child_of(entries.split_off(entries.len() / 2)));
+        }
+        self.add_entry(at, child_of(entries));
+    }
+
+    /// Updates the key of the child at `at`, if the first row below it has changed.
+    fn follow_first_key(&mut self, at: usize) {
+        if let (key, Slot::Child(child)) = &self.entries[at]
+            && let Some((first, _)) = child.entries.first()
+            && !Arc::ptr_eq(key, first)
+        {
+            let (first, slot) = (Arc::clone(first), self.remove_entry(at));
+            self.add_entry(at, (first, slot));
+        }
+    }
+}
+
+/// Returns a parent's entry for a new node with these entries, of which there is at least one.
+fn child_of<T>(mut entries: Vec<(Arc<str>, Slot<T>)>) -> (Arc<str>, Slot<T>) {
+    entries.shrink_to_fit();
+    (Arc::clone(&entries[0].0), Slot::Child(Arc::new(Node::of(entries))))
+}
+
+/// Returns the first eight bytes, padded with zeros. Heads that differ are in the order of their texts.
+fn head_of(text: &[u8]) -> u64 {
+    match text.first_chunk() {
+        Some(head) => u64::from_be_bytes(*head),
+        None => text.iter().rev().fold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+    }
+}
+
+/// The remaining entries of one node.
+type Run<'a, T> = std::slice::Iter<'a, (Arc<str>, Slot<T>)>;
+
+/// An iterator over keys and rows.
+pub(super) struct Range<'a, T> {
+    /// The remaining rows, as runs of entries in descending key order.
+    runs: SmallVec<[Run<'a, T>; 8]>,
+}
+
+impl<'a, T> Iterator for Range<'a, T> {
+    type Item = (&'a Arc<str>, &'a Arc<T>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.runs.last_mut()?.next() {
+                Some((key, Slot::Row(row))) => return Some((key, row)),
+                Some((_, Slot::Child(child))) => self.runs.push(child.entries.iter()),
+                None => self.runs.truncate(self.runs.len() - 1),
+            }
+        }
+    }
+}
+
+impl<T> DoubleEndedIterator for Range<'_, T> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.runs.first_mut()?.next_back() {
+                Some((key, Slot::Row(row))) => return Some((key, row)),
+                Some((_, Slot::Child(child))) => self.runs.insert(0, child.entries.iter()),
+                None => drop(self.runs.remove(0)),
+            }
+        }
+    }
+}
+
+/// An iterator over all rows, which knows their number.
+pub(super) struct Rows<'a, T> {
+    range: Range<'a, T>,
+    left: usize,
+}
+
+impl<'a, T> Iterator for Rows<'a, T> {
+    type Item = &'a Arc<T>;
+
+    fn next(&mut self) -> Option<&'a Arc<T>> {
+        self.left = self.left.checked_sub(1)?;
+        self.range.next().map(|(_, row)| row)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<T> DoubleEndedIterator for Rows<'_, T> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.left = self.left.checked_sub(1)?;
+        self.range.next_back().map(|(_, row)| row)
+    }
+}
+
+impl<T> ExactSizeIterator for Rows<'_, T> {}

@@ -12,11 +12,14 @@ use flate2::Status;
 #[doc(hidden)]
 pub use crate::wire::compat::gzip::*;
 
-/// Largest body that is stored uncompressed, in bytes. Compressing it would cost more than it saves.
-pub const STORED_MAX_BYTES: usize = 256;
+/// Largest body that is stored uncompressed, in bytes. Such a response fits one packet anyway, and resetting the
+/// compressor alone takes about as long as serving a whole read.
+pub const STORED_MAX_BYTES: usize = 1024;
 
 /// Deflate, no name, no time, fastest, made on Unix.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 3];
+/// Size of the header, the head of one stored block and the trailer, in bytes.
+const FRAMING_BYTES: usize = HEADER.len() + 5 + 8;
 /// Maximum size of a stored block, in bytes.
 const BLOCK_MAX_BYTES: usize = 0xffff;
 
@@ -27,7 +30,8 @@ pub struct Compressor(Option<Box<Compress>>);
 impl Compressor {
     /// Returns `body` in gzip format.
     pub fn pack(&mut self, body: &[u8]) -> Vec<u8> {
-        let mut out = HEADER.to_vec();
+        let mut out = Vec::with_capacity(body.len().min(STORED_MAX_BYTES) + FRAMING_BYTES);
+        out.extend_from_slice(&HEADER);
         if body.len() <= STORED_MAX_BYTES || !self.deflate(body, &mut out) {
             out.truncate(HEADER.len());
             store(body, &mut out);

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use crate::state::node::Node;
 use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::query::has_filter;
+use crate::wire::body::query::{QueryOptions, has_filter};
+use crate::wire::msgpack::{Decoder, Msg};
 use crate::wire::patch::text_at;
 
+use super::auth::access::rules_bytes;
 use super::outcome::{Finish, Resolved};
+use super::var::read::{ALL_NAMESPACES, namespace_or_default};
 use super::{Method, Weight};
 
 /// Largest request body that is decoded on the event loop, in bytes of JSON or msgpack.
@@ -18,6 +21,11 @@ pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
 
 /// Row count up to which reading the state is faster than handing the work to another thread.
 const SMALL_STATE_ROWS: usize = 64;
+
+/// Most variables under the prefix of a list that runs on the event loop.
+const SMALL_LIST_ROWS: usize = 256;
+/// Most rules that may have to be checked for each row of such a list, in bytes of policy text.
+const SMALL_LIST_RULES_BYTES: usize = 8 * 1024;
 
 /// Most stored data that a handler copies or decrypts on the event loop, in bytes.
 const SMALL_READ_BYTES: usize = 1024 * 1024;
@@ -55,11 +63,25 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
             let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
             rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
         }
+        Weight::Heavy if method.name == "Variables.List" && is_short_list(body, state) => true,
         Weight::Light => true,
         Weight::Heavy => {
             state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)
         }
     }
+}
+
+/// Whether a call of Variables.List visits few variables, however many others there are. A blocking list never counts
+/// as short: it also searches the deleted keys, and one write may wake very many of them.
+fn is_short_list(body: &[u8], state: &State) -> bool {
+    QueryOptions::decode(&mut Decoder::new(body)).is_ok_and(|query| {
+        let namespace = namespace_or_default(&query.namespace);
+        query.min_query_index == 0
+            && query.filter.is_empty()
+            && namespace != ALL_NAMESPACES
+            && !state.has_more_vars_under(namespace, &query.prefix, SMALL_LIST_ROWS)
+            && rules_bytes(&query.auth_token, state) <= SMALL_LIST_RULES_BYTES
+    })
 }
 
 /// Whether the reply to an applied write may be built on the event loop.

@@ -216,6 +216,15 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     })
 }
 
+/// Returns the size of the policies that apply to a token, in bytes, which bounds the time of a permission check.
+pub(in crate::api) fn rules_bytes(auth_token: &str, state: &State) -> usize {
+    let names = match auth_token {
+        "" => vec![ANONYMOUS],
+        secret => state.token_by_secret(secret).map_or_else(Vec::new, |token| policy_names(token, state)),
+    };
+    names.into_iter().filter_map(|name| state.policy(name)).map(|policy| policy.body.rules.len().max(1)).sum()
+}
+
 fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
     if token.is_expired(ctx.wall.unix_nanos()) {
         return Err(AuthError::Expired);

@@ -85,7 +85,8 @@ fn fill(
     let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
-    while let Some(row) = rows.find(|row| rights.allow(&row.key, capability)) {
+    let for_all = rights.access.acl.allows_variables_under(rights.namespace, prefix, capability);
+    while let Some(row) = rows.find(|row| for_all.unwrap_or_else(|| rights.allow(&row.key, capability))) {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();
             break;

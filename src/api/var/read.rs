@@ -27,7 +27,7 @@ use crate::api::{Ctx, Request};
 pub(in crate::api) const NO_KEY_RING: &str = "key ring is not ready";
 
 /// All namespaces.
-pub(super) const ALL_NAMESPACES: &str = "*";
+pub(in crate::api) const ALL_NAMESPACES: &str = "*";
 
 /// An empty msgpack map, for a variable without items.
 pub(super) const NO_ITEMS: &[u8] = b"\x80";
@@ -57,7 +57,7 @@ impl LockView {
 }
 
 /// The namespace that a request means.
-pub(super) fn namespace_or_default(namespace: &str) -> &str {
+pub(in crate::api) fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { "default" } else { namespace }
 }
 
@@ -144,8 +144,12 @@ fn page_of<'a>(
     let rows = within(state.vars_from(from.0, from.1), namespace, &query.prefix);
     let rows = page::in_order(query, rows, move |var| sort_key(var) > token);
     let lock = LockView::of_reads(acl);
+    let for_all = match namespace {
+        ALL_NAMESPACES => None,
+        _ => acl.allows_variables_under(namespace, &query.prefix, VarCapability::List),
+    };
     let (vars, next) = page::page(query, rows, |var| {
-        if !acl.allows_variable(&var.namespace, &var.path, VarCapability::List) {
+        if !for_all.unwrap_or_else(|| acl.allows_variable(&var.namespace, &var.path, VarCapability::List)) {
             return Ok(false);
         }
         filter.map_or(Ok(true), |filter| filter.matches_row(&filtered(var, lock)).map_err(page::unreadable))
@@ -161,7 +165,7 @@ fn within<'a>(
 ) -> impl Iterator<Item = &'a Arc<Var>> + 'a {
     let all = namespace == ALL_NAMESPACES;
     rows.take_while(move |var| all || (&*var.namespace == namespace && var.path.starts_with(prefix)))
-        .filter(move |var| var.path.starts_with(prefix))
+        .filter(move |var| !all || var.path.starts_with(prefix))
 }
 
 /// Returns a variable's sort key in lists.

@@ -424,7 +424,7 @@ fn writes_and_refusals_are_audited_and_reads_are_not() {
 #[test]
 fn long_lists_are_read_by_handler_threads_and_not_by_the_loop() {
     let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
-    for (rows, is_for_threads) in [(10, false), (100, true)] {
+    for (rows, is_for_threads) in [(10, false), (300, true)] {
         let mut rig = Rig::on(locked(rows), BTreeMap::new());
         // Whatever is handed to them comes back.
         rig.runs = false;

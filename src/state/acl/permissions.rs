@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::state::acl::capabilities;
@@ -155,8 +156,11 @@ impl Pattern {
 
     /// Returns whether the pattern matches all of `name`.
     fn matches(&self, name: &str) -> bool {
-        let Some((prefix, rest)) = self.0.split_once('*') else { return *self.0 == *name };
+        let Some((prefix, rest)) = self.split() else { return *self.0 == *name };
         let Some(mut name) = name.strip_prefix(prefix) else { return false };
+        if rest.is_empty() {
+            return true;
+        }
         // The earliest match of a part between two wildcards is always the best.
         let mut parts = rest.rsplitn(2, '*');
         let Some(suffix) = parts.next() else { return true };
@@ -167,6 +171,25 @@ impl Pattern {
             }
         }
         name.ends_with(suffix)
+    }
+
+    /// Returns whether the pattern matches at least one name that has this prefix.
+    fn matches_any_under(&self, prefix: &str) -> bool {
+        match self.split() {
+            Some((start, _)) => start.starts_with(prefix) || prefix.starts_with(start),
+            None => self.0.starts_with(prefix),
+        }
+    }
+
+    /// Returns whether the pattern matches every name that has this prefix.
+    fn matches_all_under(&self, prefix: &str) -> bool {
+        self.0.ends_with('*') && self.matches(prefix)
+    }
+
+    /// Returns the text before and after the first wildcard. For so few bytes, a loop is faster than `split_once`.
+    fn split(&self) -> Option<(&str, &str)> {
+        let at = self.0.bytes().position(|byte| byte == b'*')?;
+        Some((&self.0[..at], &self.0[at + 1..]))
     }
 }
 
@@ -224,6 +247,16 @@ impl RuleSet {
     /// Returns the matching glob with the highest precedence.
     fn glob(&self, namespace: &str, path: &str) -> Option<&Glob> {
         self.globs.iter().find(|glob| glob.path.matches(path) && glob.namespace.matches(namespace))
+    }
+
+    /// Returns whether the same glob, or no rule at all, applies to every path that has this prefix.
+    fn is_uniform_under(&self, namespace: &str, prefix: &str) -> bool {
+        let from_prefix = (Bound::Included(prefix), Bound::Unbounded);
+        let exact = self.exact.get(namespace).and_then(|paths| paths.range::<str, _>(from_prefix).next());
+        let best =
+            self.globs.iter().find(|glob| glob.path.matches_any_under(prefix) && glob.namespace.matches(namespace));
+        exact.is_none_or(|(path, _)| !path.starts_with(prefix))
+            && best.is_none_or(|glob| glob.path.matches_all_under(prefix))
     }
 
     /// Returns the capability set of every rule.
@@ -318,6 +351,18 @@ impl Acl {
     /// Whether a capability on a variable is allowed.
     pub fn allows_variable(&self, namespace: &str, path: &str, capability: VarCapability) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.variables, namespace, path), capability.bit())
+    }
+
+    /// Returns the result of [`Acl::allows_variable`] for all paths that have this prefix, or `None` if it may depend
+    /// on the path. The namespace `*` is a name like any other here.
+    pub(crate) fn allows_variables_under(
+        &self,
+        namespace: &str,
+        prefix: &str,
+        capability: VarCapability,
+    ) -> Option<bool> {
+        let is_uniform = self.policies().all(|policy| policy.variables.is_uniform_under(namespace, prefix));
+        is_uniform.then(|| self.allows_variable(namespace, prefix, capability))
     }
 
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in

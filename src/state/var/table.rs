@@ -247,6 +247,11 @@ impl State {
         self.vars.table.rows_from(&key_of(namespace, path))
     }
 
+    /// Returns whether more than `most` variables of a namespace have this path prefix.
+    pub(crate) fn has_more_vars_under(&self, namespace: &str, prefix: &str, most: usize) -> bool {
+        with_key(namespace, prefix, |prefix| self.vars.table.has_more_under(prefix, most))
+    }
+
     /// Returns the number of variables.
     pub fn var_count(&self) -> usize {
         self.vars.table.len()

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::{ID, applied, changed, lock, set, world, write};
+use crate::api::cost::is_small_call;
 use crate::api::tests::*;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::QueryOptions;
@@ -14,6 +15,28 @@ pub(in crate::api::tests) fn list(world: &mut World, query: &QueryOptions) -> Ca
 
 pub(in crate::api::tests) fn paths(reply: &VariablesListResponse) -> Vec<String> {
     reply.data.iter().map(|var| format!("{}.{}", var.namespace, var.path)).collect()
+}
+
+#[test]
+fn only_short_lists_under_few_rules_run_on_the_event_loop() {
+    let mut world = world();
+    for path in (0..256).map(|nth| format!("app/a/{nth}")).chain(["app/b".to_owned(), "z".to_owned()]) {
+        set(&mut world, "default", &path);
+    }
+    let rules = |count| {
+        let paths = (0..count).map(|nth| format!("path \"*{nth}*\" {{ capabilities = [\"list\"] }}\n"));
+        format!("namespace \"default\" {{ variables {{ {} }} }}", paths.collect::<String>())
+    };
+    let (few, many) = (world.token_with(1, &rules(10)), world.token_with(2, &rules(300)));
+    let short = QueryOptions { prefix: "app/a/".to_owned(), auth_token: few, ..QueryOptions::default() };
+    let is_small =
+        |query: QueryOptions| is_small_call(method("Variables.List").unwrap(), &query.to_bytes(), &world.state);
+    assert!(is_small(short.clone()));
+    assert!(!is_small(QueryOptions { prefix: "app/".to_owned(), ..short.clone() }));
+    assert!(!is_small(QueryOptions { namespace: "*".to_owned(), ..short.clone() }));
+    assert!(!is_small(QueryOptions { filter: "Path == x".to_owned(), ..short.clone() }));
+    assert!(!is_small(QueryOptions { min_query_index: 2, ..short.clone() }));
+    assert!(!is_small(QueryOptions { auth_token: many, ..short }));
 }
 
 #[test]

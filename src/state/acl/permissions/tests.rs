@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use super::*;
+use crate::base::rng::Rng;
 
 fn acl(policies: &[&str]) -> Acl {
     let parse = |text: &&str| Arc::new(Rules::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")));
@@ -280,6 +281,42 @@ fn chosen_slowly(rules: &[(String, String, VarCapability)], namespace: &str, pat
     });
     let Some((.., Reverse((namespace, path)))) = best.min() else { return Vec::new() };
     rules.iter().filter(|rule| (&rule.0, &rule.1) == (namespace, path)).map(|rule| rule.2).collect()
+}
+
+/// Returns a text of at most `most` of these characters.
+fn random_text(rng: &mut Rng, characters: &[u8], most: u64) -> String {
+    (0..rng.below(most + 1)).map(|_| char::from(characters[rng.below(characters.len() as u64) as usize])).collect()
+}
+
+#[test]
+fn a_decision_for_a_prefix_is_that_for_every_path_under_it() {
+    // No rule has the letter `x`. The endings are as long as the longest rule.
+    let mut endings = vec![String::new()];
+    for nth in 0..1 + 3 + 9 + 27 {
+        endings.extend(["a", "b", "x"].map(|letter| format!("{}{letter}", endings[nth])));
+    }
+    let mut decisions = BTreeMap::new();
+    for seed in 0..1_500 {
+        let rng = &mut Rng::from_seed(seed);
+        let mut texts = [const { String::new() }; 3];
+        for _ in 0..rng.below(6) {
+            let namespace = ["n", "n", "n*", "*", "m"][rng.below(5) as usize];
+            let path = random_text(rng, b"aab*", 3) + ["*", "*", "a", "b"][rng.below(4) as usize];
+            let word = ["list", "read", "read", "write", "deny"][rng.below(5) as usize];
+            texts[rng.below(3) as usize] += &(variables(namespace, &format!("{path} {word}")) + "\n");
+        }
+        let acl = acl(&[&texts[0], &texts[1], &texts[2]]);
+        for capability in [VarCapability::List, VarCapability::Read] {
+            let prefix = random_text(rng, b"aaabbx*", 3);
+            let decision = acl.allows_variables_under("n", &prefix, capability);
+            *decisions.entry(decision).or_insert(0) += 1;
+            let Some(decision) = decision else { continue };
+            for path in endings.iter().map(|ending| format!("{prefix}{ending}")) {
+                assert_eq!(acl.allows_variable("n", &path, capability), decision, "{prefix:?}, {path:?}: {texts:?}");
+            }
+        }
+    }
+    assert!(decisions.len() == 3 && decisions.values().all(|count| *count > 200), "{decisions:?}");
 }
 
 proptest! {

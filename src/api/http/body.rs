@@ -62,7 +62,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
     if body.is_empty() {
         return Err("Request body is empty".to_owned());
     }
-    let mut e = Encoder::new();
+    let mut e = Encoder { out: Vec::with_capacity(body.len()) };
     let mut json = serde_json::Deserializer::from_slice(strip_bom(body));
     let seed = Seed { shape: Shape::Struct(fields), guard: None, quiet: false, depth: 0, e: &mut e };
     seed.deserialize(&mut json).map_err(|error| error.to_string())?;
@@ -120,7 +120,7 @@ impl Seed<'_> {
     /// An object of known fields.
     fn object<'de, A: MapAccess<'de>>(self, fields: Fields, mut map: A) -> Result<(), A::Error> {
         let is_exact = matches!(self.shape, Shape::Exact(_));
-        let (mut entries, mut count, mut once) = (Encoder::new(), 0, Vec::new());
+        let (start, mut count, mut once) = (self.e.out.len(), 0, Vec::new());
         while let Some(key) = map.next_key::<String>()? {
             let (name, shape) = match field(fields, &key) {
                 Some(found) => found,
@@ -141,12 +141,11 @@ impl Seed<'_> {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             }
-            entries.str(name);
-            map.next_value_seed(Seed { shape, guard, quiet: self.quiet, depth: self.depth, e: &mut entries })?;
+            self.e.str(name);
+            map.next_value_seed(Seed { shape, guard, quiet: self.quiet, depth: self.depth, e: self.e })?;
             count += 1;
         }
-        self.e.map(count);
-        self.e.raw(&entries.out);
+        insert_header(self.e, start, |e| e.map(count));
         Ok(())
     }
 }
@@ -244,12 +243,11 @@ impl<'de> Visitor<'de> for Seed<'_> {
             Shape::Any => (Shape::Any, deeper(self.depth)?),
             _ => return Err(self.wrong(Unexpected::Seq)),
         };
-        let (mut elements, mut count, quiet) = (Encoder::new(), 0, self.quiet);
-        while list.next_element_seed(Seed { shape, guard: None, quiet, depth, e: &mut elements })?.is_some() {
+        let (start, mut count, quiet) = (self.e.out.len(), 0, self.quiet);
+        while list.next_element_seed(Seed { shape, guard: None, quiet, depth, e: self.e })?.is_some() {
             count += 1;
         }
-        self.e.array(count);
-        self.e.raw(&elements.out);
+        insert_header(self.e, start, |e| e.array(count));
         Ok(())
     }
 
@@ -264,16 +262,23 @@ impl<'de> Visitor<'de> for Seed<'_> {
             Shape::Guard(inner) => (*inner, Some("an item's value")),
             other => (other, None),
         };
-        let (mut entries, mut count, quiet) = (Encoder::new(), 0, self.quiet);
+        let (start, mut count, quiet) = (self.e.out.len(), 0, self.quiet);
         while let Some(key) = map.next_key::<String>()? {
-            entries.str(&key);
-            map.next_value_seed(Seed { shape: each, guard, quiet, depth, e: &mut entries })?;
+            self.e.str(&key);
+            map.next_value_seed(Seed { shape: each, guard, quiet, depth, e: self.e })?;
             count += 1;
         }
-        self.e.map(count);
-        self.e.raw(&entries.out);
+        insert_header(self.e, start, |e| e.map(count));
         Ok(())
     }
+}
+
+/// Writes the header of a map or list in front of its contents, which begin at `start`. JSON declares no lengths.
+fn insert_header(e: &mut Encoder, start: usize, write: impl FnOnce(&mut Encoder)) {
+    let end = e.out.len();
+    write(e);
+    let header_bytes = e.out.len() - end;
+    e.out[start..].rotate_right(header_bytes);
 }
 
 fn deeper<E: Error>(depth: usize) -> Result<usize, E> {

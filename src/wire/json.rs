@@ -99,27 +99,31 @@ pub fn to_json_in_style(value: &[u8], style: JsonStyle, out: &mut String) -> Res
 /// Appends a JSON string. `<`, `>` and `&` are written as they are.
 pub fn push_json_string(text: &str, out: &mut String) {
     out.push('"');
-    let mut written = 0;
-    for (at, byte) in text.bytes().enumerate() {
-        let escape = match byte {
-            b'"' => "\\\"",
-            b'\\' => "\\\\",
-            b'\n' => "\\n",
-            b'\r' => "\\r",
-            b'\t' => "\\t",
-            0..0x20 => "",
-            _ => continue,
-        };
-        out.push_str(text.get(written..at).unwrap_or_default());
-        written = at + 1;
-        if escape.is_empty() {
-            push_fmt(out, format_args!("\\u{byte:04x}"));
-        } else {
-            out.push_str(escape);
+    let mut rest = text;
+    loop {
+        let (plain, special) = rest.split_at(unescaped_len(rest.as_bytes()));
+        out.push_str(plain);
+        let mut special = special.chars();
+        match special.next() {
+            None => return out.push('"'),
+            Some('"') => out.push_str("\\\""),
+            Some('\\') => out.push_str("\\\\"),
+            Some('\n') => out.push_str("\\n"),
+            Some('\r') => out.push_str("\\r"),
+            Some('\t') => out.push_str("\\t"),
+            Some(control) => push_fmt(out, format_args!("\\u{:04x}", u32::from(control))),
         }
+        rest = special.as_str();
     }
-    out.push_str(text.get(written..).unwrap_or_default());
-    out.push('"');
+}
+
+/// Returns the number of bytes before the first one that a JSON string must escape.
+fn unescaped_len(bytes: &[u8]) -> usize {
+    let is_escaped = |byte: u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
+    // Without an early exit inside a block, the compiler tests all of its bytes at once.
+    let is_plain = |block: &&[u8; 16]| !block.iter().fold(false, |any, byte| any | is_escaped(*byte));
+    let skipped = 16 * bytes.as_chunks().0.iter().take_while(is_plain).count();
+    skipped + bytes[skipped..].iter().take_while(|byte| !is_escaped(**byte)).count()
 }
 
 /// Appends bytes in base64 (RFC 4648 section 4, padded), without quotes.
@@ -295,7 +299,8 @@ impl<'a> Writer<'a, '_> {
                         }
                         self.out.push('"');
                     }
-                    _ => push_fmt(self.out, format_args!("{number}")),
+                    Ok(small) => push_fmt(self.out, format_args!("{small}")),
+                    Err(_) => push_fmt(self.out, format_args!("{number}")),
                 }
             }
             Kind::Float => {

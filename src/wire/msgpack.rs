@@ -12,6 +12,7 @@ use std::fmt;
 
 mod decode;
 mod encode;
+mod fast;
 mod messages;
 mod msg;
 mod scan;

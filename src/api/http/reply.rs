@@ -12,6 +12,9 @@ pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 /// Content type of all other responses.
 pub(super) const JSON: &str = "application/json";
 
+/// Number of headers of a compressed read: its type, its coding, the date and three of metadata.
+const USUAL_HEADERS: usize = 6;
+
 /// Error text for an unsupported HTTP method.
 pub(super) const INVALID_METHOD: &str = "Invalid method";
 
@@ -38,14 +41,19 @@ pub(super) fn empty_reply(status: u16) -> HttpReply {
 
 /// An answer in JSON.
 pub(super) fn json_reply(status: u16, json: String, pretty: bool) -> HttpReply {
-    let body = if pretty {
-        let mut out = String::with_capacity(json.len() * 2);
-        push_pretty(&json, &mut out);
-        out
-    } else {
-        json
-    };
-    HttpReply { status, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
+    json_bytes_reply(status, json.into_bytes(), pretty)
+}
+
+/// Like [`json_reply`], for JSON in UTF-8.
+pub(super) fn json_bytes_reply(status: u16, mut body: Vec<u8>, pretty: bool) -> HttpReply {
+    if pretty {
+        let mut out = String::with_capacity(body.len() * 2);
+        push_pretty(&String::from_utf8_lossy(&body), &mut out);
+        body = out.into_bytes();
+    }
+    let mut headers = Vec::with_capacity(USUAL_HEADERS);
+    headers.push(("Content-Type", JSON.to_owned()));
+    HttpReply { status, headers, body }
 }
 
 /// Maps a call's error text to an HTTP response.

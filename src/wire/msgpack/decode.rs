@@ -7,6 +7,7 @@ use rmp::Marker;
 use rmp::decode::bytes::BytesReadError;
 use rmp::decode::{self, Bytes, NumValueReadError};
 
+use super::fast::FastReader;
 use super::scan::{leaves, shape};
 use super::{DecodeError, OVER_BUDGET, Result};
 
@@ -102,10 +103,12 @@ impl<'a> Decoder<'a> {
         self.pos == self.bytes.len()
     }
 
+    #[inline]
     fn rest(&self) -> &'a [u8] {
         self.bytes.get(self.pos..).unwrap_or_default()
     }
 
+    #[inline]
     fn marker(&self) -> Result<Marker> {
         self.rest().first().map(|first| Marker::from_u8(*first)).ok_or_else(|| self.error("EOF"))
     }
@@ -188,10 +191,20 @@ impl<'a> Decoder<'a> {
         is_next
     }
 
+    /// Tries a fast path. Consumes what `read` has read if it succeeds, and otherwise nothing.
+    #[inline]
+    pub(crate) fn fast<T>(&mut self, read: impl FnOnce(&mut FastReader<'a>) -> Option<T>) -> Option<T> {
+        let mut reader = FastReader(self.rest());
+        let value = read(&mut reader)?;
+        self.pos = self.bytes.len() - reader.0.len();
+        Some(value)
+    }
+
     /// Reads a nil if one is next.
     ///
     /// # Errors
     /// At the end of the bytes.
+    #[inline]
     pub fn nil(&mut self) -> Result<bool> {
         let is_nil = self.marker()? == Marker::Null;
         self.pos += usize::from(is_nil);
@@ -232,16 +245,18 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// Another kind of value, or a negative one.
+    #[inline]
     pub fn u64(&mut self) -> Result<u64> {
-        self.narrow()
+        self.fast(FastReader::u64).map_or_else(|| self.narrow(), Ok)
     }
 
     /// Reads a signed integer from any integer family; nil is 0.
     ///
     /// # Errors
     /// Another kind of value, or one over 2^63 - 1.
+    #[inline]
     pub fn i64(&mut self) -> Result<i64> {
-        self.narrow()
+        self.fast(FastReader::i64).map_or_else(|| self.narrow(), Ok)
     }
 
     /// Reads a float, or an integer as one; nil is 0.
@@ -337,13 +352,23 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// The value has another type, or declares more keys and values than there are bytes left.
+    #[inline]
     pub fn map(&mut self) -> Result<Option<usize>> {
+        match self.rest().first() {
+            // Fast path for a fixmap, which most structs are.
+            Some(first @ 0x80..=0x8f) => self.consume_header(Some(u32::from(first & 0x0f)), 1, 2),
+            _ => self.any_map(),
+        }
+    }
+
+    fn any_map(&mut self) -> Result<Option<usize>> {
         let (len, head) =
             self.peek(|reader| decode::read_map_len(reader).map(Some), "invalid byte descriptor for decoding a map")?;
         self.consume_header(len, head, 2)
     }
 
     /// Consumes a header of `head` bytes that declares `len` entries of `each` values.
+    #[inline]
     fn consume_header(&mut self, len: Option<u32>, head: usize, each: u64) -> Result<Option<usize>> {
         // Every value takes at least one byte, so a larger count cannot be valid.
         let left = self.rest().len().saturating_sub(head);

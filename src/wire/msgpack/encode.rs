@@ -60,21 +60,25 @@ impl Encoder {
     }
 
     /// Writes nil.
+    #[inline]
     pub fn nil(&mut self) {
         written(encode::write_nil(&mut self.out));
     }
 
     /// Writes a boolean.
+    #[inline]
     pub fn bool(&mut self, value: bool) {
         written(encode::write_bool(&mut self.out, value));
     }
 
     /// Writes an unsigned integer (`uint` and index fields of Go).
+    #[inline]
     pub fn u64(&mut self, value: u64) {
         written(encode::write_uint(&mut self.out, value));
     }
 
     /// Writes a signed integer (`int`, durations, enums of Go): positive values too stay in the signed families.
+    #[inline]
     pub fn i64(&mut self, value: i64) {
         // From 128 on, `write_sint` would switch to the unsigned families.
         if value < 128 {
@@ -116,8 +120,12 @@ impl Encoder {
     }
 
     /// Writes the header of a map of `len` entries.
+    #[inline]
     pub fn map(&mut self, len: usize) {
-        written(encode::write_map_len(&mut self.out, wire_len(len)));
+        match u8::try_from(len) {
+            Ok(len @ ..=15) => self.out.push(Marker::FixMap(len).to_u8()),
+            _ => written(encode::write_map_len(&mut self.out, wire_len(len))),
+        }
     }
 
     /// Writes the header of a string of 32 bytes or more.

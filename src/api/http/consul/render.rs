@@ -1,11 +1,7 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
-use std::fmt::Write as _;
-
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-
 use crate::api::audit;
+use crate::api::http::render::buffer::JsonBuffer;
 use crate::api::http::reply::{coded, empty_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
@@ -44,16 +40,21 @@ pub enum ConsulRendering {
 /// Renders the reply of a successful call.
 pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: bool) -> Result<HttpReply> {
     let json = |status, json| json_reply(status, json, pretty);
+    let written = |write: &dyn Fn(&mut JsonBuffer)| {
+        let mut out = JsonBuffer::for_value(body);
+        write(&mut out);
+        out.into_reply(200, pretty)
+    };
     Ok(match kind {
         ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {
             let KvReadResponse { mut entries, keys, meta } = Msg::from_bytes(body)?;
             let reply = match kind {
                 ConsulRendering::Names { may_be_empty } if may_be_empty || !keys.is_empty() => {
-                    json(200, list(&keys, body.len(), |key, out| push_json_string(key, out)))
+                    written(&|out| push_list(&keys, out, |key, out| _ = out.text(key.as_bytes())))
                 }
                 ConsulRendering::Raw => entries.pop().map_or_else(|| empty_reply(404), raw),
                 _ if entries.is_empty() => empty_reply(404),
-                _ => json(200, list(&entries, body.len(), push_entry)),
+                _ => written(&|out| push_list(&entries, out, push_entry)),
             };
             with_meta(reply, &meta)
         }
@@ -65,12 +66,13 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
                 push_json_string(&error.what, &mut out);
                 return Ok(json(409, out + "}]}"));
             }
-            let results = list(&outcome.results, body.len(), |entry, out| {
-                out.push_str("{\"KV\":");
-                push_entry(entry, out);
-                out.push('}');
-            });
-            json(200, format!("{{\"Results\":{results},\"Errors\":null}}"))
+            written(&|out| {
+                push_list(&outcome.results, out.raw("{\"Results\":"), |entry, out| {
+                    push_entry(entry, out.raw("{\"KV\":"));
+                    out.raw("}");
+                });
+                out.raw(",\"Errors\":null}");
+            })
         }
         ConsulRendering::SessionId => {
             let mut out = "{\"ID\":".to_owned();
@@ -79,7 +81,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         }
         ConsulRendering::Sessions => {
             let KvSessionsResponse { sessions, meta } = Msg::from_bytes(body)?;
-            with_meta(json(200, list(&sessions, body.len(), push_session)), &meta)
+            with_meta(written(&|out| push_list(&sessions, out, push_session)), &meta)
         }
         ConsulRendering::True => json(200, "true".to_owned()),
     })
@@ -123,40 +125,39 @@ fn raw(entry: KvEntry) -> HttpReply {
     HttpReply { status: 200, headers, body: entry.value.0 }
 }
 
-/// Returns a JSON array of items that took `encoded_bytes` in msgpack.
-fn list<T>(items: &[T], encoded_bytes: usize, push: impl Fn(&T, &mut String)) -> String {
-    let mut out = String::with_capacity(encoded_bytes + encoded_bytes / 2);
-    out.push('[');
+/// Appends a JSON array.
+fn push_list<T>(items: &[T], out: &mut JsonBuffer, push: impl Fn(&T, &mut JsonBuffer)) {
+    out.raw("[");
     for (nth, item) in items.iter().enumerate() {
         if nth > 0 {
-            out.push(',');
+            out.raw(",");
         }
-        push(item, &mut out);
+        push(item, out);
     }
-    out + "]"
+    out.raw("]");
 }
 
-fn push_entry(entry: &KvEntry, out: &mut String) {
-    // Writing to a text cannot fail.
-    let _ = write!(out, "{{\"LockIndex\":{},\"Key\":", entry.lock_index);
-    push_json_string(&entry.key, out);
-    let _ = write!(out, ",\"Flags\":{},\"Value\":", entry.flags);
+fn push_entry(entry: &KvEntry, out: &mut JsonBuffer) {
+    out.raw("{\"LockIndex\":").unsigned(entry.lock_index).raw(",\"Key\":").text(entry.key.as_bytes());
+    out.raw(",\"Flags\":").unsigned(entry.flags).raw(",\"Value\":");
     if entry.value.0.is_empty() {
-        out.push_str("null");
+        out.raw("null");
     } else {
-        out.push('"');
-        STANDARD.encode_string(&entry.value.0, out);
-        out.push('"');
+        out.base64(&entry.value.0);
     }
     if let Some(session) = &entry.session {
-        out.push_str(",\"Session\":");
-        push_json_string(session, out);
+        out.raw(",\"Session\":").text(session.as_bytes());
     }
-    let _ = write!(out, ",\"CreateIndex\":{},\"ModifyIndex\":{}}}", entry.create_index, entry.modify_index);
+    push_indexes(entry.create_index, entry.modify_index, out);
 }
 
-fn push_session(session: &KvSessionStub, out: &mut String) {
-    out.push('{');
+/// Appends the last two fields of an object, and closes it.
+fn push_indexes(create: u64, modify: u64, out: &mut JsonBuffer) {
+    out.raw(",\"CreateIndex\":").unsigned(create).raw(",\"ModifyIndex\":").unsigned(modify).raw("}");
+}
+
+fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
+    out.raw("{");
     let texts = [
         ("ID", &*session.id),
         ("Name", &session.name),
@@ -165,13 +166,10 @@ fn push_session(session: &KvSessionStub, out: &mut String) {
         ("TTL", &session.ttl),
     ];
     for (name, value) in texts {
-        let _ = write!(out, "\"{name}\":");
-        push_json_string(value, out);
-        out.push(',');
+        out.raw("\"").raw(name).raw("\":").text(value.as_bytes()).raw(",");
     }
-    let (delay, index) = (session.lock_delay, session.create_index);
-    let _ = write!(out, "\"LockDelay\":{delay},\"NodeChecks\":[],\"ServiceChecks\":null,");
-    let _ = write!(out, "\"CreateIndex\":{index},\"ModifyIndex\":{index}}}");
+    out.raw("\"LockDelay\":").signed(session.lock_delay).raw(",\"NodeChecks\":[],\"ServiceChecks\":null");
+    push_indexes(session.create_index, session.create_index, out);
 }
 
 #[cfg(test)]

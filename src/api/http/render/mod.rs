@@ -5,6 +5,7 @@
 
 mod acl;
 mod agent;
+pub(super) mod buffer;
 mod nomad;
 mod session;
 mod var;
@@ -216,12 +217,24 @@ pub(super) fn split<'a, const N: usize>(
     body: &'a [u8],
     names: [&str; N],
 ) -> Result<([Option<&'a [u8]>; N], QueryMeta)> {
-    let mut d = Decoder::new(body);
-    let (mut values, mut meta) = ([None; N], QueryMeta::default());
+    let mut values = [None; N];
+    let meta =
+        read_fields(body, |key, d| match values.iter_mut().zip(names).find(|(_, name)| name.as_bytes() == key) {
+            Some((value, _)) => d.raw().map(|raw| *value = Some(raw)).map(|()| true),
+            None => Ok(false),
+        })?;
+    Ok((values, meta))
+}
+
+/// Returns the query metadata of a reply. `read` is offered each field by name, and returns whether it read the value.
+pub(super) fn read_fields<'a>(
+    body: &'a [u8],
+    mut read: impl FnMut(&[u8], &mut Decoder<'a>) -> Result<bool>,
+) -> Result<QueryMeta> {
+    let (mut d, mut meta) = (Decoder::new(body), QueryMeta::default());
     for _ in 0..d.map()?.unwrap_or(0) {
         let key = d.bytes()?;
-        if let Some((value, _)) = values.iter_mut().zip(names).find(|(_, name)| name.as_bytes() == key) {
-            *value = Some(d.raw()?);
+        if read(key, &mut d)? {
             continue;
         }
         match key {
@@ -232,7 +245,7 @@ pub(super) fn split<'a, const N: usize>(
             _ => d.skip()?,
         }
     }
-    Ok((values, meta))
+    Ok(meta)
 }
 
 /// One value as JSON.

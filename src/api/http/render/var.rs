@@ -3,12 +3,14 @@
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`.
 
+use crate::wire::body::query::QueryMeta;
 use crate::wire::http::HttpReply;
-use crate::wire::json::{push_go_duration, push_json_string};
+use crate::wire::json::go_duration_text;
 use crate::wire::msgpack::{Decoder, Result};
 
-use super::{NIL, is_nil, split};
-use crate::api::http::reply::{empty_reply, json_reply, read_headers, text_reply, write_headers};
+use super::buffer::JsonBuffer;
+use super::{NIL, is_nil, read_fields, split};
+use crate::api::http::reply::{empty_reply, read_headers, text_reply, write_headers};
 
 /// A variable that borrows its strings from the encoded reply.
 #[derive(Default)]
@@ -53,25 +55,38 @@ impl<'a> Variable<'a> {
         Ok(var)
     }
 
+    /// Reads a row of a list without a lock, in exactly the form in which servers write it. That is several times
+    /// faster than looking up the names of its fields. Reads nothing if the input has any other form.
+    #[inline]
+    fn decode_usual_row(d: &mut Decoder<'a>) -> Option<Variable<'a>> {
+        d.fast(|row| {
+            Some(Variable {
+                namespace: row.after(b"\x87\xa9Namespace")?.bytes()?,
+                path: row.after(b"\xa4Path")?.bytes()?,
+                create_index: row.after(b"\xa4Lock\xc0\xabCreateIndex")?.u64()?,
+                create_time: row.after(b"\xaaCreateTime")?.i64()?,
+                modify_index: row.after(b"\xabModifyIndex")?.u64()?,
+                modify_time: row.after(b"\xaaModifyTime")?.i64()?,
+                ..Variable::default()
+            })
+        })
+    }
+
     /// Appends the variable as JSON, with fields sorted by name. Items and Lock are omitted if absent, and the fence
     /// (an extension, R8.1) if it is 0.
-    fn push(&self, out: &mut String) -> Result<()> {
-        number(out, "{\"CreateIndex\":", self.create_index);
-        time(out, ",\"CreateTime\":", self.create_time);
+    fn push(&self, out: &mut JsonBuffer) -> Result<()> {
+        out.raw("{\"CreateIndex\":").unsigned(self.create_index).raw(",\"CreateTime\":").signed(self.create_time);
         if self.fence > 0 {
-            number(out, ",\"Fence\":", self.fence);
+            out.raw(",\"Fence\":").unsigned(self.fence);
         }
-        push_items(self.items.unwrap_or(NIL), out)?;
+        if let Some(items) = self.items {
+            push_items(items, out)?;
+        }
         if let Some(lock) = &self.lock {
             lock.push(out);
         }
-        number(out, ",\"ModifyIndex\":", self.modify_index);
-        time(out, ",\"ModifyTime\":", self.modify_time);
-        out.push_str(",\"Namespace\":");
-        push_text(self.namespace, out);
-        out.push_str(",\"Path\":");
-        push_text(self.path, out);
-        out.push('}');
+        out.raw(",\"ModifyIndex\":").unsigned(self.modify_index).raw(",\"ModifyTime\":").signed(self.modify_time);
+        out.raw(",\"Namespace\":").text(self.namespace).raw(",\"Path\":").text(self.path).raw("}");
         Ok(())
     }
 }
@@ -90,107 +105,74 @@ impl<'a> Lock<'a> {
         Ok(lock)
     }
 
-    fn push(&self, out: &mut String) {
-        out.push_str(",\"Lock\":{\"TTL\":\"");
-        push_duration(self.ttl, out);
-        out.push_str("\",\"LockDelay\":\"");
-        push_duration(self.delay, out);
-        out.push_str("\",\"ID\":");
-        push_text(self.id, out);
-        out.push('}');
+    fn push(&self, out: &mut JsonBuffer) {
+        // Zero is the empty string, as in Nomad.
+        let text = |nanos| if nanos == 0 { String::new() } else { go_duration_text(nanos) };
+        out.raw(",\"Lock\":{\"TTL\":\"").raw(&text(self.ttl)).raw("\",\"LockDelay\":\"").raw(&text(self.delay));
+        out.raw("\",\"ID\":").text(self.id).raw("}");
     }
 }
 
-/// Appends a name and a number. Avoids `fmt` for speed: a list has four numbers per item.
-fn number(out: &mut String, name: &str, value: u64) {
-    out.push_str(name);
-    let (mut digits, mut at, mut rest) = ([b'0'; 20], 20, value);
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    out.push_str(std::str::from_utf8(digits.get(at..).unwrap_or_default()).unwrap_or_default());
-}
-
-/// Appends a name and a time.
-fn time(out: &mut String, name: &str, nanos: i64) {
-    match u64::try_from(nanos) {
-        Ok(nanos) => number(out, name, nanos),
-        Err(_) => {
-            out.push_str(name);
-            number(out, "-", nanos.unsigned_abs());
-        }
-    }
-}
-
-/// Appends a duration; zero is the empty string, as in Nomad.
-fn push_duration(nanos: i64, out: &mut String) {
-    if nanos != 0 {
-        push_go_duration(nanos, out);
-    }
-}
-
-/// Appends a JSON string. Go's strings need not be UTF-8, so invalid bytes are replaced, as Go's encoder does.
-fn push_text(bytes: &[u8], out: &mut String) {
-    push_json_string(&String::from_utf8_lossy(bytes), out);
-}
-
-fn push_items(items: &[u8], out: &mut String) -> Result<()> {
+fn push_items(items: &[u8], out: &mut JsonBuffer) -> Result<()> {
     let mut d = Decoder::new(items);
     let len = d.map()?.unwrap_or(0);
     for nth in 0..len {
-        out.push_str(if nth == 0 { ",\"Items\":{" } else { "," });
-        push_text(d.bytes()?, out);
-        out.push(':');
-        push_text(d.bytes()?, out);
+        out.raw(if nth == 0 { ",\"Items\":{" } else { "," }).text(d.bytes()?).raw(":").text(d.bytes()?);
     }
     if len > 0 {
-        out.push('}');
+        out.raw("}");
     }
     Ok(())
 }
 
-/// Allocates a buffer for the JSON form of a msgpack value: names keep their length, numbers grow.
-fn text_for(value: &[u8]) -> String {
-    String::with_capacity(value.len() + value.len() / 2 + 64)
-}
-
-fn json(value: &[u8], fence: u64) -> Result<String> {
-    let mut out = text_for(value);
+fn json(value: &[u8], fence: u64) -> Result<JsonBuffer> {
+    let mut out = JsonBuffer::for_value(value);
     let mut var = Variable::decode(&mut Decoder::new(value))?;
     var.fence = var.fence.max(fence);
     var.push(&mut out)?;
     Ok(out)
 }
 
+/// Calls `read` with the decoder at the field Data of a reply, and returns the reply's metadata.
+fn read_data<'a>(body: &'a [u8], mut read: impl FnMut(&mut Decoder<'a>) -> Result<()>) -> Result<QueryMeta> {
+    read_fields(body, |key, d| if key == b"Data" { read(d).map(|()| true) } else { Ok(false) })
+}
+
 /// Variables.List.
 pub(in crate::api::http) fn list(body: &[u8], pretty: bool) -> Result<HttpReply> {
-    let ([data], meta) = split(body, ["Data"])?;
-    let data = data.unwrap_or(NIL);
-    let mut out = text_for(data);
-    let mut d = Decoder::new(data);
-    out.push('[');
-    for nth in 0..d.array()?.unwrap_or(0) {
-        if nth > 0 {
-            out.push(',');
+    let (mut out, mut is_first) = (JsonBuffer::for_value(body), true);
+    out.raw("[");
+    let meta = read_data(body, |d| {
+        for _ in 0..d.array()?.unwrap_or(0) {
+            if !std::mem::take(&mut is_first) {
+                out.raw(",");
+            }
+            match Variable::decode_usual_row(d) {
+                Some(var) => var.push(&mut out)?,
+                None => Variable::decode(d)?.push(&mut out)?,
+            }
         }
-        Variable::decode(&mut d)?.push(&mut out)?;
-    }
-    out.push(']');
-    let mut reply = json_reply(200, out, pretty);
+        Ok(())
+    })?;
+    out.raw("]");
+    let mut reply = out.into_reply(200, pretty);
     reply.headers.extend(read_headers(&meta));
     Ok(reply)
 }
 
 /// Variables.Read. A 404 has the headers too, so that one can wait until the variable is made.
 pub(in crate::api::http) fn read(body: &[u8], pretty: bool) -> Result<HttpReply> {
-    let ([data], meta) = split(body, ["Data"])?;
-    let mut reply = match data.filter(|data| *data != NIL) {
-        Some(data) => json_reply(200, json(data, 0)?, pretty),
+    let mut var = None;
+    let meta = read_data(body, |d| {
+        var = if d.nil()? { None } else { Some(Variable::decode(d)?) };
+        Ok(())
+    })?;
+    let mut reply = match var {
+        Some(var) => {
+            let mut out = JsonBuffer::for_value(body);
+            var.push(&mut out)?;
+            out.into_reply(200, pretty)
+        }
         None => text_reply(404, "variable not found"),
     };
     reply.headers.extend(read_headers(&meta));
@@ -205,7 +187,7 @@ pub(in crate::api::http) fn written(body: &[u8], lock: bool, pretty: bool) -> Re
     }
     let fence = Decoder::new(fence.unwrap_or(NIL)).u64()?;
     let mut reply = match output.filter(|output| *output != NIL) {
-        Some(output) => json_reply(200, json(output, fence)?, pretty),
+        Some(output) => json(output, fence)?.into_reply(200, pretty),
         None => empty_reply(200),
     };
     reply.headers.extend(write_headers(meta.index));
@@ -224,9 +206,9 @@ pub(in crate::api::http) fn deleted(body: &[u8], pretty: bool) -> Result<HttpRep
 /// Renders a 409 with the conflicting variable and, if `with_index` is set, the index with which to retry.
 fn conflicted(conflict: &[u8], with_index: bool, pretty: bool) -> Result<HttpReply> {
     let var = Variable::decode(&mut Decoder::new(conflict))?;
-    let mut out = text_for(conflict);
+    let mut out = JsonBuffer::for_value(conflict);
     var.push(&mut out)?;
-    let mut reply = json_reply(409, out, pretty);
+    let mut reply = out.into_reply(409, pretty);
     if with_index {
         reply.headers.extend(write_headers(var.modify_index));
     }
@@ -236,36 +218,31 @@ fn conflicted(conflict: &[u8], with_index: bool, pretty: bool) -> Result<HttpRep
 /// Variables.RenewLock: no headers.
 pub(super) fn renewed(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([var], _) = split(body, ["VarMeta"])?;
-    Ok(json_reply(200, json(var.unwrap_or(NIL), 0)?, pretty))
+    Ok(json(var.unwrap_or(NIL), 0)?.into_reply(200, pretty))
 }
 
 /// Holdfast.VariablesTxn: 200 when all was written, 409 when nothing was.
 pub(in crate::api::http) fn txn(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([result, results], meta) = split(body, ["Result", "Results"])?;
     let result = Decoder::new(result.unwrap_or(NIL)).str()?;
-    let mut out = text_for(body);
-    number(&mut out, "{\"Index\":", meta.index);
-    out.push_str(",\"Result\":");
-    push_json_string(result, &mut out);
-    out.push_str(",\"Results\":[");
+    let mut out = JsonBuffer::for_value(body);
+    out.raw("{\"Index\":").unsigned(meta.index).raw(",\"Result\":").text(result.as_bytes()).raw(",\"Results\":[");
     let mut d = Decoder::new(results.unwrap_or(NIL));
     for nth in 0..d.array()?.unwrap_or(0) {
         let ([conflict, output, result], _) = split(d.raw()?, ["Conflict", "Output", "Result"])?;
-        out.push_str(if nth == 0 { "{" } else { ",{" });
+        out.raw(if nth == 0 { "{" } else { ",{" });
         for (name, var) in [("\"Conflict\":", conflict), (",\"Output\":", output)] {
-            out.push_str(name);
+            out.raw(name);
             match var.filter(|_| !is_nil(var)) {
                 Some(var) => Variable::decode(&mut Decoder::new(var))?.push(&mut out)?,
-                None => out.push_str("null"),
+                None => _ = out.raw("null"),
             }
         }
-        out.push_str(",\"Result\":");
-        push_text(Decoder::new(result.unwrap_or(NIL)).bytes()?, &mut out);
-        out.push('}');
+        out.raw(",\"Result\":").text(Decoder::new(result.unwrap_or(NIL)).bytes()?).raw("}");
     }
-    out.push_str("]}");
+    out.raw("]}");
     let written = result == "ok";
-    let mut reply = json_reply(if written { 200 } else { 409 }, out, pretty);
+    let mut reply = out.into_reply(if written { 200 } else { 409 }, pretty);
     if written {
         reply.headers.extend(write_headers(meta.index));
     }

@@ -686,6 +686,15 @@ impl Conn {
         self.tls.is_some()
     }
 
+    /// Whether the next bytes of an accepted connection may belong to a TLS handshake.
+    pub(crate) fn expects_handshake(&self) -> bool {
+        match self.layer {
+            Layer::Handshake(_) => true,
+            Layer::Proxied(_) | Layer::Sniff(_) => self.security.tls.is_some() && self.tls.is_none(),
+            _ => false,
+        }
+    }
+
     /// The peer's certificate, when TLS verified one.
     pub fn certificate(&self) -> Option<&Arc<PeerCertificate>> {
         self.tls.as_ref().and_then(|tls| tls.certificate.as_ref())

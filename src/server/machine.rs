@@ -9,6 +9,16 @@ use crate::base::time::{Instant, WallTime};
 use super::Server;
 use super::io::{Input, Output};
 
+/// The progress of a TLS handshake that waits for the peer's bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandshakeStage {
+    /// Nothing has been sent to the peer yet.
+    New,
+    /// The peer's first message has been answered.
+    Begun,
+}
+
 /// A process without its sockets, files, threads and clocks.
 ///
 /// The driver delivers an input, polls outputs until there are none, and sleeps until the timeout. Two rules relate the
@@ -30,6 +40,11 @@ pub trait Machine {
     fn to_send(&self, conn: ConnId) -> &[u8];
     /// Records that the socket accepted the first `bytes` bytes of [`Machine::to_send`].
     fn sent(&mut self, now: Instant, conn: ConnId, bytes: usize);
+    /// Returns the stage of an accepted connection's TLS handshake, or `None` if its next bytes cannot be part of one.
+    /// Those bytes cost up to milliseconds, so a driver reads other connections first.
+    fn handshake_stage(&self, _conn: ConnId) -> Option<HandshakeStage> {
+        None
+    }
     /// Returns the deadlines behind [`Machine::poll_timeout`] by name, which helps to find one that keeps firing.
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {
         self.poll_timeout().map(|at| ("all", at)).into_iter().collect()
@@ -63,6 +78,11 @@ impl Machine for Server {
 
     fn sent(&mut self, now: Instant, conn: ConnId, bytes: usize) {
         Server::sent(self, now, conn, bytes);
+    }
+
+    fn handshake_stage(&self, conn: ConnId) -> Option<HandshakeStage> {
+        let (_, sent_bytes) = self.conns.table.conn(conn).filter(|conn| conn.expects_handshake())?.unread();
+        Some(if sent_bytes == 0 { HandshakeStage::New } else { HandshakeStage::Begun })
     }
 
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {

@@ -340,6 +340,18 @@ fn upgrade_mode_serves_plain_and_secured() {
 }
 
 #[test]
+fn a_handshake_is_expected_only_on_a_tls_port_and_only_until_it_is_done() {
+    let world = layer_cx(true);
+    for (mut rig, prefix) in [(world.rig(), &[0x04][..]), (Rig::http(limits(), &world.security), &[])] {
+        assert!(rig.conn.expects_handshake());
+        assert_eq!(carry(&mut rig, &mut world.named("client.global.nomad"), prefix, 1000), None);
+        assert!(!rig.is_closed() && !rig.conn.expects_handshake());
+    }
+    assert!(!Rig::rpc(&Security::default()).conn.expects_handshake());
+    assert!(!Rig::http(limits(), &Security::default()).conn.expects_handshake());
+}
+
+#[test]
 fn http_begins_with_the_handshake() {
     let layer_cx = layer_cx(true);
     let mut rig = Rig::http(limits(), &layer_cx.security);

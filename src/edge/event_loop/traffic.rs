@@ -11,7 +11,7 @@ use crate::base::time::{Clock, Instant};
 use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
-use super::{EventLoop, Timer};
+use super::{EventLoop, READ_BUFFER_BYTES, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
@@ -29,28 +29,34 @@ const DRAIN_BUFFER_BYTES: usize = 8 * 1024;
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
         for number in 0..self.acceptors.len() {
-            for _ in 0..ACCEPTS_PER_TURN {
-                // Feeding an accepted connection may have closed the listeners.
-                let Some(acceptor) = self.acceptors.get_mut(number) else { break };
-                if !acceptor.ready || acceptor.paused_until.is_some() {
-                    break;
+            if self.connections.handshakes.has_room(number) {
+                self.accept_on(number);
+            }
+        }
+    }
+
+    fn accept_on(&mut self, number: usize) {
+        for _ in 0..ACCEPTS_PER_TURN {
+            // Feeding an accepted connection may have closed the listeners.
+            let Some(acceptor) = self.acceptors.get_mut(number) else { break };
+            if !acceptor.ready || acceptor.paused_until.is_some() {
+                break;
+            }
+            match acceptor.accept() {
+                Accepted::Connection(stream, peer) => {
+                    let listener = acceptor.listener;
+                    self.admit(number, listener, stream, peer);
                 }
-                match acceptor.accept() {
-                    Accepted::Connection(stream, peer) => {
-                        let listener = acceptor.listener;
-                        self.admit(listener, stream, peer);
-                    }
-                    Accepted::WouldBlock => break,
-                    Accepted::Refused { error, delay } => {
-                        let until = self.clock.now() + delay;
-                        log::error!(
-                            target: LOG_TARGET,
-                            "failed to accept {} conn: error=\"{error}\" delay={delay:?}",
-                            acceptor.name()
-                        );
-                        acceptor.paused_until = Some(until);
-                        self.timers.set(until, Timer::Accept(number));
-                    }
+                Accepted::WouldBlock => break,
+                Accepted::Refused { error, delay } => {
+                    let until = self.clock.now() + delay;
+                    log::error!(
+                        target: LOG_TARGET,
+                        "failed to accept {} conn: error=\"{error}\" delay={delay:?}",
+                        acceptor.name()
+                    );
+                    acceptor.paused_until = Some(until);
+                    self.timers.set(until, Timer::Accept(number));
                 }
             }
         }
@@ -59,12 +65,15 @@ impl<M: Machine> EventLoop<M> {
     /// Accepts the pending connections before the listeners close, because they may already have sent a call.
     pub(super) fn accept_last(&mut self) {
         self.acceptors.iter_mut().for_each(|acceptor| acceptor.ready = true);
-        self.accept();
+        (0..self.acceptors.len()).for_each(|number| self.accept_on(number));
     }
 
-    fn admit(&mut self, listener: Listener, stream: TcpStream, peer: SocketAddr) {
+    fn admit(&mut self, number: usize, listener: Listener, stream: TcpStream, peer: SocketAddr) {
         let owner = (listener == Listener::Local).then(|| owner_uid(&stream)).flatten();
         let conn = self.connections.insert(stream);
+        if let Some(socket) = self.connections.get_mut(conn) {
+            socket.listener = u16::try_from(number).unwrap_or(u16::MAX);
+        }
         self.feed(Input::Accepted { conn, listener, peer });
         if let Some(uid) = owner {
             self.feed(Input::OwnerConnected { conn, uid });
@@ -75,12 +84,21 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Reads the sockets scheduled for this turn. Returns whether that completes a pass over all waiting sockets.
+    /// Reads the sockets scheduled for this turn. Returns whether that completes a pass over all waiting sockets,
+    /// apart from those within a handshake.
     pub(super) fn read_sockets(&mut self) -> bool {
         let mut buffer = mem::take(&mut self.buffer);
         let completes_pass = self.connections.begin_reads();
         while let Some((conn, share)) = self.connections.next_read() {
-            self.read_socket(conn, share, &mut buffer);
+            match self.machine.handshake_stage(conn) {
+                Some(stage) => self.connections.queue_handshake(conn, stage),
+                None => self.read_socket(conn, share, &mut buffer),
+            }
+        }
+        if !self.connections.handshakes.is_empty() {
+            while let Some(conn) = self.connections.next_handshake(self.clock.now()) {
+                self.read_socket(conn, READ_BUFFER_BYTES, &mut buffer);
+            }
         }
         self.buffer = buffer;
         completes_pass

@@ -11,7 +11,10 @@ use mio::{Interest, Registry, Token};
 
 use crate::base::id::ConnId;
 use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::server::machine::HandshakeStage;
 
+use super::handshakes::Handshakes;
 use super::read_order::ReadOrder;
 use super::socket::Socket;
 
@@ -26,6 +29,8 @@ pub(in crate::edge) struct Connections {
     ids: Vec<ConnId>,
     /// Connections that may be readable and that the server wants to read.
     to_read: ReadOrder,
+    /// Connections that were due to be read, but are within a TLS handshake.
+    pub(in crate::edge) handshakes: Handshakes,
     /// Connections that may have bytes to write.
     to_write: Vec<ConnId>,
     /// Outgoing connections, still being established, that had an event.
@@ -118,6 +123,23 @@ impl Connections {
         }
     }
 
+    /// Postpones the read of a connection that is within a TLS handshake.
+    pub(in crate::edge) fn queue_handshake(&mut self, conn: ConnId, stage: HandshakeStage) {
+        if let Some(socket) = self.sockets.get_mut(conn.0) {
+            socket.queued = true;
+            self.handshakes.push(conn, socket.listener.into(), stage);
+        }
+    }
+
+    /// Returns the next connection whose handshake is read in this turn.
+    pub(in crate::edge) fn next_handshake(&mut self, now: Instant) -> Option<ConnId> {
+        let conn = self.handshakes.pop(now)?;
+        if let Some(socket) = self.sockets.get_mut(conn.0) {
+            socket.queued = false;
+        }
+        Some(conn)
+    }
+
     /// Queues a connection for writing.
     pub(in crate::edge) fn queue_write(&mut self, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return };
@@ -134,7 +156,7 @@ impl Connections {
 
     /// Whether any connection is queued for reading.
     pub(in crate::edge) fn has_reads(&self) -> bool {
-        !self.to_read.is_empty()
+        !self.to_read.is_empty() || !self.handshakes.is_empty()
     }
 
     /// Whether any connection is queued for writing.

@@ -77,6 +77,8 @@ pub(in crate::edge) struct Socket {
     pub(in crate::edge) queued: bool,
     /// Whether the socket is in the write queue.
     pub(super) dirty: bool,
+    /// Number of the listener that accepted the socket; 0 for one that was dialled.
+    pub(in crate::edge) listener: u16,
     /// Ticket of the dial, while the socket is still connecting.
     pub(in crate::edge) dialling: Option<u64>,
     /// State of the lingering close, once the server has closed the connection.
@@ -95,6 +97,7 @@ impl Socket {
             eof: false,
             queued: false,
             dirty: false,
+            listener: 0,
             dialling: None,
             lingering: None,
         }

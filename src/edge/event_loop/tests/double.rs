@@ -14,7 +14,7 @@ use mio::Poll;
 use crate::base::id::ConnId;
 use crate::base::time::{Instant, WallTime};
 use crate::server::io::{Input, Listener, Output};
-use crate::server::machine::Machine;
+use crate::server::machine::{HandshakeStage, Machine};
 use crate::state::State;
 
 use crate::edge::consensus::channel::ConsensusChannel;
@@ -44,6 +44,10 @@ pub(in crate::edge) struct Seen {
     /// Every other input, as `Debug` prints it.
     pub(in crate::edge) others: Vec<String>,
     pub(super) echo: bool,
+    /// Connections whose bytes count as a TLS handshake. Each of them takes longer than a turn allows for all.
+    pub(super) handshaking: Vec<ConnId>,
+    /// The connection of each `Input::Received` and `None` for each write, while `handshaking` is not empty.
+    pub(super) order: Vec<Option<ConnId>>,
     /// Bytes that the sockets have taken.
     pub(in crate::edge) sent: BTreeMap<ConnId, usize>,
     to_do: VecDeque<ToDo>,
@@ -82,6 +86,12 @@ impl Machine for Double {
             Input::Accepted { conn, peer, .. } => seen.accepted.push((conn, peer)),
             Input::Received { conn, bytes } => {
                 *seen.received.entry(conn).or_default() += bytes.len();
+                if !seen.handshaking.is_empty() {
+                    seen.order.push(Some(conn));
+                }
+                if seen.handshaking.contains(&conn) {
+                    std::thread::sleep(Duration::from_millis(3));
+                }
                 if seen.echo {
                     self.send(conn, bytes);
                 }
@@ -124,8 +134,16 @@ impl Machine for Double {
                 (*waiting, *at) = (Vec::new(), 0);
             }
         }
-        *lock(&self.shared).sent.entry(conn).or_default() += bytes;
+        let mut seen = lock(&self.shared);
+        *seen.sent.entry(conn).or_default() += bytes;
+        if !seen.handshaking.is_empty() {
+            seen.order.push(None);
+        }
         self.shared.1.notify_all();
+    }
+
+    fn handshake_stage(&self, conn: ConnId) -> Option<HandshakeStage> {
+        lock(&self.shared).handshaking.contains(&conn).then_some(HandshakeStage::New)
     }
 }
 

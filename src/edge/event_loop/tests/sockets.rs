@@ -56,6 +56,26 @@ fn bytes_come_back_and_ends_are_told() {
     assert_eq!(rig.stop(), 0);
 }
 
+#[test]
+fn costly_handshakes_take_a_turn_each_after_the_established_connections() {
+    let rig = Rig::start();
+    let (mut clients, ids): (Vec<_>, Vec<_>) = (0..20).map(|_| rig.connect()).unzip();
+    let (mut established, conn) = rig.connect();
+    // The loop cannot pass on any input while the lock is held, so all of it arrives at once.
+    let mut seen = rig.seen();
+    seen.handshaking = ids;
+    clients.iter_mut().for_each(|client| client.write_all(b"hello").unwrap());
+    established.write_all(b"ping").unwrap();
+    drop(seen);
+    rig.wait("all echoes", |seen| seen.sent.len() == 21);
+    let order = std::mem::take(&mut rig.seen().order);
+    for reads in order.split(Option::is_none) {
+        assert!(matches!(reads, [] | [_]) || (reads.len() == 2 && reads[0] == Some(conn)), "{order:?}");
+    }
+    assert!(order.iter().flatten().position(|read| *read == conn).unwrap() < 19, "{order:?}");
+    assert_eq!(rig.stop(), 0);
+}
+
 // R6.8, R6.9
 #[test]
 fn a_peer_that_never_reads_holds_up_nobody() {

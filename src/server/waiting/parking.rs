@@ -22,6 +22,9 @@ use crate::server::tables::parked::{Parked, Query};
 /// Maximum number of replies sent in one step of a wake-up, so that other connections are served in between.
 const ANSWERS_A_STEP: usize = 256;
 
+/// Bytes of a reply that count as one more reply in a step, because rendering and copying them takes as long.
+const BYTES_AN_ANSWER: usize = 1024;
+
 /// Maximum number of groups run in one step of a wake-up, so that other connections are served in between.
 pub(in crate::server) const RUNS_A_STEP: usize = 64;
 
@@ -43,6 +46,14 @@ pub(in crate::server) struct Fanout {
     pub(in crate::server) query: Query,
     pub(in crate::server) result: ReplyResult,
     pub(in crate::server) waiters: std::vec::IntoIter<CallId>,
+}
+
+impl Fanout {
+    /// Returns the share of [`ANSWERS_A_STEP`] that one waiter uses.
+    fn weight(&self) -> usize {
+        let bytes = if let ReplyResult::Body(body) = &self.result { body.len() } else { 0 };
+        (1 + bytes / BYTES_AN_ANSWER).min(ANSWERS_A_STEP)
+    }
 }
 
 /// Whether only the leader can answer a query.
@@ -201,13 +212,14 @@ impl Parking {
     /// Takes the batch of replies to send in this step. Some of their waiters may have gone in the meantime.
     pub(in crate::server) fn take_answers(&mut self) -> Vec<Fanout> {
         let (mut answers, mut left) = (Vec::new(), ANSWERS_A_STEP);
-        while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() <= left) {
-            left -= whole.waiters.len();
+        while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() * fanout.weight() <= left) {
+            left -= whole.waiters.len() * whole.weight();
             answers.push(whole);
         }
-        if let Some(Fanout { query, result, waiters }) = self.fanouts.front_mut() {
-            let waiters = waiters.take(left).collect::<Vec<_>>().into_iter();
-            answers.push(Fanout { query: query.clone(), result: result.clone(), waiters });
+        if let Some(rest) = self.fanouts.front_mut() {
+            let count = left / rest.weight();
+            let waiters = rest.waiters.by_ref().take(count).collect::<Vec<_>>().into_iter();
+            answers.push(Fanout { query: rest.query.clone(), result: rest.result.clone(), waiters });
         }
         answers
     }
@@ -246,10 +258,31 @@ impl Parking {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
+    use super::*;
+    use crate::server::calls::handlers::own_caller;
     use crate::server::tests::rig::Rig;
     use crate::wire::body::query::{GenericRequest, QueryOptions};
+
+    #[test]
+    fn a_step_answers_fewer_waiters_the_larger_the_reply_is() {
+        let method = api::method("Variables.Read").unwrap();
+        for (bytes, a_step) in [(300, 256), (31 * 1024, 8), (16 * 1024 * 1024, 1)] {
+            let mut parking = Parking::default();
+            let query = Query { method, body: [].into(), base: 0, caller: own_caller() };
+            let result = ReplyResult::Body(vec![0; bytes].into());
+            let ids: Vec<_> = (0..10_240).map(CallId).collect();
+            // One large group, then many groups of one.
+            for group in [&ids[..10_000]].into_iter().chain(ids[10_000..].chunks(1)) {
+                let waiters = Vec::from(group).into_iter();
+                parking.fanouts.push_back(Fanout { query: query.clone(), result: result.clone(), waiters });
+            }
+            for step in ids.chunks(a_step) {
+                assert!(parking.has_work());
+                assert_eq!(parking.take_answers().into_iter().flat_map(|one| one.waiters).collect::<Vec<_>>(), step);
+            }
+            assert!(!parking.has_work());
+        }
+    }
 
     // R1.92
     #[test]

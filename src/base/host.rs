@@ -5,6 +5,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
+use super::ascii::split_at_last_byte;
 use super::secret::quoted;
 
 #[doc(hidden)]
@@ -25,14 +26,14 @@ pub enum Host {
 impl Host {
     /// Reads a name or an address; IPv6 with brackets or without. `None` for anything else.
     pub fn parse(text: &str) -> Option<Host> {
+        if let Ok(address) = text.parse() {
+            return Some(Host::Address(IpAddr::V4(address)));
+        }
         let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
         // What follows a `%` says on which of the client's interfaces the address is.
         let bare = inner.map_or(text, |inner| inner.split('%').next().unwrap_or_default());
         if inner.is_some() || bare.contains(':') {
             return bare.parse::<Ipv6Addr>().ok().map(|address| Host::Address(IpAddr::V6(address).to_canonical()));
-        }
-        if let Ok(address) = text.parse() {
-            return Some(Host::Address(address));
         }
         let named = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
         let name = text.strip_suffix('.').unwrap_or(text);
@@ -43,13 +44,13 @@ impl Host {
 
     /// Reads a host that a port may follow, as a Host header has them: `a:80`, `[::1]:80`, `a`.
     pub fn parse_with_port(text: &str) -> Option<(Host, Option<u16>)> {
-        let (host, port) = match text.rsplit_once(':') {
+        let (host, port) = match split_at_last_byte(text, b':') {
             // The colon is of the address.
             Some(_) if text.ends_with(']') => (text, ""),
             Some((host, port)) => (host, port),
             None => (text, ""),
         };
-        if host.contains(':') && !host.starts_with('[') {
+        if host.bytes().any(|byte| byte == b':') && !host.starts_with('[') {
             return None;
         }
         let port = match port {

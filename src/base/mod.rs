@@ -3,6 +3,7 @@
 //!
 //! Nothing here reads a clock, a socket, a file or the environment.
 
+pub(crate) mod ascii;
 pub mod bounded;
 mod compat;
 pub mod crc32c;

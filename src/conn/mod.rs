@@ -629,9 +629,14 @@ impl Conn {
 
     /// Answers an HTTP request.
     pub fn http_reply(&mut self, now: Instant, reply: HttpReply) {
+        self.http_reply_dated(now, &reply, None);
+    }
+
+    /// Like [`Conn::http_reply`], and adds a Date field if `date` is given.
+    pub(crate) fn http_reply_dated(&mut self, now: Instant, reply: &HttpReply, date: Option<&str>) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.reply(&mut layer_cx, &reply);
+            http.reply(&mut layer_cx, reply, date);
             self.settle(now);
         }
     }

@@ -12,7 +12,7 @@ use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 
-use super::{Conn, Event};
+use super::{Conn, Event, Protocol};
 
 /// A socket operation for the owner to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +41,9 @@ struct Entry<T> {
     own: T,
     /// Deadline registered for the connection in `timers`.
     timer: Option<Instant>,
+    /// Whether `timer` is earlier than the connection needs. Every HTTP request postpones the idle deadline, and the
+    /// timer follows only once it is due.
+    is_timer_early: bool,
     reading: bool,
     /// Whether the connection has been worked on since it was last settled.
     touched: bool,
@@ -116,7 +119,8 @@ impl<T> Table<T> {
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
         }
-        self.slots[slot] = Some(Box::new(Entry { id, conn, own, timer: None, reading: true, touched: true }));
+        self.slots[slot] =
+            Some(Box::new(Entry { id, conn, own, timer: None, is_timer_early: false, reading: true, touched: true }));
         self.open += 1;
         self.touched.push(id);
     }
@@ -231,7 +235,10 @@ impl<T> Table<T> {
         if !std::mem::take(&mut entry.touched) {
             return None;
         }
-        let (timer, reads) = (entry.conn.poll_timeout(), entry.conn.wants_read());
+        let (wanted, reads) = (entry.conn.poll_timeout(), entry.conn.wants_read());
+        entry.is_timer_early = entry.conn.protocol() == Protocol::Http
+            && entry.timer.is_some_and(|at| wanted.is_none_or(|wanted| at < wanted));
+        let timer = if entry.is_timer_early { entry.timer } else { wanted };
         let before = std::mem::replace(&mut entry.timer, timer);
         let was_reading = std::mem::replace(&mut entry.reading, reads);
         let has_bytes = !entry.conn.to_send().is_empty();
@@ -257,7 +264,7 @@ impl<T> Table<T> {
         self.outputs.pop_front()
     }
 
-    /// Returns the earliest deadline.
+    /// Returns the time at which to call [`Table::pop_due`], which is no later than the earliest deadline.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next()
     }
@@ -265,17 +272,26 @@ impl<T> Table<T> {
     /// Returns a connection whose deadline is at or before `until`. The caller must call [`Conn::handle_timeout`] on
     /// it.
     pub fn pop_due(&mut self, until: Instant) -> Option<ConnId> {
-        let (at, id) = self.timers.pop_due(until)?;
-        if let Some(entry) = self.entry_mut(id)
-            && entry.timer == Some(at)
-        {
+        loop {
+            let (at, id) = self.timers.pop_due(until)?;
+            let Some(entry) = self.entry_mut(id).filter(|entry| entry.timer == Some(at)) else { return Some(id) };
             entry.timer = None;
+            if !std::mem::take(&mut entry.is_timer_early) {
+                return Some(id);
+            }
+            entry.timer = entry.conn.poll_timeout();
+            if let Some(at) = entry.timer {
+                self.timers.set(at, id);
+            }
         }
-        Some(id)
     }
 
     /// Makes [`Table::pop_due`] return the connection at `at`, in addition to its own deadline.
     pub fn look_at(&mut self, at: Instant, id: ConnId) {
+        // The two timers would be one entry, which `pop_due` must not skip as early.
+        if let Some(entry) = self.entry_mut(id).filter(|entry| entry.is_timer_early && entry.timer == Some(at)) {
+            (entry.timer, entry.is_timer_early) = (None, false);
+        }
         self.timers.set(at, id);
     }
 

@@ -4,7 +4,7 @@
 //! of it immediately, so it holds nothing else while idle.
 
 use std::fmt;
-use std::io::Read;
+use std::io::BufRead;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -217,9 +217,15 @@ impl Tls {
         }
         let taken = self.session.read_tls(bytes).map_err(|error| error.to_string())?;
         let state = self.session.process_new_packets().map_err(|error| error.to_string())?;
-        if state.plaintext_bytes_to_read() > 0 {
-            // The reader gives what there is, then says that there is no more as yet.
-            let _ = self.session.reader().take(state.plaintext_bytes_to_read() as u64).read_to_end(plain);
+        let end = plain.len() + state.plaintext_bytes_to_read();
+        plain.reserve(state.plaintext_bytes_to_read());
+        let mut reader = self.session.reader();
+        while plain.len() < end
+            && let Ok(chunk @ [_, ..]) = reader.fill_buf()
+        {
+            plain.extend_from_slice(chunk);
+            let count = chunk.len();
+            reader.consume(count);
         }
         let established = !self.established && !self.session.is_handshaking();
         if established {
@@ -231,6 +237,9 @@ impl Tls {
 
     /// Encrypts the pending plaintext, and appends it and any handshake messages to `out`.
     pub(super) fn encrypt(&mut self, out: &mut Vec<u8>) {
+        if self.plain.is_empty() {
+            return self.flush(out);
+        }
         let plain = std::mem::take(&mut self.plain);
         let mut rest = plain.as_slice();
         loop {

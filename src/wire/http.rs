@@ -6,8 +6,11 @@
 mod grammar;
 
 use std::fmt;
+use std::mem::MaybeUninit;
 
 use httparse::Status;
+
+use crate::base::ascii::{push_decimal, split_at_byte};
 
 use self::grammar::{WHITESPACE, is_chunk_extension, is_field_line};
 
@@ -115,9 +118,9 @@ impl RequestHead {
 /// # Errors
 /// See [`HeadError`]. An error may be reported before the head is complete.
 pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, HeadError> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-    let mut request = httparse::Request::new(&mut headers);
-    let len = match request.parse(bytes) {
+    let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
+    let mut request = httparse::Request::new(&mut []);
+    let len = match request.parse_with_uninit_headers(bytes, &mut headers) {
         Ok(Status::Complete(len)) => len,
         Ok(Status::Partial) => return Ok(None),
         Err(httparse::Error::Version) => return Err(HeadError::Version),
@@ -128,22 +131,22 @@ pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, 
         method: request.method.unwrap_or_default().to_owned(),
         target: request.path.unwrap_or_default().to_owned(),
         minor_version: request.version.unwrap_or_default(),
-        headers: request
-            .headers
-            .iter()
-            .map(|h| {
-                (h.name.to_ascii_lowercase(), String::from_utf8_lossy(h.value).trim_matches(WHITESPACE).to_owned())
-            })
-            .collect(),
+        headers: request.headers.iter().map(|h| (h.name.to_ascii_lowercase(), field_value(h.value))).collect(),
     };
     Ok(Some((head, len)))
+}
+
+/// Converts a header's value to text. `httparse` has removed the whitespace around it.
+fn field_value(bytes: &[u8]) -> String {
+    // The lossy conversion is several times slower for valid text.
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }
 
 /// Splits a request target into path and query, dropping the authority of the absolute form (RFC 9112 section 3.2.2).
 /// Returns `None` unless the target is a path, an absolute URL or `*`.
 pub fn split_target(target: &str) -> Option<(&str, &str)> {
     let target = split_authority(target).map_or(target, |(_, rest)| rest);
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let (path, query) = split_at_byte(target, b'?').unwrap_or((target, ""));
     match path {
         "" => Some(("/", query)),
         "*" => Some((path, query)),
@@ -153,6 +156,9 @@ pub fn split_target(target: &str) -> Option<(&str, &str)> {
 
 /// Splits a target in absolute form into its authority and the rest. Returns `None` for any other form.
 pub(crate) fn split_authority(target: &str) -> Option<(&str, &str)> {
+    if target.starts_with('/') {
+        return None;
+    }
     let (scheme, rest) = target.split_once("://")?;
     let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
     is_http.then(|| rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())))
@@ -309,14 +315,27 @@ pub fn encode_chunk(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Appends a status line and header fields, and the empty line after them. Line breaks within a value become
 /// spaces, so that no value can begin a field of its own.
 pub fn encode_reply_head<'a>(out: &mut Vec<u8>, status: u16, headers: impl IntoIterator<Item = (&'a str, &'a str)>) {
-    out.extend_from_slice(format!("HTTP/1.1 {status} {}\r\n", reason(status)).as_bytes());
+    begin_reply_head(out, status, headers);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Like [`encode_reply_head`] without the empty line, so that further fields can follow.
+pub(crate) fn begin_reply_head<'a>(
+    out: &mut Vec<u8>,
+    status: u16,
+    headers: impl IntoIterator<Item = (&'a str, &'a str)>,
+) {
+    out.extend_from_slice(b"HTTP/1.1 ");
+    push_decimal(out, status.into());
+    out.push(b' ');
+    out.extend_from_slice(reason(status).as_bytes());
+    out.extend_from_slice(b"\r\n");
     for (name, value) in headers {
         out.extend_from_slice(name.as_bytes());
         out.extend_from_slice(b": ");
         out.extend(value.bytes().map(|b| if matches!(b, b'\r' | b'\n' | 0) { b' ' } else { b }));
         out.extend_from_slice(b"\r\n");
     }
-    out.extend_from_slice(b"\r\n");
 }
 
 /// Returns the reason phrase of a status (RFC 9110 section 15), or the empty string for an unlisted one.

@@ -1,5 +1,7 @@
 //! Rewrites a few fields of a message body for forwarding. All other fields keep their bytes and their order.
 
+use smallvec::SmallVec;
+
 use crate::wire::body::node_call::NodeServerInfo;
 use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOP};
 use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
@@ -131,12 +133,15 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])
     }
     let is_replaced = |key: &[u8]| patch.names(key) || more.is_some_and(|(name, _)| name.as_bytes() == key);
     // The runs of fields that are kept. The header needs their count, and a large body must be copied only once.
-    let (mut kept, mut from) = (Vec::new(), d.position());
+    let (mut kept, mut from) = (SmallVec::<[&[u8]; 8]>::new(), d.position());
     for _ in 0..len {
         let start = d.position();
-        let key = d.raw().ok()?;
+        let key = d.bytes().ok();
+        if key.is_none() {
+            d.skip().ok()?;
+        }
         d.skip().ok()?;
-        if Decoder::new(key).bytes().is_ok_and(is_replaced) {
+        if key.is_some_and(is_replaced) {
             kept.push(body.get(from..start)?);
             from = d.position();
         } else {

@@ -28,7 +28,7 @@ use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
 use self::reply::{coded, empty_reply, error_reply, refusal, text_reply};
-use self::routes::{PlanResult, RouteMatch, RouteRequest};
+use self::routes::{Parts, PlanResult, RouteMatch, RouteRequest};
 use self::session_headers::SessionHeaders;
 pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION, SessionFields};
 pub use self::txn::read_ops;
@@ -178,7 +178,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
             _ => other,
         },
     };
-    let (path, parts) = match found {
+    let (path, escaped) = match found {
         RouteMatch::Here(path, parts) => (path, parts),
         RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, facts), request)),
         RouteMatch::Nothing if facts.fronts_nomad && request.path.starts_with("/.well-known/") => {
@@ -189,8 +189,10 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
     if let Some(reply) = preflight(request, cors) {
         return Ok(Plan::Reply(reply));
     }
-    let parts: Option<Vec<_>> = parts.into_iter().map(|part| percent_decode(part, false)).collect();
-    let parts = parts.ok_or_else(|| refusal(400, "invalid URL escape in path"))?;
+    let mut parts = Parts::new();
+    for part in escaped {
+        parts.push(percent_decode(part, false).ok_or_else(|| refusal(400, "invalid URL escape in path"))?);
+    }
     let query = Query::parse(&request.query)?;
     if matches!(&*request.method, "PUT" | "POST" | "DELETE") {
         query.check_write(&request.path)?;
@@ -315,11 +317,14 @@ fn preflight(request: &HttpRequest, cors: bool) -> Option<HttpReply> {
 
 /// Whether the response may be compressed: Accept-Encoding lists gzip with a weight above 0 (RFC 9110 section 12.5.3).
 pub fn accepts_gzip(request: &HttpRequest) -> bool {
-    request.header("accept-encoding").unwrap_or_default().split(',').any(|coding| {
-        let (name, rest) = coding.split_once(';').unwrap_or((coding, ""));
-        let weight = rest.trim().strip_prefix("q=").map_or(Ok(1.0), str::parse::<f32>);
-        name.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)
-    })
+    let Some(codings) = request.header("accept-encoding") else { return false };
+    // Go's client sends exactly this with every request.
+    codings == "gzip"
+        || codings.split(',').any(|coding| {
+            let (name, rest) = coding.split_once(';').unwrap_or((coding, ""));
+            let weight = rest.trim().strip_prefix("q=").map_or(Ok(1.0), str::parse::<f32>);
+            name.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)
+        })
 }
 
 /// Returns 1 or 2, from a hash of the request and its sender, so that clients do not all retry at once (R8.7). The hash

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::base::ascii::split_at_byte;
 use crate::base::time::parse_duration;
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::http::HttpRequest;
@@ -41,11 +42,17 @@ impl<'a> Query<'a> {
     /// Parses the query string, without the `?`.
     pub(super) fn parse(text: &'a str) -> Result<Query<'a>, Refusal> {
         let mut pairs = Vec::new();
-        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+        let mut rest = text;
+        while !rest.is_empty() {
+            let pair;
+            (pair, rest) = split_at_byte(rest, b'&').unwrap_or((rest, ""));
+            if pair.is_empty() {
+                continue;
+            }
             if pairs.len() == MAX_PARAMETERS {
                 return Err(refusal(400, &format!("too many parameters: {MAX_PARAMETERS} is the limit")));
             }
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let (name, value) = split_at_byte(pair, b'=').unwrap_or((pair, ""));
             match (percent_decode(name, true), percent_decode(value, true)) {
                 (Some(name), Some(value)) => pairs.push((name, value)),
                 _ => return Err(refusal(400, "invalid URL escape in query")),
@@ -106,6 +113,9 @@ impl<'a> Query<'a> {
     /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is in the wrong
     /// letter case, or is not supported on this path.
     pub(super) fn check_write(&self, path: &str) -> Result<(), Refusal> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
         let wrong = |text: String| Err(refusal(400, &text));
         for (held, _) in &self.0 {
             let meant = WRITE_PARAMETERS.iter().find(|name| name.eq_ignore_ascii_case(held));

@@ -13,7 +13,7 @@ use crate::base::histogram::{BUCKETS_BYTES, BUCKETS_SECONDS, Histogram};
 pub struct Metrics {
     plain: Vec<f64>,
     counters: Vec<u64>,
-    labelled: BTreeMap<(Id, String), f64>,
+    labelled: Vec<BTreeMap<String, f64>>,
     histograms: BTreeMap<(Id, &'static str), Histogram>,
 }
 
@@ -22,7 +22,7 @@ impl Default for Metrics {
         Metrics {
             plain: vec![0.0; ALL.len()],
             counters: vec![0; ALL.len()],
-            labelled: BTreeMap::new(),
+            labelled: vec![BTreeMap::new(); ALL.len()],
             histograms: BTreeMap::new(),
         }
     }
@@ -57,12 +57,16 @@ impl Metrics {
 
     /// Increments a labelled counter.
     pub fn count_labelled(&mut self, id: Id, label: &str) {
-        *self.labelled.entry((id, label.to_owned())).or_default() += 1.0;
+        let values = &mut self.labelled[id as usize];
+        match values.get_mut(label) {
+            Some(value) => *value += 1.0,
+            None => _ = values.insert(label.to_owned(), 1.0),
+        }
     }
 
     /// Makes a label known, so that it is shown before anything was counted under it.
     pub fn declare(&mut self, id: Id, label: &str) {
-        self.labelled.entry((id, label.to_owned())).or_default();
+        self.labelled[id as usize].entry(label.to_owned()).or_default();
     }
 
     /// Sets a gauge.
@@ -77,12 +81,12 @@ impl Metrics {
 
     /// Sets a gauge under a label.
     pub fn set_labelled(&mut self, id: Id, label: &str, value: f64) {
-        self.labelled.insert((id, label.to_owned()), value);
+        self.labelled[id as usize].insert(label.to_owned(), value);
     }
 
     /// Takes all labels of a metric away.
     pub fn clear_labelled(&mut self, id: Id) {
-        self.labelled.retain(|(held, _), _| *held != id);
+        self.labelled[id as usize].clear();
     }
 
     /// Adds to a distribution.
@@ -110,9 +114,7 @@ impl Metrics {
                     }
                 }
                 (kind, Some(_)) => {
-                    for ((_, label), value) in
-                        self.labelled.range((*id, String::new())..).take_while(|(k, _)| k.0 == *id)
-                    {
+                    for (label, value) in &self.labelled[*id as usize] {
                         let value =
                             if kind == Kind::Counter { Value::Count(*value as u64) } else { Value::Number(*value) };
                         values.push((metric, Some(label.as_str()), value));

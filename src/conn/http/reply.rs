@@ -2,6 +2,7 @@
 //!
 //! A streamed reply is chunked (RFC 9112 section 7.1), or for HTTP/1.0 ends with the connection (section 6.3).
 
+use crate::base::ascii::push_decimal;
 use crate::conn::Event;
 use crate::conn::report::Cause;
 use crate::conn::report::Report;
@@ -14,6 +15,9 @@ use super::Http;
 use super::Stage;
 use super::after;
 
+/// Bytes reserved for the status line of a complete reply and for the fields that this layer adds.
+const OWN_HEAD_BYTES: usize = 160;
+
 /// The way the end of a streamed reply is marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
@@ -24,14 +28,14 @@ pub(super) enum Framing {
 }
 
 impl Http {
-    /// Sends a complete reply.
-    pub(in crate::conn) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply) {
+    /// Sends a complete reply, with a Date field if `date` is given.
+    pub(in crate::conn) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply, date: Option<&str>) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
         }
         self.keeps_alive &= !self.draining && !matches!(self.stage, Stage::Upload(_));
         forget_upload(layer_cx);
-        self.write(layer_cx, reply, self.keeps_alive);
+        self.write(layer_cx.out, reply, date, self.keeps_alive);
         self.answered(layer_cx);
     }
 
@@ -119,7 +123,7 @@ impl Http {
         let fields = format!("status={status} error={text:?}");
         layer_cx.events.push_back(Event::Report(Report { cause, fields }));
         let content_type = ("Content-Type", "text/plain; charset=utf-8".to_owned());
-        self.write(layer_cx, &HttpReply { status, headers: vec![content_type], body: text.into() }, false);
+        self.write(layer_cx.out, &HttpReply { status, headers: vec![content_type], body: text.into() }, None, false);
         self.over();
     }
 
@@ -139,20 +143,31 @@ impl Http {
         self.advance(layer_cx);
     }
 
-    fn write(&self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply, keeps_alive: bool) {
+    fn write(&self, out: &mut Vec<u8>, reply: &HttpReply, date: Option<&str>, keeps_alive: bool) {
         let has_body = !matches!(reply.status, 100..=199 | 204 | 304);
-        let length = reply.body.len().to_string();
-        let connection = match (keeps_alive, self.minor_version) {
-            (false, _) => Some(("Connection", "close")),
-            (true, 0) => Some(("Connection", "keep-alive")),
-            (true, _) => None,
-        };
+        let body = if has_body && !self.is_head { reply.body.as_slice() } else { &[] };
         let headers = reply.headers.iter().map(|(name, value)| (*name, value.as_str()));
-        let added = [Some(("Vary", "Accept-Encoding")), has_body.then_some(("Content-Length", &*length)), connection];
-        http::encode_reply_head(layer_cx.out, reply.status, headers.chain(added.into_iter().flatten()));
-        if has_body && !self.is_head {
-            layer_cx.out.extend_from_slice(&reply.body);
+        let field_bytes: usize = headers.clone().map(|(name, value)| name.len() + value.len() + ": \r\n".len()).sum();
+        out.reserve(OWN_HEAD_BYTES + field_bytes + body.len());
+        http::begin_reply_head(out, reply.status, headers);
+        if let Some(date) = date {
+            out.extend_from_slice(b"Date: ");
+            out.extend_from_slice(date.as_bytes());
+            out.extend_from_slice(b"\r\n");
         }
+        out.extend_from_slice(b"Vary: Accept-Encoding\r\n");
+        if has_body {
+            out.extend_from_slice(b"Content-Length: ");
+            push_decimal(out, reply.body.len());
+            out.extend_from_slice(b"\r\n");
+        }
+        match (keeps_alive, self.minor_version) {
+            (false, _) => out.extend_from_slice(b"Connection: close\r\n"),
+            (true, 0) => out.extend_from_slice(b"Connection: keep-alive\r\n"),
+            (true, _) => {}
+        }
+        out.extend_from_slice(b"\r\n");
+        out.extend_from_slice(body);
     }
 }
 

@@ -96,6 +96,12 @@ impl Http {
                 HeadError::TooManyHeaders => (431, "too many header fields"),
             })
         };
+        // Most heads arrive whole. The steps below would give the same result for them.
+        if searched == 0
+            && let Ok(Some(whole)) = parse(input)
+        {
+            return Ok(Some(whole));
+        }
         if !self.has_request_line
             && let Some(at) = input.iter().skip(searched).position(|byte| *byte == b'\n')
         {
@@ -113,11 +119,14 @@ impl Http {
         self.is_head = head.method == "HEAD";
         self.minor_version = head.minor_version;
         self.keeps_alive = head.keeps_alive();
-        let hosts = head.values("host").count();
-        if hosts > 1 || (hosts == 0 && head.minor_version > 0) {
+        let (host, is_repeated) = {
+            let mut hosts = head.values("host");
+            (hosts.next(), hosts.next().is_some())
+        };
+        if is_repeated || (host.is_none() && head.minor_version > 0) {
             return self.refuse(layer_cx, 400, "a request has one Host header");
         }
-        if head.values("host").any(|host| Host::parse_with_port(host).is_none()) {
+        if host.is_some_and(|host| Host::parse_with_port(host).is_none()) {
             return self.refuse(layer_cx, 400, "the Host header is neither a name nor an address");
         }
         let remaining = match head.body_length() {
@@ -143,6 +152,7 @@ impl Http {
             return layer_cx.events.push_back(Event::Http(HttpRequest { upload: true, ..request }));
         }
         match remaining {
+            Remaining::Bytes(0) => return self.deliver(layer_cx, request),
             Remaining::Bytes(len) if len > layer_cx.limits.http_max_body_bytes as u64 => {
                 return self.refuse(layer_cx, 413, "request body is too large");
             }
@@ -174,11 +184,17 @@ impl Http {
             Err(error) => return self.refuse_chunk(layer_cx, error),
         }
         if done {
-            layer_cx.events.push_back(Event::Http(std::mem::take(request)));
-            self.stage = Stage::InHand;
-            self.deadline = None;
+            let request = std::mem::take(request);
+            self.deliver(layer_cx, request);
         }
         Progress::Waits
+    }
+
+    /// Passes a complete request to the owner.
+    fn deliver(&mut self, layer_cx: &mut LayerContext<'_>, request: HttpRequest) {
+        layer_cx.events.push_back(Event::Http(request));
+        self.stage = Stage::InHand;
+        self.deadline = None;
     }
 
     /// Delivers as much of an upload as the owner's window allows. The body timeout runs only while input is awaited.
@@ -240,17 +256,15 @@ fn request(mut head: RequestHead) -> Option<HttpRequest> {
         return None;
     }
     // The authority of an absolute URL overrides the Host header (section 3.2.2).
-    if let Some((authority, _)) = http::split_authority(&head.target) {
+    let (path, query) = if let Some((authority, _)) = http::split_authority(&head.target) {
         Host::parse_with_port(authority).filter(|_| !authority.is_empty())?;
         head.headers.retain(|(name, _)| name != "host");
         head.headers.push(("host".to_owned(), authority.to_owned()));
-    }
-    Some(HttpRequest {
-        path: path.to_owned(),
-        query: query.to_owned(),
-        method: head.method,
-        headers: head.headers,
-        body: Vec::new(),
-        upload: false,
-    })
+        (path.to_owned(), query.to_owned())
+    } else if path == head.target {
+        (head.target, String::new())
+    } else {
+        (path.to_owned(), query.to_owned())
+    };
+    Some(HttpRequest { path, query, method: head.method, headers: head.headers, body: Vec::new(), upload: false })
 }

@@ -11,6 +11,7 @@ mod progress;
 mod property;
 mod proxied;
 mod streaming;
+mod table;
 mod tls;
 
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use log::Level;
 
 use crate::api::cost::SMALL_BODY_BYTES;
-use crate::api::http::{Plan, RenderOptions, SessionFields};
+use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
@@ -69,10 +69,10 @@ impl StreamContext<'_> {
         if self.outputs.log_enabled(Level::Debug) {
             self.conns.note_request(self.now, conn, &request);
         }
-        let facts = self.conns.http_info(conn, &self.http.facts);
-        let (plan, needs_body) = self.guarded(conn, || match request.body.len() {
-            ..=SMALL_BODY_BYTES => (paths::plan(&request, &facts), false),
-            _ => paths::plan_without_body(&request, &facts),
+        self.conns.fill_http_info(conn, &mut self.http.facts);
+        let (plan, needs_body) = self.guarded(conn, |facts| match request.body.len() {
+            ..=SMALL_BODY_BYTES => (paths::plan(&request, facts), false),
+            _ => paths::plan_without_body(&request, facts),
         })?;
         match plan {
             Plan::Reply(reply) => {
@@ -117,28 +117,28 @@ impl StreamContext<'_> {
             if body.len() > RENDER_INLINE_MAX_BYTES {
                 return Some(RenderJob { conn, view, result: result.clone() });
             }
-            let same = |shared: &&CachedResponse| Arc::ptr_eq(&shared.body, body) && shared.view == view;
-            if let Some(reply) = self.http.shared.as_ref().filter(same).map(|shared| shared.reply.clone()) {
-                self.http_send_encoded(conn, reply);
+            if let Some(cached) = self.http.shared.take_if(|last| Arc::ptr_eq(&last.body, body) && last.view == view) {
+                self.send_dated(conn, &cached.reply);
+                self.http.shared = Some(cached);
                 return None;
             }
         }
-        let reply = self.guarded(conn, || paths::render_warned(&view, result, warning))?;
+        let reply = self.guarded(conn, |_| paths::render_warned(&view, result, warning))?;
         let reply = compress(&mut self.http.packer, reply, view.gzip);
+        self.send_dated(conn, &reply);
         if let ReplyResult::Body(body) = result
             && shared
             && reply.body.len() <= SHARED_MAX_BYTES
         {
-            self.http.shared = Some(CachedResponse { body: Arc::clone(body), view, reply: reply.clone() });
+            self.http.shared = Some(CachedResponse { body: Arc::clone(body), view, reply });
         }
-        self.http_send_encoded(conn, reply);
         None
     }
 
     /// Renders a large reply on the event loop because the handler pool is full. The call has already taken effect, so
     /// it must not fail as overloaded.
     pub(in crate::server) fn render_here(&mut self, RenderJob { conn, view, result }: &RenderJob) {
-        let Some(reply) = self.guarded(*conn, || paths::render(view, result)) else { return };
+        let Some(reply) = self.guarded(*conn, |_| paths::render(view, result)) else { return };
         self.http_send(*conn, reply, view.gzip);
     }
 
@@ -148,8 +148,8 @@ impl StreamContext<'_> {
     }
 
     /// Runs code that interprets a request or renders a reply, so that a panic in it fails only that request.
-    fn guarded<T>(&mut self, conn: ConnId, run: impl FnOnce() -> T) -> Option<T> {
-        match catch_unwind(AssertUnwindSafe(run)) {
+    fn guarded<T>(&mut self, conn: ConnId, run: impl FnOnce(&HttpInfo) -> T) -> Option<T> {
+        match catch_unwind(AssertUnwindSafe(|| run(&self.http.facts))) {
             Ok(value) => Some(value),
             Err(payload) => {
                 self.outputs.metrics.count(Id::HandlerPanic);
@@ -181,16 +181,20 @@ impl StreamContext<'_> {
         self.http_send_encoded(conn, reply);
     }
 
-    pub(in crate::server) fn http_send_encoded(&mut self, conn: ConnId, mut reply: HttpReply) {
+    pub(in crate::server) fn http_send_encoded(&mut self, conn: ConnId, reply: HttpReply) {
+        self.send_dated(conn, &reply);
+    }
+
+    fn send_dated(&mut self, conn: ConnId, reply: &HttpReply) {
         self.count_answer(conn, reply.status);
-        reply.headers.push(("Date", self.http.date(self.wall)));
-        self.with_conn(conn, |now, c| c.http_reply(now, reply));
+        let date = self.http.date(self.wall);
+        self.conns.with(self.now, conn, |now, c| c.http_reply_dated(now, reply, Some(date)));
     }
 
     /// Begins a streamed response with status 200.
     pub(in crate::server) fn http_begin(&mut self, conn: ConnId, mut headers: Vec<(&'static str, String)>) {
         self.count_answer(conn, 200);
-        headers.push(("Date", self.http.date(self.wall)));
+        headers.push(("Date", self.http.date(self.wall).to_owned()));
         self.with_conn(conn, |now, c| c.http_begin(now, 200, &headers));
     }
 
@@ -220,8 +224,8 @@ pub(in crate::server) fn metrics() -> Metrics {
 
 /// Returns whether the request asks for a linearizable read, on whichever server (`?consistent`).
 fn asks_consistent(request: &HttpRequest) -> bool {
-    let mut parameters = request.query.split('&');
-    parameters.any(|pair| matches!(pair, "consistent" | "consistent=" | "consistent=true" | "consistent=1"))
+    let mut parameters = request.query.as_bytes().split(|byte| *byte == b'&');
+    parameters.any(|pair| matches!(pair, b"consistent" | b"consistent=" | b"consistent=true" | b"consistent=1"))
 }
 
 /// Patches the consistency flag, session sequence number and last seen index into a request body.

@@ -257,15 +257,13 @@ impl Connections {
         false
     }
 
-    /// Adds the facts about a connection to those about the server.
-    pub(in crate::server) fn http_info(&mut self, id: ConnId, server: &HttpInfo) -> HttpInfo {
-        let Some((conn, facts)) = self.table.get(id) else { return server.clone() };
-        HttpInfo {
+    /// Replaces the facts about the previous request's connection with those about this one.
+    pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, info: &mut HttpInfo) {
+        (info.is_loopback, info.is_consul) = self.table.get(id).map_or((false, false), |(conn, facts)| {
             // With TLS, the certificate already tells a browser which server it has reached.
-            is_loopback: facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls(),
-            is_consul: facts.via == ConnOrigin::Accepted(Listener::Consul),
-            ..server.clone()
-        }
+            let is_loopback = facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls();
+            (is_loopback, facts.via == ConnOrigin::Accepted(Listener::Consul))
+        });
     }
 
     fn release_count(&mut self, id: ConnId, listener: Listener, place: &ClientKey, streaming: bool) {

@@ -48,12 +48,12 @@ impl HttpState {
         }
     }
 
-    pub(in crate::server) fn date(&mut self, wall: WallTime) -> String {
+    pub(in crate::server) fn date(&mut self, wall: WallTime) -> &str {
         if self.date_second != wall.unix_seconds() {
             self.date_second = wall.unix_seconds();
             self.date = wall.http_date();
         }
-        self.date.clone()
+        &self.date
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod admission;
 mod backpressure;
+mod busy;
 pub(super) mod dials;
 pub(super) mod http_cache;
 pub(crate) mod limits;
@@ -31,6 +32,7 @@ use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
 use self::backpressure::DeferredCalls;
+use self::busy::BusyStreams;
 use self::limits::{ClientKey, ConnCounts, OverLimitConns};
 use self::nodes::NodeConns;
 use self::unread::Unread;
@@ -67,7 +69,7 @@ pub(super) struct ConnInfo {
     /// The peer's user ID, if it is root or this process's user on the Unix socket.
     owner_uid: Option<u32>,
     pub(super) node: Option<Arc<str>>,
-    pub(super) busy: BTreeMap<StreamId, StreamUse>,
+    pub(super) busy: BusyStreams,
     /// The key that the connection is counted under; `None` for dialled and local connections.
     client_key: Option<ClientKey>,
     counted_as_streaming: bool,
@@ -96,7 +98,7 @@ impl ConnInfo {
             caller: Arc::new(Caller::at(peer)),
             owner_uid: None,
             node: None,
-            busy: BTreeMap::new(),
+            busy: BusyStreams::default(),
             client_key: place,
             counted_as_streaming: false,
             source_bytes: 0,
@@ -118,18 +120,6 @@ impl ConnInfo {
 
     fn carries_raft(&self, conn: &Conn) -> bool {
         matches!(self.via, ConnOrigin::Raft(_)) || conn.protocol() == Protocol::Rpc(FirstByte::Raft)
-    }
-
-    /// Frees a stream and returns its occupant.
-    ///
-    /// An empty `BTreeMap` keeps its last node allocated. That is released, since most connections are idle most of the
-    /// time.
-    fn take_busy(&mut self, stream: StreamId) -> Option<StreamUse> {
-        let taken = self.busy.remove(&stream);
-        if self.busy.is_empty() {
-            self.busy = BTreeMap::new();
-        }
-        taken
     }
 }
 
@@ -185,7 +175,7 @@ impl Connections {
 
     /// Frees a stream that has ended, and returns its occupant.
     pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<StreamUse> {
-        self.info_mut(id)?.take_busy(stream)
+        self.info_mut(id)?.busy.take(stream)
     }
 
     /// Makes every HTTP connection close after its current request.
@@ -307,15 +297,15 @@ impl Connections {
     }
 
     pub(super) fn busy(&mut self, id: ConnId, stream: StreamId) -> Option<StreamUse> {
-        self.info_mut(id)?.busy.get(&stream).copied()
+        self.info_mut(id)?.busy.get(stream)
     }
 
     pub(super) fn set_busy(&mut self, id: ConnId, stream: StreamId, busy: Option<StreamUse>) {
         if let Some(facts) = self.info_mut(id) {
             match busy {
                 Some(busy) => facts.busy.insert(stream, busy),
-                None => facts.take_busy(stream),
-            };
+                None => _ = facts.busy.take(stream),
+            }
         }
     }
 
@@ -442,7 +432,7 @@ impl Connections {
             certificate_names: facts.caller.tls_names.as_deref().unwrap_or_default().to_vec(),
             node_id: facts.node.as_deref().unwrap_or_default().to_owned(),
             streams: conn.streams() as u64,
-            calls: facts.busy.values().filter(|busy| matches!(busy, StreamUse::Call(_))).count() as u64,
+            calls: facts.busy.iter().filter(|(_, busy)| matches!(busy, StreamUse::Call(_))).count() as u64,
         });
         ConnectionsResponse { connections: connections.collect(), total: self.table.len() as u64 }
     }

@@ -52,6 +52,10 @@ pub(in crate::server) struct ConsensusQueue {
 impl ConsensusQueue {
     /// Queues a call's proposal.
     pub(in crate::server) fn propose(&mut self, proposal: Proposal) {
+        // Most inputs yield one proposal, and room for several is a large allocation.
+        if self.proposals.is_empty() {
+            self.proposals.reserve_exact(1);
+        }
         self.proposals.push(proposal);
     }
 

@@ -224,8 +224,8 @@ impl Server {
     /// Cleans up after a connection has ended. `open` is true if its socket has yet to be closed.
     fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, facts)) = self.conns.remove(id) else { return };
-        for (stream, busy) in &facts.busy {
-            self.abandon_stream_use(now, id, *stream, *busy);
+        for (stream, busy) in facts.busy.iter() {
+            self.abandon_stream_use(now, id, stream, busy);
         }
         let pooled = if let ConnOrigin::Pool(address) = &facts.via { Some(address) } else { None };
         self.with_outbound(now, |calls, _| calls.on_closed(now, id, pooled));

@@ -40,7 +40,8 @@ impl Server {
         let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
         let Some(active) = self.calls.active(id) else { return };
         let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
-        let facts = self.conns.http_info(conn, &self.http.facts);
+        self.conns.fill_http_info(conn, &mut self.http.facts);
+        let facts = self.http.facts.clone();
         let work = Work::Parse(LargeRequest::http(*request, facts, self.settings.audit));
         self.submit_job(work, caller, JobPurpose::Parse(id, None));
     }

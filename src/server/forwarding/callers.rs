@@ -3,11 +3,13 @@
 //! A call must be authorized alike wherever it arrives, so the server that serves it needs the caller as the first
 //! server saw it. `trust` decides how much of that the receiving server believes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::api::auth::node::is_of_nodes;
 use crate::api::outcome::Effect;
 use crate::api::{Caller, ProvenNode};
+use crate::base::ascii::push_decimal;
 use crate::forward::patch::{Patch, patched, text_at};
 use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
@@ -22,17 +24,29 @@ use crate::wire::msgpack::{Bytes, Msg};
 pub(super) fn note_of(settings: &Settings, caller: &Caller, node: Option<&ProvenNode>) -> CallerNote {
     let (relay, relay_peer) = match &caller.provenance.relay {
         _ if settings.is_relay() => (settings.name.clone(), String::new()),
-        Some(relay) => (relay.name.clone(), relay.peer.to_string()),
+        Some(relay) => (relay.name.clone(), address_text(relay.peer)),
         None => Default::default(),
     };
     let info = CallerInfo {
-        peer: caller.peer.to_string(),
+        peer: address_text(caller.peer),
         names: caller.tls_names.as_ref().map(|names| names.to_vec()),
         node_secret_id: node.map_or_else(String::new, |node| node.secret_id.to_string()),
         resumes: false,
     };
     let certificates = Bytes(caller.provenance.certificates.as_deref().unwrap_or_default().concat());
     CallerNote { relay, relay_peer, certificates, info }
+}
+
+/// Formats an address as `Display` does, which takes a tenth of the time to forward a call.
+fn address_text(address: SocketAddr) -> String {
+    let SocketAddr::V4(v4) = address else { return address.to_string() };
+    let mut text = Vec::with_capacity("255.255.255.255:65535".len());
+    for (octet, separator) in v4.ip().octets().into_iter().zip(*b"...:") {
+        push_decimal(&mut text, octet.into());
+        text.push(separator);
+    }
+    push_decimal(&mut text, v4.port().into());
+    String::from_utf8(text).unwrap_or_default()
 }
 
 /// Returns the node that a call acts for: the connection's proven node, if the method is one that nodes call for
@@ -127,4 +141,16 @@ pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> 
     let itself = NodeServerInfo { rpc_advertise_addr: settings.advertise_rpc.clone(), ..first };
     let patch = Patch { servers: Some(&[itself]), ..Patch::default() };
     patched(&body, &patch).map_or(body, Vec::into_boxed_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_written_as_it_is_parsed() {
+        for text in ["0.0.0.0:0", "10.0.100.9:4647", "255.255.255.255:65535", "[fd00::1]:80"] {
+            assert_eq!(address_text(text.parse().unwrap()), text);
+        }
+    }
 }

@@ -12,6 +12,7 @@ use crate::api::answer::nanos;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::kv::write::value_too_large;
 use crate::api::{self, UnknownMethod};
+use crate::base::ascii::split_at_byte;
 use crate::wire::body::kv::{
     KvListRequest, KvOperation, KvReadRequest, KvSessionReadRequest, KvSessionRequest, KvWriteRequest, MAX_VALUE_BYTES,
 };
@@ -52,7 +53,7 @@ struct Ask<'a> {
 pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<Plan>>) -> PlanResult {
     let ask = Ask { request, facts, query: Query::parse(&request.query)?, outline };
     let path = request.path.strip_prefix("/v1/").unwrap_or_default();
-    let (group, rest) = path.split_once('/').unwrap_or((path, ""));
+    let (group, rest) = split_at_byte(path, b'/').unwrap_or((path, ""));
     let rest =
         percent_decode(rest, false).ok_or_else(|| refusal(400, "the path has an invalid escape or is not UTF-8"))?;
     match (group, &*rest) {

@@ -18,7 +18,10 @@ mod vars;
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
+use smallvec::SmallVec;
+
 use crate::api::{self, UnknownMethod};
+use crate::base::ascii::split_at_byte;
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
@@ -33,6 +36,9 @@ use super::{HttpInfo, Plan, RenderOptions, SessionFields, StreamBody, not_served
 
 /// A route's plan for a request, or the response that refuses it.
 pub(super) type PlanResult = Result<Plan, Refusal>;
+
+/// The values of a pattern's `:` and `*`.
+pub(super) type Parts<T> = SmallVec<[T; 2]>;
 
 /// A route.
 pub(super) struct Route {
@@ -110,7 +116,7 @@ pub(super) fn patterns() -> Vec<String> {
 /// The result of a route lookup.
 pub(super) enum RouteMatch<'p> {
     /// The matching route, and the values of its `:` and `*`, still percent-encoded.
-    Here(&'static Route, Vec<&'p str>),
+    Here(&'static Route, Parts<&'p str>),
     /// A path that Nomad serves and holdfast does not.
     NotServed,
     /// An unknown path.
@@ -122,14 +128,14 @@ pub(super) fn find(path: &str) -> RouteMatch<'_> {
     let Some(below) = path.strip_prefix("/v1/") else {
         return match row(others::ROOT, path.strip_prefix('/')) {
             Some((row, parts)) => RouteMatch::Here(row, parts),
-            None if path == "/" => RouteMatch::Here(&others::LANDING_PAGE, Vec::new()),
+            None if path == "/" => RouteMatch::Here(&others::LANDING_PAGE, Parts::new()),
             None if path == "/ui" || path.starts_with("/ui/") || path == "/favicon.ico" => {
-                RouteMatch::Here(&others::PAGE, Vec::new())
+                RouteMatch::Here(&others::PAGE, Parts::new())
             }
             None => RouteMatch::Nothing,
         };
     };
-    let (segment, rest) = match below.split_once('/') {
+    let (segment, rest) = match split_at_byte(below, b'/') {
         Some((segment, rest)) => (segment, Some(rest)),
         None => (below, None),
     };
@@ -145,28 +151,28 @@ pub(super) fn find(path: &str) -> RouteMatch<'_> {
     }
 }
 
-fn row<'p>(rows: &'static [Route], rest: Option<&'p str>) -> Option<(&'static Route, Vec<&'p str>)> {
+fn row<'p>(rows: &'static [Route], rest: Option<&'p str>) -> Option<(&'static Route, Parts<&'p str>)> {
     rows.iter().find_map(|row| Some((row, fits(row.pattern, rest)?)))
 }
 
 /// Matches a path against a pattern. Returns the values of its `:` and `*`, or `None` if it does not match.
-fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Vec<&'p str>> {
-    let Some(mut rest) = rest else { return pattern.is_empty().then(Vec::new) };
+fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Parts<&'p str>> {
+    let Some(mut rest) = rest else { return pattern.is_empty().then(Parts::new) };
     if pattern.is_empty() {
         return None;
     }
-    let mut parts = Vec::new();
-    let mut wanted = pattern.split('/').peekable();
+    let mut parts = Parts::new();
+    let mut wanted = pattern.as_bytes().split(|byte| *byte == b'/').peekable();
     while let Some(want) = wanted.next() {
-        if want == "*" {
+        if want == b"*" {
             parts.push(rest);
             return Some(parts);
         }
-        let (segment, after) = if wanted.peek().is_some() { rest.split_once('/')? } else { (rest, "") };
+        let (segment, after) = if wanted.peek().is_some() { split_at_byte(rest, b'/')? } else { (rest, "") };
         match want {
-            ":" if !segment.is_empty() && !segment.contains('/') => parts.push(segment),
-            ":" => return None,
-            word if word == segment => {}
+            b":" if !segment.is_empty() && !segment.contains('/') => parts.push(segment),
+            b":" => return None,
+            word if word == segment.as_bytes() => {}
             _ => return None,
         }
         rest = after;
@@ -202,7 +208,10 @@ pub(super) fn cleaned(path: &str) -> Option<String> {
 }
 
 fn needs_cleaning(path: &str) -> bool {
-    path.contains("//") || path.split('/').any(|segment| matches!(segment, "." | ".."))
+    let bytes = path.as_bytes();
+    // One pass rules out nearly every path.
+    bytes.windows(2).any(|pair| matches!(pair, [b'/', b'/' | b'.']))
+        && (path.contains("//") || path.split('/').any(|segment| matches!(segment, "." | "..")))
 }
 
 /// A parsed request, as passed to a route.
@@ -214,7 +223,7 @@ pub(super) struct RouteRequest<'a> {
     /// The query parameters.
     pub(super) query: Query<'a>,
     /// The decoded values of the pattern's `:` and `*`.
-    pub(super) parts: Vec<Cow<'a, str>>,
+    pub(super) parts: Parts<Cow<'a, str>>,
     /// Rendering options; the route sets `kind`.
     pub(super) view: RenderOptions,
     /// Set if the body must not be read. Receives the outline of the call if the route asks for the body.

@@ -1,0 +1,46 @@
+//! Splits and writes the short ASCII texts of every request, for which `str`'s searchers and `fmt` are slow to set up.
+
+/// Like [`str::split_once`], for an ASCII separator.
+#[cfg(feature = "server")]
+#[inline]
+pub(crate) fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
+    around(text, text.bytes().position(|byte| byte == separator)?)
+}
+
+/// Like [`str::rsplit_once`], for an ASCII separator.
+#[inline]
+pub(crate) fn split_at_last_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
+    around(text, text.bytes().rposition(|byte| byte == separator)?)
+}
+
+#[inline]
+fn around(text: &str, at: usize) -> Option<(&str, &str)> {
+    Some((text.get(..at)?, text.get(at + 1..)?))
+}
+
+/// Appends a number in decimal digits.
+#[cfg(feature = "server")]
+pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
+    if number >= 10 {
+        push_decimal(out, number / 10);
+    }
+    out.push(b'0' + (number % 10) as u8);
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_results_are_those_of_the_standard_library() {
+        for text in ["", ":", "a", ":a", "a:", "a:b:c", "é:é:é"] {
+            assert_eq!(split_at_byte(text, b':'), text.split_once(':'));
+            assert_eq!(split_at_last_byte(text, b':'), text.rsplit_once(':'));
+        }
+        for number in [0, 9, 10, 100, 65_535, usize::MAX] {
+            let mut out = Vec::new();
+            push_decimal(&mut out, number);
+            assert_eq!(out, number.to_string().as_bytes());
+        }
+    }
+}

@@ -629,9 +629,14 @@ impl Conn {
 
     /// Answers an HTTP request.
     pub fn http_reply(&mut self, now: Instant, reply: HttpReply) {
+        self.http_reply_dated(now, &reply, None);
+    }
+
+    /// Like [`Conn::http_reply`], and adds a Date field if `date` is given.
+    pub(crate) fn http_reply_dated(&mut self, now: Instant, reply: &HttpReply, date: Option<&str>) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.reply(&mut layer_cx, &reply);
+            http.reply(&mut layer_cx, reply, date);
             self.settle(now);
         }
     }
@@ -684,6 +689,15 @@ impl Conn {
     /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// Whether the next bytes of an accepted connection may belong to a TLS handshake.
+    pub(crate) fn expects_handshake(&self) -> bool {
+        match self.layer {
+            Layer::Handshake(_) => true,
+            Layer::Proxied(_) | Layer::Sniff(_) => self.security.tls.is_some() && self.tls.is_none(),
+            _ => false,
+        }
     }
 
     /// The peer's certificate, when TLS verified one.

@@ -25,6 +25,8 @@ from typing import Any, BinaryIO
 
 # As the packaged unit sets it.
 os.environ["GLIBC_TUNABLES"] = "glibc.malloc.tcache_count=127"
+# A system's settings may choose a key exchange that costs many times more than X25519, which Go's clients offer.
+os.environ.setdefault("OPENSSL_CONF", "/dev/null")
 ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ.get("BIN") or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "dist").resolve()
 BASE = int(os.environ.get("BASE", "23200"))
@@ -123,6 +125,7 @@ def client_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.set_ecdh_curve(os.environ.get("CURVE", "X25519"))
     return context
 
 

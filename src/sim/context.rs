@@ -8,8 +8,10 @@ use crate::base::id::{CallId, Index};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::{self, Notice, Proposal};
-use crate::server::io::JobOutcome;
+use crate::server::io::{JobOutcome, NodeInput};
 
+use super::agents::Machines;
+use super::agents::faults::MachineFault;
 use super::clients::sessions::ClientSession;
 use super::database::{Database, Step};
 use super::history::History;
@@ -50,6 +52,8 @@ pub enum Event {
     Cluster(ClusterNemesis),
     /// An event in the database of the lease engine.
     Database(Step),
+    /// A fault is injected into the machine with this number.
+    Machine(usize, MachineFault),
 }
 
 /// A network event.
@@ -110,6 +114,10 @@ pub enum ProcessEvent {
     Parting(LinkId, Side),
     /// The process samples its own statistics.
     Facts,
+    /// The result of an agent's output reaches the loop.
+    Node(NodeInput),
+    /// The process reloads the configuration of its agent.
+    ReloadAgent,
 }
 
 /// A fault or phase change that the simulator applies to one server.
@@ -229,7 +237,7 @@ impl SimContext {
     /// Creates the initial state of a simulation.
     pub fn new(options: Options) -> SimContext {
         let mut rng = Rng::from_seed(options.seed);
-        let fleet: Vec<FleetNode> = (0..options.nodes + options.silent_nodes)
+        let fleet: Vec<FleetNode> = (0..options.nodes + options.silent_nodes + options.agents)
             .map(|number| FleetNode {
                 id: rng.uuid(),
                 secret: rng.uuid(),
@@ -238,7 +246,8 @@ impl SimContext {
             })
             .collect();
         let nodes = fleet.iter().map(|node| node.id.clone()).collect();
-        let history = History { nodes, is_cluster: options.servers > 1, ..History::default() };
+        let machines = Machines::new(&options);
+        let history = History { nodes, machines, is_cluster: options.servers > 1, ..History::default() };
         let sites = (0..options.machines()).map(|_| site(&options, &mut rng)).collect();
         SimContext {
             now: Instant::ZERO,

@@ -8,7 +8,9 @@ use crate::base::time::Instant;
 use crate::state::node::NodeStatus;
 use crate::wire::body::session::SessionKey;
 
+use super::agents::Machines;
 use super::clients::kv::{KvReply, KvRequest};
+use super::clients::services::{ServiceReply, ServiceRequest};
 use super::clients::sessions::{SessionOp, Stamped};
 use super::clients::variables::{VarReply, VarRequest};
 use super::host::site::HostNumber;
@@ -135,6 +137,8 @@ pub enum Request {
     Session(SessionOp),
     /// A request about Consul's keys or sessions.
     Kv(KvRequest),
+    /// A request about services.
+    Service(ServiceRequest),
     /// The server's own write after a node missed its heartbeat.
     Expire {
         /// The node to mark down.
@@ -163,7 +167,7 @@ impl Request {
             | Request::Var(_)
             | Request::Transfer { .. }
             | Request::Remove { .. } => None,
-            Request::Stamped(_) | Request::Session(_) | Request::Key(_) | Request::Kv(_) => None,
+            Request::Stamped(_) | Request::Session(_) | Request::Key(_) | Request::Kv(_) | Request::Service(_) => None,
             Request::Register { node, .. }
             | Request::Status { node, .. }
             | Request::Emit { node, .. }
@@ -179,11 +183,12 @@ impl Request {
         }
     }
 
-    /// Returns whether the request may change nodes, variables, or Consul's keys and sessions.
+    /// Returns whether the request may change nodes, variables, services, or Consul's keys and sessions.
     pub fn writes(&self) -> bool {
         match self {
             Request::Var(asked) => asked.writes(),
             Request::Kv(asked) => !matches!(asked, KvRequest::Read { .. }),
+            Request::Service(asked) => matches!(asked, ServiceRequest::Delete(_)),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // They change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
@@ -217,6 +222,7 @@ impl Request {
         match self {
             Request::Get { min, wait_nanos, .. } | Request::List { min, wait_nanos, .. } => Some((*min, *wait_nanos)),
             Request::Var(asked) => asked.query(),
+            Request::Service(ServiceRequest::Read { min, wait_nanos, .. }) => Some((*min, *wait_nanos)),
             _ => None,
         }
     }
@@ -252,6 +258,8 @@ pub enum Reply {
     Var(VarReply),
     /// A reply about Consul's keys or sessions.
     Kv(KvReply),
+    /// A reply about services.
+    Service(ServiceReply),
     /// An opened session: its ID and key. The key is empty if the reply has none.
     Session(u64, SessionKey),
     /// Nodes by number, and the index.
@@ -312,6 +320,8 @@ pub struct Subscription {
     pub life: usize,
     /// The node it was limited to.
     pub node: Option<NodeNumber>,
+    /// Whether it was limited to the topic of services.
+    pub of_services: bool,
     /// The index asked for.
     pub from: i64,
     /// Time of the request.
@@ -347,7 +357,7 @@ pub struct ProcessRecord {
     pub led: Vec<(Instant, Option<Instant>)>,
     /// Intervals in which the process reported a health condition.
     pub unwell: Vec<(Instant, Option<Instant>)>,
-    /// Whether the process is a relay.
+    /// Whether the process is the relay of the clients.
     pub is_relay: bool,
 }
 
@@ -356,6 +366,8 @@ pub struct ProcessRecord {
 pub struct History {
     /// Ids of nodes.
     pub nodes: Vec<String>,
+    /// The machines that run the node agent.
+    pub(super) machines: Machines,
     /// Operations, in order of their requests.
     pub operations: Vec<Operation>,
     /// Event streams, in the order they were opened.

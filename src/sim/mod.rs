@@ -14,11 +14,13 @@
 //! | A server's host, event loop, threads and disk | `host` |
 //! | Network, and the lease engine's database | [`network`], `partitions`, [`database`] |
 //! | Clients, their protocol and their workloads | `clients` |
+//! | Machines that run the node agent, and their programs | `agents` |
 //! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `operations` |
 //! | Recorded requests and replies, and the reference log | [`history`], `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
 
+mod agents;
 pub mod check;
 pub(crate) mod clients;
 mod compat;

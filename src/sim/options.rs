@@ -46,6 +46,8 @@ pub struct Options {
     pub spares: usize,
     /// Number of relays. If there are any, all clients connect through a relay.
     pub relays: usize,
+    /// Number of machines whose relay runs the node agent. No client connects to them.
+    pub agents: usize,
     /// The consensus thread does nothing else while it syncs.
     pub disk_blocks: bool,
     /// Maximum drift of a host's monotonic clock, in parts per million.
@@ -134,6 +136,7 @@ impl Options {
             servers: 1,
             spares: 0,
             relays: 0,
+            agents: 0,
             disk_blocks: true,
             skew_ppm: 0,
             chunk_bytes: 64 * 1024,
@@ -279,9 +282,9 @@ impl Options {
         self.engine == Engine::Postgres
     }
 
-    /// Returns the number of hosts. They are numbered in this order: initial servers, spares, relays.
+    /// Returns the number of hosts. They are numbered in this order: initial servers, spares, agents, relays.
     pub fn machines(&self) -> usize {
-        self.servers + self.spares + self.relays
+        self.servers + self.spares + self.agents + self.relays
     }
 
     /// Returns the name of the server or relay on a host.
@@ -289,7 +292,7 @@ impl Options {
         format!("hf{}", site + 1)
     }
 
-    /// Returns whether a host runs a relay.
+    /// Returns whether a host runs a relay, with or without an agent.
     pub fn is_relay(&self, site: HostNumber) -> bool {
         site >= self.servers + self.spares
     }

@@ -10,9 +10,12 @@ use crate::consensus::{LogEntry, Recovered};
 use crate::state::State;
 use crate::state::events::Events;
 use crate::state::node::NodeStatus;
+use crate::state::service::Instance;
 use crate::state::{Applied, ApplyResult, snapshot};
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry as WireEntry};
+
+use super::clients::services::Listed;
 
 /// A reference copy of the log.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +48,8 @@ pub struct Step {
     pub events: Events,
     /// Paths of variables that came, went, or have a new index.
     pub vars: Vec<String>,
+    /// Names of the services whose listed instances changed.
+    pub services: Vec<String>,
     /// The nodes table was written.
     pub touched_nodes: bool,
     /// IDs of the nodes that were created, deleted or modified.
@@ -157,6 +162,14 @@ impl Oracle {
         self.entries.keys().copied()
     }
 
+    /// Returns the state after each entry, in the order of [`Oracle::replay`].
+    pub(super) fn states(&self) -> impl Iterator<Item = State> {
+        self.entries.values().scan(State::new(), |state, entry| {
+            apply(state, entry);
+            Some(state.clone())
+        })
+    }
+
     /// Replays the log and returns the effect of each entry, in order.
     pub fn replay(&self) -> Vec<Step> {
         let mut state = State::new();
@@ -187,6 +200,7 @@ impl Oracle {
                 date: state.date_unix_nanos(),
                 restored: saved.map(|saved| (saved.api_index().0, state.clone())),
                 vars,
+                services: changed_services(&before, &state),
                 command,
                 tag,
                 stamp,
@@ -207,6 +221,29 @@ fn changed_vars(before: &State, after: &State) -> Vec<String> {
     let (before, after) = (indexes(before), indexes(after));
     let paths: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     paths.into_iter().filter(|path| before.get(*path) != after.get(*path)).cloned().collect()
+}
+
+/// Returns the listed instances by ID.
+pub(super) fn listed(state: &State) -> BTreeMap<String, Listed> {
+    let seen = |Instance { spec, node, modify_index, .. }: &Instance| Listed {
+        service: spec.name.service.to_string(),
+        node_id: node.id.to_string(),
+        address: spec.address.to_string(),
+        port: spec.port.into(),
+        tags: spec.tags.iter().map(ToString::to_string).collect(),
+        modify_index: *modify_index,
+    };
+    state
+        .instances_from("")
+        .filter(|one| one.is_listed())
+        .map(|one| (one.spec.name.id.to_string(), seen(one)))
+        .collect()
+}
+
+fn changed_services(before: &State, after: &State) -> Vec<String> {
+    let (before, after) = (listed(before), listed(after));
+    let changed = before.iter().chain(&after).filter(|(id, _)| before.get(*id) != after.get(*id));
+    changed.map(|(_, one)| one.service.clone()).collect()
 }
 
 fn apply(state: &mut State, entry: &LogEntry) -> (Command, Option<SessionStamp>, Applied) {

@@ -9,10 +9,12 @@ use crate::base::time::Instant;
 use crate::server::io::Input;
 use crate::wire::first_byte::FirstByte;
 
+use super::agents::{self, CONVERGENCE, SILENCE};
 use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
 use super::clients::kv::KvRole;
+use super::clients::services::ServiceRole;
 use super::clients::sessions::{ClientSession, SessionRole};
 use super::clients::workload::{Administrator, Role};
 use super::context::{Event, Nemesis, NetEvent, SimContext};
@@ -52,7 +54,8 @@ impl World {
     pub fn new(options: Options) -> World {
         let mut ground = SimContext::new(options);
         let quiet = ground.options.quiet_at();
-        let hang_up = quiet + LONGEST_WAIT + PATIENCE + REST;
+        let with_agents = if ground.options.agents > 0 { CONVERGENCE + SILENCE } else { Duration::ZERO };
+        let hang_up = quiet + (LONGEST_WAIT + PATIENCE + REST).max(with_agents);
         let end = hang_up + FAILOVER_TTL + 2 * MIN_TTL + 2 * GRACE + REST + Duration::from_secs(60);
         ground.queue.push(quiet, Event::Nemesis(0, Nemesis::Quiet));
         ground.queue.push(hang_up, Event::Nemesis(0, Nemesis::HangUp));
@@ -72,6 +75,7 @@ impl World {
             }
         }
         nemesis::plan(&mut ground);
+        agents::faults::plan(&mut ground);
         let processes = ground.sites.iter().map(|_| None).collect();
         let wants = vec![None; ground.sites.len()];
         World { ground, processes, timer_cache: wants, clients, end, broken: false }
@@ -149,6 +153,7 @@ impl World {
             Event::Lane(..) | Event::ClientTimer(_) | Event::Patience(..) | Event::Answer(..) => return,
             Event::Net(NetEvent::Arrive(..) | NetEvent::Fin(..)) | Event::Database(_) => return,
             Event::Net(NetEvent::Expire(_) | NetEvent::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
+            Event::Machine(..) => None,
             Event::Net(net) => match self.actor(net) {
                 Some(Party::Site(site)) => Some(site),
                 _ => return,
@@ -196,6 +201,7 @@ impl World {
         match event {
             Event::Nemesis(site, nemesis) => self.nemesis(site, nemesis),
             Event::Cluster(nemesis) => self.cluster_nemesis(nemesis),
+            Event::Machine(machine, fault) => self.machine_fault(machine, fault),
             Event::Database(step) => self.ground.database(step),
             Event::Lane(client, lane) => {
                 if let Some(client) = self.clients.get_mut(client) {
@@ -319,7 +325,7 @@ impl World {
             site,
             started,
             applied,
-            is_relay: self.ground.options.is_relay(site),
+            is_relay: site + self.ground.options.relays >= self.ground.sites.len(),
             ..ProcessRecord::default()
         };
         self.ground.history.lives.push(life_of);
@@ -459,6 +465,11 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
     }
     for _ in 0..ground.options.consul_clients {
         clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(ground).map(Role::Kv).into()));
+    }
+    if ground.options.agents > 0 {
+        clients.push(Client::new(clients.len(), &MUX, ServiceRole::watchers().map(Role::Service).collect()));
+        clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Operator(None))]));
+        clients.push(Client::new(clients.len(), &EVENTS, vec![Role::ServiceSubscriber { from: 0 }]));
     }
     if ground.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));

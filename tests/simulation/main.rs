@@ -19,6 +19,7 @@ mod planted_faults;
 mod relay;
 mod restores;
 mod second_engine;
+mod services;
 mod slow_disks;
 mod slow_links;
 mod small_disks;

@@ -22,7 +22,8 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     for subscription in &case.history.subscriptions {
         if let Err(what) = check_one(case, &told, subscription) {
             let Subscription { client, life, node, from, ended, .. } = subscription;
-            wrongs.push(format!("client {client} life {life} node {node:?} from {from} ended {ended:?}: {what}"));
+            let topic = if subscription.of_services { "services".to_owned() } else { format!("node {node:?}") };
+            wrongs.push(format!("client {client} life {life} {topic} from {from} ended {ended:?}: {what}"));
         }
     }
 }
@@ -31,7 +32,8 @@ fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> 
     let id = subscription.node.and_then(|node| case.history.nodes.get(node));
     let wanted = |index: u64| -> Vec<&(String, String, u64)> {
         let events = told.get(&index).map_or(&[][..], Vec::as_slice);
-        events.iter().filter(|(_, key, _)| id.is_none_or(|id| id == key)).collect()
+        let events = events.iter().filter(|(kind, ..)| !subscription.of_services || kind.starts_with("Service"));
+        events.filter(|(_, key, _)| id.is_none_or(|id| id == key)).collect()
     };
     // Indexes jump at a restore, so only those with events are looked at.
     let missing = |after: u64, before: u64| {

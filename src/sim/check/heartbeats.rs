@@ -40,7 +40,8 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
 /// it does not know of the heartbeats to its predecessor.
 fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
     let expiries = case.history.operations.iter().filter(|one| one.client == SERVER);
-    for expiry in expiries.filter(|one| matches!(one.asked, Request::Expire { .. })) {
+    let is_recorded = |node| !case.history.machines.has_node(node);
+    for expiry in expiries.filter(|one| matches!(one.asked, Request::Expire { node, .. } if is_recorded(node))) {
         let (node, at) = (expiry.asked.node(), expiry.invoked);
         let reigns = case.history.reigns.iter().filter(|reign| reign.life == expiry.life && reign.from <= at);
         let Some(began) = reigns.map(|reign| reign.from).max() else {

@@ -15,7 +15,7 @@ use super::{Case, is_unsure};
 const TRIES: [(usize, bool); 3] = [(400_000, false), (400_000, true), (6_000_000, false)];
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
-    for (node, id) in case.history.nodes.iter().enumerate() {
+    for (node, id) in case.history.nodes.iter().enumerate().filter(|(node, _)| !case.history.machines.has_node(*node)) {
         let operations = of_node(&case.history.operations, node, id);
         let mut verdicts = TRIES.iter().map(|(most, lost_first)| search(&operations, node, *most, *lost_first));
         let verdict = verdicts.find(|verdict| !matches!(verdict, Verdict::TooLarge)).unwrap_or(Verdict::TooLarge);

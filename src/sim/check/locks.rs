@@ -270,6 +270,7 @@ mod tests {
             result: ApplyResult::Done,
             events: Events::new(),
             vars: Vec::new(),
+            services: Vec::new(),
             touched_nodes: false,
             touched: Vec::new(),
             alive: Vec::new(),

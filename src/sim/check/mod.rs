@@ -13,6 +13,7 @@ mod model;
 mod queries;
 mod restores;
 mod rules;
+mod services;
 mod sessions;
 mod stale;
 mod vars;
@@ -96,5 +97,6 @@ pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
     stale::check(&case, &replay, &mut wrongs);
     sessions::check(&case, &replay, &mut wrongs);
     kv::check(&case, &mut wrongs);
+    services::check(&case, truth, &mut wrongs);
     wrongs
 }

@@ -140,7 +140,11 @@ impl Node {
             Request::Emit { .. } => return Some(self),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => return Some(self),
             Request::Var(_) | Request::Key(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
-            Request::Stamped(_) | Request::Session(_) | Request::Kv(_) | Request::Restore { .. } => return Some(self),
+            Request::Stamped(_)
+            | Request::Session(_)
+            | Request::Kv(_)
+            | Request::Service(_)
+            | Request::Restore { .. } => return Some(self),
         }
         self.written(index)
     }

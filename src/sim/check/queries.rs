@@ -9,6 +9,7 @@ use crate::base::time::Instant;
 use super::super::history::{Operation, Outcome, Reply, Request};
 use super::super::options::HOLD_TIMEOUT;
 use super::{Case, SLACK};
+use crate::sim::clients::services::{ServiceReply, ServiceRequest};
 use crate::sim::clients::variables::{VarReply, VarRequest};
 use crate::sim::invariants::Reign;
 use crate::sim::oracle::Step;
@@ -39,6 +40,7 @@ fn index_of(operation: &Operation) -> Option<u64> {
     match &operation.outcome {
         Outcome::Done(Reply::Node(index, _) | Reply::Nodes(index, _)) => Some(*index),
         Outcome::Done(Reply::Var(VarReply::Read(index, _) | VarReply::List(index, _))) => Some(*index),
+        Outcome::Done(Reply::Service(ServiceReply::Instances(index, _) | ServiceReply::List(index, _))) => Some(*index),
         _ => None,
     }
 }
@@ -50,12 +52,14 @@ enum Object {
     Nodes,
     Var(usize),
     Vars(&'static str),
+    Services,
 }
 
 fn object_of(asked: &Request) -> Object {
     match asked {
         Request::Var(VarRequest::Read { path, .. }) => Object::Var(*path),
         Request::Var(VarRequest::List { prefix, .. }) => Object::Vars(prefix),
+        Request::Service(_) => Object::Services,
         asked => asked.node().map_or(Object::Nodes, Object::Node),
     }
 }
@@ -157,6 +161,9 @@ fn concerns(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
     match (&operation.asked, id) {
         (Request::Var(asked), _) => step.vars.iter().any(|path| asked.reads(path)),
+        (Request::Service(ServiceRequest::Read { name, .. }), _) => {
+            step.services.iter().any(|changed| name.is_none_or(|name| name == changed))
+        }
         (_, Some(id)) => step.touched.contains(id),
         (_, None) => step.touched_nodes,
     }

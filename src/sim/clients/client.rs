@@ -120,7 +120,8 @@ impl Client {
             LaneAction::Restore => self.restore(ground, lane),
             LaneAction::Noise => self.make_noise(ground, lane),
             LaneAction::Ask(asked) => self.ask(ground, lane, asked),
-            LaneAction::Subscribe { node, from } => self.subscribe(ground, lane, node, from),
+            LaneAction::Subscribe { node, from } => self.subscribe(ground, lane, node, false, from),
+            LaneAction::SubscribeToServices(from) => self.subscribe(ground, lane, None, true, from),
         }
     }
 

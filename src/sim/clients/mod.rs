@@ -6,6 +6,7 @@ mod keys;
 pub(crate) mod kv;
 pub(crate) mod requests;
 mod restorer;
+pub(crate) mod services;
 pub(crate) mod sessions;
 pub(super) mod subscriber;
 pub(crate) mod transport;

@@ -123,13 +123,14 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
         Request::Stamped(stamped) => sessions::stamped_request(stamped),
         Request::Session(asked) => sessions::request(asked),
         Request::Kv(asked) => asked.encode(),
+        Request::Service(asked) => asked.encode(write(String::new())),
         Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
         Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", none()),
     }
 }
 
-fn options(min: u64, wait_nanos: u64, prefix: &str) -> QueryOptions {
+pub(super) fn options(min: u64, wait_nanos: u64, prefix: &str) -> QueryOptions {
     QueryOptions {
         region: REGION.to_owned(),
         min_query_index: min,
@@ -147,6 +148,12 @@ pub fn event_stream(from: i64, node: Option<&str>) -> Vec<u8> {
     };
     let query = QueryOptions { region: REGION.to_owned(), ..QueryOptions::default() };
     EventStreamRequest { topics, index: from, query }.to_bytes()
+}
+
+/// The argument of Event.Stream for the topic of services.
+pub(super) fn service_stream(from: i64) -> Vec<u8> {
+    let topics = BTreeMap::from([("Service".to_owned(), vec!["*".to_owned()])]);
+    EventStreamRequest { topics, index: from, query: options(0, 0, "") }.to_bytes()
 }
 
 fn node_map(node: &FleetNode, nonce: u64) -> Vec<u8> {
@@ -264,6 +271,7 @@ pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result:
         Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
         Request::Session(asked) => sessions::answer(asked, body),
         Request::Kv(asked) => asked.decode_reply(body).map(Reply::Kv),
+        Request::Service(asked) => asked.decode_reply(body).map(Reply::Service).map_err(wrong),
         Request::CallNode { node, nonce } => {
             let (id, answered) = read_call_body(body).map_err(wrong)?;
             let right = fleet.get(*node).is_some_and(|node| node.id == id) && answered == *nonce;

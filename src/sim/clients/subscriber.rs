@@ -13,11 +13,19 @@ use crate::sim::context::SimContext;
 use crate::sim::history::{Document, Subscription};
 
 impl Client {
-    /// Opens an event stream.
-    pub(super) fn subscribe(&mut self, ground: &mut SimContext, lane: usize, node: Option<usize>, from: i64) {
+    /// Opens an event stream: of one node, of services, or of everything.
+    pub(super) fn subscribe(
+        &mut self,
+        ground: &mut SimContext,
+        lane: usize,
+        node: Option<usize>,
+        of_services: bool,
+        from: i64,
+    ) {
         self.dial(ground);
         let id = node.and_then(|node| ground.fleet.get(node)).map(|node| node.id.clone());
-        let argument = requests::event_stream(from, id.as_deref());
+        let argument =
+            if of_services { requests::service_stream(from) } else { requests::event_stream(from, id.as_deref()) };
         let now = ground.now;
         let Some(connection) = &mut self.connection else { return };
         let Some(stream) = connection.transport.open_streaming(now, "Event.Stream", &argument) else {
@@ -30,6 +38,7 @@ impl Client {
             client: self.number,
             life,
             node,
+            of_services,
             from,
             opened: now,
             begun: None,
@@ -75,7 +84,7 @@ impl Client {
             let Some(seen) = ground.history.subscriptions.get_mut(subscription) else { return };
             seen.begun.get_or_insert(now);
             if let Some(document) = document(now, &json) {
-                if let Role::Subscriber { from, .. } = &mut held.role {
+                if let Role::Subscriber { from, .. } | Role::ServiceSubscriber { from } = &mut held.role {
                     *from = (*from).max(i64::try_from(document.index).unwrap_or(0) + 1);
                 }
                 seen.documents.push(document);

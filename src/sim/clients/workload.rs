@@ -8,6 +8,7 @@ use crate::state::node::NodeStatus;
 
 use super::keepers::{Follower, Keeper, Locker};
 use super::kv::KvRole;
+use super::services::ServiceRole;
 use super::sessions::SessionRole;
 use crate::sim::context::SimContext;
 use crate::sim::history::{NodeNumber, Outcome, Reply, Request};
@@ -64,6 +65,13 @@ pub enum Role {
     Once(SessionRole),
     /// Uses Consul's keys and sessions.
     Kv(KvRole),
+    /// Watches services, or disturbs them.
+    Service(ServiceRole),
+    /// Reads the events of services.
+    ServiceSubscriber {
+        /// Index at which the next stream starts.
+        from: i64,
+    },
 }
 
 /// An operator of the cluster: asks any server, and again until a removal is done.
@@ -88,6 +96,8 @@ pub enum LaneAction {
         /// Index at which the stream starts.
         from: i64,
     },
+    /// Opens a stream of the events of services, which starts at this index.
+    SubscribeToServices(i64),
     /// Sends garbage on a separate connection.
     Noise,
     /// Restores a snapshot.
@@ -145,6 +155,8 @@ impl Role {
             },
             Role::Once(once) => once.next(ground),
             Role::Kv(role) => role.next(ground),
+            Role::Service(role) => role.next(ground),
+            Role::ServiceSubscriber { from } => LaneAction::SubscribeToServices(*from),
             Role::Administrator(administrator) => match administrator.asks.front() {
                 Some(asked) => LaneAction::Ask(asked.clone()),
                 None => LaneAction::Sleep(ADMINISTRATOR_LOOKS),
@@ -204,10 +216,13 @@ impl Role {
             }
             Role::Once(once) => once.learn(ground, asked, outcome),
             Role::Kv(role) => role.learn(ground, asked, outcome),
+            Role::Service(role) => role.learn(ground, outcome),
             Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
-            Role::Subscriber { .. } | Role::Noise | Role::Restorer(_) | Role::KeyOperator => {
-                ground.rng.jitter(Duration::from_secs(3))
-            }
+            Role::Subscriber { .. }
+            | Role::ServiceSubscriber { .. }
+            | Role::Noise
+            | Role::Restorer(_)
+            | Role::KeyOperator => ground.rng.jitter(Duration::from_secs(3)),
         }
     }
 }

@@ -125,7 +125,7 @@ impl Process {
         let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
         let (server_id, replica) = (server_id(identity), ground.options.replica_id(identity));
         let settings = Settings { belonging, server_id, replica, ..ground.options.settings(site, life, cluster) };
-        let server = Box::new(Server::new(settings, Arc::clone(&root), shown, wall));
+        let server = Box::new(Server::new(ground.with_agent(site, settings), Arc::clone(&root), shown, wall));
         ground.trace.step("start", &[life as u64, root.load().index().0]);
         let mut process = Process {
             life,
@@ -265,7 +265,8 @@ impl Process {
                 ground.note(&format!("server {}: {text}", self.site));
             }
             // A simulated server has no backup interval, so it takes no backups.
-            Output::Backup(_) | Output::Node(_) => {}
+            Output::Backup(_) => {}
+            Output::Node(output) => self.serve_agent(ground, output),
             Output::Audit(line) => ground.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload => ground.trace.step("reload", &[]),
@@ -435,6 +436,8 @@ impl Process {
             ProcessEvent::RunJob(key) => self.jobs.run(ground, self.life, key, &self.root),
             ProcessEvent::Ran(job, outcome) => self.feed(ground, Input::Ran { job, outcome: *outcome }),
             ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(ground, wanted, fresh),
+            ProcessEvent::Node(input) => self.feed(ground, Input::Node(input)),
+            ProcessEvent::ReloadAgent => self.reload_agent(ground),
             ProcessEvent::Flush => self.flush(ground),
             ProcessEvent::Parting(link, side) => self.end_linger(ground, link, side),
             ProcessEvent::Facts => {

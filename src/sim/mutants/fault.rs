@@ -179,6 +179,14 @@ pub enum Mutant {
     KvStealLock,
     /// A Consul session ends after its TTL instead of twice that.
     KvSingleTtl,
+    /// A drain only makes its node ineligible, so its instances stay listed.
+    ServiceIgnoreDrain,
+    /// Probes of a dead program pass.
+    ServiceBlindProbes,
+    /// Some probes of a running program fail.
+    ServiceFlakyProbes,
+    /// A new leader gives the nodes no time to find it.
+    ServiceNoFailoverTtl,
 }
 
 impl Mutant {

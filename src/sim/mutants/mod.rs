@@ -4,5 +4,6 @@ pub(super) mod cluster;
 pub(crate) mod fault;
 mod kv;
 pub(super) mod relay;
+mod services;
 pub(super) mod sessions;
 pub(super) mod vars;

@@ -45,6 +45,7 @@ impl VarMutants {
             }
         }
         super::kv::proposals(ground, state, proposals);
+        super::services::proposals(ground, proposals);
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
             match &mut proposal.command {

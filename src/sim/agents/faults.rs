@@ -1,0 +1,127 @@
+//! Faults and changes of the machines, and an outage of all servers that outlasts the TTL of every node.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
+use crate::sim::network::Party;
+use crate::sim::world::World;
+
+use super::{CONVERGENCE, Condition, SILENCE};
+
+/// Time by which the agents have registered in a cluster without faults.
+const FIRST_FAULT: Duration = Duration::from_secs(6);
+/// Maximum time for which a machine is off or cut off, or all servers are off.
+const LONGEST: Duration = Duration::from_secs(40);
+
+/// A fault or a change of a machine. Programs are numbered within their machine.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum MachineFault {
+    /// A program dies, or comes back.
+    ToggleProgram(usize),
+    /// A reload adds a program's service, removes it, or changes its tags.
+    Reload(usize),
+    /// The relay is killed or stopped, and starts again.
+    Restart,
+    /// The machine is powered on or off.
+    Power(bool),
+    /// All paths of the machine are cut, or healed.
+    CutOff(bool),
+    /// All servers are powered on or off.
+    PowerServers(bool),
+}
+
+/// Schedules the faults of the machines, and powers them off once they have been checked.
+pub(in crate::sim) fn plan(ground: &mut SimContext) {
+    let (count, quiet) = (ground.options.agents, ground.options.quiet_at());
+    if count == 0 {
+        return;
+    }
+    let first = Instant::ZERO + FIRST_FAULT;
+    for _ in 0..4 + ground.rng.below(10) {
+        let at = first + ground.rng.jitter(quiet - first);
+        let until = (at + ground.rng.jitter(LONGEST)).min(quiet);
+        let (machine, program) = (ground.rng.below(count as u64) as usize, 1 + ground.rng.below(2) as usize);
+        let (fault, end) = match ground.rng.below(12) {
+            0..3 => (MachineFault::Reload(program), None),
+            3..5 => (MachineFault::Restart, None),
+            5 if machine > 0 => {
+                (MachineFault::Power(false), ground.rng.chance(2, 3).then_some(MachineFault::Power(true)))
+            }
+            6 if machine > 0 => (MachineFault::CutOff(true), Some(MachineFault::CutOff(false))),
+            _ => (MachineFault::ToggleProgram(program), None),
+        };
+        ground.queue.push(at, Event::Machine(machine, fault));
+        if let Some(end) = end {
+            ground.queue.push(until, Event::Machine(machine, end));
+        }
+    }
+    if ground.options.only_loses_servers() && ground.options.spares == 0 && ground.rng.chance(1, 2) {
+        let at = first + ground.rng.jitter((quiet - first) / 3);
+        ground.queue.push(at, Event::Machine(0, MachineFault::PowerServers(false)));
+        ground.queue.push((at + LONGEST).min(quiet), Event::Machine(0, MachineFault::PowerServers(true)));
+    }
+    for machine in 0..count {
+        ground.queue.push(quiet + CONVERGENCE + SILENCE, Event::Machine(machine, MachineFault::Power(false)));
+    }
+}
+
+impl World {
+    /// Applies a fault to the machine with this number.
+    pub(in crate::sim) fn machine_fault(&mut self, machine: usize, fault: MachineFault) {
+        let Some(site) = self.ground.history.machines.all.get(machine).map(|machine| machine.site) else { return };
+        self.ground.note(&format!("machine {machine} (server {site}): {fault:?}"));
+        let (coin, nonce) = (self.ground.rng.chance(1, 2), self.ground.nonce());
+        match fault {
+            MachineFault::ToggleProgram(program) => self.change(machine, "programs that die or return", |condition| {
+                let program = &mut condition.programs[program];
+                (program.is_running, program.hangs) = (!program.is_running, coin);
+            }),
+            MachineFault::Reload(program) => {
+                self.change(machine, "reloads", |condition| match &mut condition.programs[program] {
+                    program if coin && program.is_configured => program.tags = vec![format!("tag-{nonce}")],
+                    program => program.is_configured ^= true,
+                });
+                if let Some(life) = self.ground.site(site).life {
+                    self.ground.after(Duration::ZERO, Event::Process(life, ProcessEvent::ReloadAgent));
+                }
+            }
+            MachineFault::Restart => {
+                self.change(machine, "restarts of agents", |_| {});
+                self.nemesis(site, if coin { Nemesis::Kill } else { Nemesis::Terminate });
+            }
+            MachineFault::Power(is_on) => {
+                self.change(machine, "machines powered on or off", |condition| {
+                    condition.boots += u64::from(is_on && !condition.is_on);
+                    condition.is_on = is_on;
+                });
+                self.power(site, is_on);
+            }
+            MachineFault::CutOff(is_cut_off) => {
+                self.change(machine, "machines cut off or back", |condition| condition.is_cut_off = is_cut_off);
+                match is_cut_off {
+                    true => self.ground.part("partitions", &[site]),
+                    false => self.ground.mend(|from, to| [from, to].contains(&Party::Site(site))),
+                }
+            }
+            MachineFault::PowerServers(is_on) => {
+                self.ground.inject("all servers powered on or off");
+                self.ground.trouble(if is_on { Duration::ZERO } else { LONGEST });
+                (0..self.ground.options.servers).for_each(|server| self.power(server, is_on));
+            }
+        }
+    }
+
+    fn change(&mut self, machine: usize, kind: &'static str, change: impl FnOnce(&mut Condition)) {
+        self.ground.inject(kind);
+        if let Some(machine) = self.ground.history.machines.all.get_mut(machine) {
+            change(machine.change(self.ground.now));
+        }
+    }
+
+    fn power(&mut self, site: usize, is_on: bool) {
+        self.ground.site(site).gone = !is_on;
+        self.nemesis(site, if is_on { Nemesis::Start } else { Nemesis::Kill });
+    }
+}

@@ -1,0 +1,260 @@
+//! Checks the lists of services against the nodes, the programs of the machines, and what clients were told.
+//!
+//! The timing of blocking queries is checked in `queries.rs`, and the order of events in `events.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::sim::agents::{CONVERGENCE, FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, SILENCE, STEADY_PORT};
+use crate::sim::clients::services::{Listed, ServiceReply, ServiceRequest};
+use crate::sim::history::{Outcome, Reply, Request};
+use crate::sim::oracle::{Oracle, Step, listed};
+use crate::state::State;
+use crate::state::events::{Payload, SERVICE_REGISTRATION};
+use crate::state::node::NodeStatus;
+use crate::wire::entry::Command;
+
+use super::{Case, SLACK};
+
+/// Time for which a machine must have been undisturbed before its agent is expected to report at once.
+const SETTLED: Duration = Duration::from_secs(20);
+
+/// The registry after one entry.
+struct Version<'a> {
+    step: &'a Step,
+    /// Time at which a server first applied the entry.
+    at: Instant,
+    state: State,
+    /// The listed instances by ID.
+    listed: BTreeMap<String, Listed>,
+    /// IDs of the nodes that were drained and have not been eligible since.
+    drained: BTreeSet<String>,
+}
+
+impl Version<'_> {
+    fn lists(&self, node_id: &str, port: u16) -> bool {
+        self.listed.values().any(|one| one.node_id == node_id && one.port == i64::from(port))
+    }
+}
+
+type Check = fn(&Case<'_>, &[Version<'_>]) -> Result<(), String>;
+
+pub(super) fn check(case: &Case<'_>, truth: &Oracle, wrongs: &mut Vec<String>) {
+    if case.history.machines.all.is_empty() {
+        return;
+    }
+    let checks: [Check; 8] = [nodes, events, replies, streams, steady_instances, deaths, convergence, silence];
+    let versions = versions(case, truth);
+    wrongs.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
+}
+
+fn versions<'a>(case: &Case<'a>, truth: &Oracle) -> Vec<Version<'a>> {
+    let history = case.history;
+    let drains = history.operations.iter().filter_map(|one| match (&one.asked, &one.outcome) {
+        (Request::Drain { node, .. }, Outcome::Done(Reply::Written(index))) => {
+            Some((*index, history.nodes.get(*node)?))
+        }
+        _ => None,
+    });
+    let acknowledged_drains: BTreeMap<u64, &String> = drains.collect();
+    let mut versions: Vec<Version<'a>> = Vec::new();
+    for (step, state) in case.steps.iter().zip(truth.states()) {
+        let base = at_index(&versions, step.restored.as_ref().map_or(step.index, |(saved, _)| *saved));
+        let mut drained = base.map(|base| base.drained.clone()).unwrap_or_default();
+        drained.extend(state.nodes_from("").filter(|node| node.drain.is_some()).map(|node| node.id.to_string()));
+        drained.extend(acknowledged_drains.get(&step.index).map(|id| (*id).clone()));
+        drained.retain(|id| state.node(id).is_some_and(|node| !node.eligible));
+        let applied = history.lives.iter().filter_map(|life| life.applied.get(&step.index)).min().copied();
+        let at = applied.max(versions.last().map(|last| last.at)).unwrap_or(Instant::ZERO);
+        versions.push(Version { step, at, listed: listed(&state), state, drained });
+    }
+    versions
+}
+
+fn at_index<'a, 'b>(versions: &'a [Version<'b>], index: u64) -> Option<&'a Version<'b>> {
+    versions.iter().rfind(|version| version.step.index <= index)
+}
+
+fn at_time<'a, 'b>(versions: &'a [Version<'b>], time: Instant) -> Option<&'a Version<'b>> {
+    versions.iter().rfind(|version| version.at <= time)
+}
+
+/// Returns each machine with the ID of its node.
+fn machines<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a Machine, &'a str)> {
+    let history = case.history;
+    history.machines.all.iter().filter_map(|machine| Some((machine, history.nodes.get(machine.node)?.as_str())))
+}
+
+/// Checks that no instance outlives its node, and that none is listed while its node is down or drained.
+fn nodes(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    for Version { step, state, drained, .. } in versions {
+        for instance in state.instances_from("") {
+            let why = match state.node(&instance.node.id) {
+                None => "is missing",
+                Some(_) if !instance.is_listed() => continue,
+                Some(node) if node.status != NodeStatus::Ready => "is not ready",
+                Some(node) if node.drain.is_some() || drained.contains(&*node.id) => "is drained",
+                Some(_) => continue,
+            };
+            return Err(format!("an instance's node {why} at index {}: {}", step.index, instance.spec.name.id));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a subscriber who applies each entry's events to the list has the list.
+fn events(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let mut known: BTreeMap<String, u64> = BTreeMap::new();
+    for Version { step, listed, .. } in versions {
+        for event in &step.events {
+            let Payload::Service(instance) = &event.payload else { continue };
+            match event.kind == SERVICE_REGISTRATION {
+                true => known.insert(event.key.to_string(), instance.modify_index),
+                false => known.remove(&*event.key),
+            };
+        }
+        let expected: BTreeMap<String, u64> = listed.iter().map(|(id, one)| (id.clone(), one.modify_index)).collect();
+        // Subscribers learn of a restore by a gap.
+        if step.restored.is_none() && known != expected {
+            return Err(format!("the events up to index {} give {known:?}, the list has {expected:?}", step.index));
+        }
+        known = expected;
+    }
+    Ok(())
+}
+
+/// Checks that each reply shows the registry at the reply's index.
+fn replies(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    for operation in &case.history.operations {
+        let (Request::Service(asked), Outcome::Done(Reply::Service(reply))) = (&operation.asked, &operation.outcome)
+        else {
+            continue;
+        };
+        let listed = |index: u64| at_index(versions, index).into_iter().flat_map(|version| &version.listed);
+        let is_right = match (asked, reply) {
+            (ServiceRequest::Read { name: Some(name), .. }, ServiceReply::Instances(index, instances)) => {
+                listed(*index).filter(|(_, one)| one.service == *name).eq(instances)
+            }
+            (ServiceRequest::Read { name: None, .. }, ServiceReply::List(index, services)) => {
+                let mut expected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+                for (_, one) in listed(*index) {
+                    expected.entry(one.service.clone()).or_default().extend(one.tags.iter().cloned());
+                }
+                expected == *services
+            }
+            (ServiceRequest::Delete(id), ServiceReply::Deleted(index)) => listed(*index).all(|(other, _)| other != id),
+            _ => false,
+        };
+        if !is_right {
+            return Err(format!("a reply differs from the registry at its index: {operation:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a stream of services survives the loss of servers behind a relay, and that a stream which lasts until
+/// the end has received the last change.
+fn streams(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let machines = &case.history.machines;
+    for stream in case.history.subscriptions.iter().filter(|stream| stream.of_services) {
+        let (Some(begun), Some(ended)) = (stream.begun, stream.ended) else { continue };
+        if machines.is_relayed && machines.only_loses_servers && !stream.whole {
+            return Err(format!("the stream of services ended behind a relay at t={ended}"));
+        }
+        let is_due = |version: &&Version<'_>| {
+            let has_events = version.step.events.iter().any(|event| matches!(event.payload, Payload::Service(_)));
+            has_events && begun < version.at && version.at + SLACK < ended
+        };
+        let due = versions.iter().rfind(is_due).map(|version| version.step.index);
+        if stream.whole
+            && ended > machines.quiet_at + CONVERGENCE
+            && stream.documents.last().map(|last| last.index) < due
+        {
+            return Err(format!("the stream of services never brought the events of index {due:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the instance which nothing disturbs stays listed, through restarts and reloads of its relay and the loss
+/// of servers. Other faults may mark its node down, but never remove it or fail its check.
+fn steady_instances(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let Some((_, id)) = machines(case).next() else { return Ok(()) };
+    let end = case.history.machines.quiet_at + CONVERGENCE + SILENCE;
+    let mut was_listed = false;
+    for version in versions.iter().take_while(|version| version.at < end) {
+        let is_listed = version.lists(id, STEADY_PORT);
+        was_listed = is_listed || (was_listed && version.step.restored.is_none());
+        let passes =
+            version.state.instances_on(id).any(|one| one.spec.port == STEADY_PORT && one.spec.failure.is_none());
+        let (index, at) = (version.step.index, version.at);
+        if was_listed && !passes {
+            return Err(format!("a healthy instance failed or was removed at index {index}, t={at}"));
+        }
+        if was_listed && !is_listed && case.history.machines.only_loses_servers {
+            return Err(format!("the loss of servers changed a list at index {index}, t={at}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a program that dies leaves the list within its failure threshold plus a second, while all else is well.
+fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let limit = INTERVAL * FAILURES + PROBE_TIMEOUT + Duration::from_secs(1);
+    for (machine, id) in machines(case) {
+        for (before, after) in machine.conditions().zip(machine.conditions().skip(1)) {
+            let (died, due) = (after.since, after.since + limit);
+            let is_alone = machine.conditions().all(|other| other.since <= died || other.since > due);
+            let is_settled = before.since + SETTLED < died && after.is_on && !after.is_cut_off;
+            if !(is_alone && is_settled && case.is_steady(died, due)) {
+                continue;
+            }
+            let is_listed = |port| at_time(versions, due).is_some_and(|then| then.lists(id, port));
+            if let Some(program) = after.programs.iter().find(|one| !one.is_healthy() && is_listed(one.port)) {
+                return Err(format!(
+                    "a dead instance is still listed at t={due}: {program:?} of node {}",
+                    machine.node
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that exactly the healthy instances are listed after the faults have ended, and none once all machines are off.
+fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    for time in [case.history.machines.quiet_at + CONVERGENCE, case.end] {
+        let Some(version) = at_time(versions, time) else { return Err("the log is empty".to_owned()) };
+        let mut expected = BTreeSet::new();
+        for (machine, id) in machines(case).filter(|(_, id)| !version.drained.contains(*id)) {
+            let condition = machine.conditions().filter(|condition| condition.since <= time).last();
+            let programs = condition.filter(|condition| condition.is_on).into_iter().flat_map(|one| &one.programs);
+            for one in programs.filter(|program| program.is_healthy()) {
+                expected.insert((id, one.service, machine.address().to_string(), i64::from(one.port), &one.tags));
+            }
+        }
+        let found = version.listed.values();
+        let found: BTreeSet<_> =
+            found.map(|one| (&*one.node_id, &*one.service, one.address.clone(), one.port, &one.tags)).collect();
+        if found != expected || found.len() != version.listed.len() {
+            let (missing, extra) = (&expected - &found, &found - &expected);
+            return Err(format!("the lists have not converged at t={time}: missing {missing:?}, extra {extra:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the machines write nothing while nothing changes.
+fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let from = case.history.machines.quiet_at + CONVERGENCE;
+    let writes = |version: &&Version<'_>| {
+        let Step { command, touched, .. } = version.step;
+        matches!(command, Command::ServicesUpdate(_))
+            || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
+    };
+    match versions.iter().filter(|version| (from..from + SILENCE).contains(&version.at)).find(writes) {
+        Some(Version { step, at, .. }) => Err(format!("written while nothing changed, at t={at}: {:?}", step.command)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,75 @@
+//! Machines that run the agent and publish services, in clusters of both engines and under their faults.
+
+use holdfast::sim::{Mutant, Options, World};
+
+use crate::rig::Worlds;
+
+const SERVICES: Worlds = Worlds {
+    seeds: 14,
+    of: Options::with_services,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_services(seed) },
+};
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    SERVICES.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    SERVICES.try_seeds(1);
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    SERVICES.show_one();
+}
+
+#[test]
+fn a_seed_replays() {
+    SERVICES.replay(1);
+}
+
+/// Runs seeds with a mutant until each finding has been made. A finding is a list of parts of one violation.
+fn catch(mutant: Mutant, findings: &[&[&str]]) {
+    let mut missing = findings.to_vec();
+    for seed in 0..40 {
+        let report = World::new((SERVICES.planted)(seed, mutant)).run();
+        let is_found = |parts: &[&str]| report.wrongs.iter().any(|wrong| parts.iter().all(|part| wrong.contains(part)));
+        missing.retain(|parts| report.faults_done == 0 || !is_found(parts));
+        if missing.is_empty() {
+            return println!("{mutant:?} was caught in {} seeds", seed + 1);
+        }
+    }
+    panic!("{mutant:?} did not cause {missing:?}");
+}
+
+#[test]
+fn a_drain_that_leaves_instances_listed_is_caught() {
+    catch(Mutant::ServiceIgnoreDrain, &[&["an instance's node is drained"]]);
+}
+
+#[test]
+fn a_dead_instance_that_stays_listed_is_caught() {
+    catch(Mutant::ServiceBlindProbes, &[&["the lists have not converged"], &["a dead instance is still listed"]]);
+}
+
+#[test]
+fn writes_without_a_change_are_caught() {
+    catch(Mutant::ServiceFlakyProbes, &[&["written while nothing changed"], &["a healthy instance failed"]]);
+}
+
+#[test]
+fn a_new_leader_that_empties_the_lists_is_caught() {
+    catch(Mutant::ServiceNoFailoverTtl, &[&["the loss of servers changed a list"]]);
+}
+
+#[test]
+fn a_watcher_that_misses_a_change_is_caught() {
+    catch(Mutant::DropWakeUp, &[&["slept past a write", "Service(Read"]]);
+}
+
+#[test]
+fn a_stream_that_misses_a_change_is_caught() {
+    catch(Mutant::DropEvent, &[&["services from", "are missing"]]);
+}

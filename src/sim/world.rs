@@ -9,7 +9,7 @@ use crate::base::time::Instant;
 use crate::server::io::Input;
 use crate::wire::first_byte::FirstByte;
 
-use super::agents::{self, CONVERGENCE, SILENCE};
+use super::agents;
 use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
@@ -54,8 +54,8 @@ impl World {
     pub fn new(options: Options) -> World {
         let mut ground = SimContext::new(options);
         let quiet = ground.options.quiet_at();
-        let with_agents = if ground.options.agents > 0 { CONVERGENCE + SILENCE } else { Duration::ZERO };
-        let hang_up = quiet + (LONGEST_WAIT + PATIENCE + REST).max(with_agents);
+        let machines_off = if ground.options.agents > 0 { ground.history.machines.off_at } else { quiet };
+        let hang_up = machines_off.max(quiet + LONGEST_WAIT + PATIENCE + REST);
         let end = hang_up + FAILOVER_TTL + 2 * MIN_TTL + 2 * GRACE + REST + Duration::from_secs(60);
         ground.queue.push(quiet, Event::Nemesis(0, Nemesis::Quiet));
         ground.queue.push(hang_up, Event::Nemesis(0, Nemesis::HangUp));

@@ -7,7 +7,7 @@ use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
 use crate::sim::network::Party;
 use crate::sim::world::World;
 
-use super::{CONVERGENCE, Condition, SILENCE};
+use super::Condition;
 
 /// Time by which the agents have registered in a cluster without faults.
 const FIRST_FAULT: Duration = Duration::from_secs(6);
@@ -63,7 +63,7 @@ pub(in crate::sim) fn plan(ground: &mut SimContext) {
         ground.queue.push((at + LONGEST).min(quiet), Event::Machine(0, MachineFault::PowerServers(true)));
     }
     for machine in 0..count {
-        ground.queue.push(quiet + CONVERGENCE + SILENCE, Event::Machine(machine, MachineFault::Power(false)));
+        ground.queue.push(ground.history.machines.off_at, Event::Machine(machine, MachineFault::Power(false)));
     }
 }
 

@@ -29,10 +29,10 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of failed probes after which a check fails.
 pub(super) const FAILURES: u32 = 2;
-/// Time after the last fault by which the lists must be right.
-pub(super) const CONVERGENCE: Duration = Duration::from_secs(90);
-/// Time after [`CONVERGENCE`] for which the machines keep running, and must write nothing.
-pub(super) const SILENCE: Duration = Duration::from_secs(70);
+/// Time within which an agent has recovered from a fault.
+const RECOVERY: Duration = Duration::from_secs(90);
+/// Time within which an agent registers and publishes again without a cause, which repairs a deletion or a restore.
+const REFRESH: Duration = Duration::from_secs(400);
 
 /// A program that provides a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,8 +154,12 @@ impl Machine {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machines {
     pub(super) all: Vec<Machine>,
-    /// Time at which the faults end.
-    pub(super) quiet_at: Instant,
+    /// Time by which the lists must be right after the last fault.
+    pub(super) converged_at: Instant,
+    /// Time at which all machines are powered off. From `converged_at` until then they must write nothing.
+    pub(super) off_at: Instant,
+    /// Whether instances are deleted and snapshots restored, so that the run must wait for the agents' refresh.
+    pub(super) awaits_refresh: bool,
     /// Whether servers only die and come back. Otherwise faults can keep a running agent's heartbeats from the leader.
     pub(super) only_loses_servers: bool,
     /// Whether the clients connect through a relay.
@@ -164,9 +168,12 @@ pub(super) struct Machines {
 
 impl Machines {
     pub(super) fn new(options: &Options) -> Machines {
+        let wait = if options.restores { REFRESH } else { RECOVERY };
         Machines {
             all: (0..options.agents).map(|nth| Machine::new(options, nth)).collect(),
-            quiet_at: options.quiet_at(),
+            converged_at: options.quiet_at() + wait,
+            off_at: options.quiet_at() + 2 * wait,
+            awaits_refresh: options.restores,
             only_loses_servers: options.only_loses_servers(),
             is_relayed: options.relays > 0,
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::sim::agents::{CONVERGENCE, FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, SILENCE, STEADY_PORT};
+use crate::sim::agents::{FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, STEADY_PORT};
 use crate::sim::clients::services::{Listed, ServiceReply, ServiceRequest};
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::sim::oracle::{Oracle, Step, listed};
@@ -167,10 +167,7 @@ fn streams(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
             has_events && begun < version.at && version.at + SLACK < ended
         };
         let due = versions.iter().rfind(is_due).map(|version| version.step.index);
-        if stream.whole
-            && ended > machines.quiet_at + CONVERGENCE
-            && stream.documents.last().map(|last| last.index) < due
-        {
+        if stream.whole && ended > machines.converged_at && stream.documents.last().map(|last| last.index) < due {
             return Err(format!("the stream of services never brought the events of index {due:?}"));
         }
     }
@@ -178,10 +175,10 @@ fn streams(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
 }
 
 /// Checks that the instance which nothing disturbs stays listed, through restarts and reloads of its relay and the loss
-/// of servers. Other faults may mark its node down, but never remove it or fail its check.
+/// of servers. Other faults may mark its node down, but do not remove it or fail its check.
 fn steady_instances(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let Some((_, id)) = machines(case).next() else { return Ok(()) };
-    let end = case.history.machines.quiet_at + CONVERGENCE + SILENCE;
+    let end = case.history.machines.off_at;
     let mut was_listed = false;
     for version in versions.iter().take_while(|version| version.at < end) {
         let is_listed = version.lists(id, STEADY_PORT);
@@ -195,6 +192,8 @@ fn steady_instances(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), Str
         if was_listed && !is_listed && case.history.machines.only_loses_servers {
             return Err(format!("the loss of servers changed a list at index {index}, t={at}"));
         }
+        // An agent that restarts while its node is down reports its checks as failing until they have passed.
+        was_listed = is_listed;
     }
     Ok(())
 }
@@ -224,7 +223,7 @@ fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
 
 /// Checks that exactly the healthy instances are listed after the faults have ended, and none once all machines are off.
 fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
-    for time in [case.history.machines.quiet_at + CONVERGENCE, case.end] {
+    for time in [case.history.machines.converged_at, case.end] {
         let Some(version) = at_time(versions, time) else { return Err("the log is empty".to_owned()) };
         let mut expected = BTreeSet::new();
         for (machine, id) in machines(case).filter(|(_, id)| !version.drained.contains(*id)) {
@@ -247,13 +246,13 @@ fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> 
 
 /// Checks that the machines write nothing while nothing changes.
 fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
-    let from = case.history.machines.quiet_at + CONVERGENCE;
+    let period = case.history.machines.converged_at..case.history.machines.off_at;
     let writes = |version: &&Version<'_>| {
         let Step { command, touched, .. } = version.step;
         matches!(command, Command::ServicesUpdate(_))
             || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
     };
-    match versions.iter().filter(|version| (from..from + SILENCE).contains(&version.at)).find(writes) {
+    match versions.iter().filter(|version| period.contains(&version.at)).find(writes) {
         Some(Version { step, at, .. }) => Err(format!("written while nothing changed, at t={at}: {:?}", step.command)),
         None => Ok(()),
     }

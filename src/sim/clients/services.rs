@@ -112,7 +112,8 @@ pub enum ServiceRole {
         /// The index last seen.
         seen: u64,
     },
-    /// Drains and purges all machines but the first. Deletes the instance with this ID next.
+    /// Drains and purges all machines but the first. Deletes the instance with this ID next, if the run waits
+    /// long enough for its agent to publish it again.
     Operator(Option<String>),
 }
 
@@ -132,7 +133,7 @@ impl ServiceRole {
             }
             ServiceRole::Operator(target) => target,
         };
-        if let Some(id) = target.take() {
+        if let Some(id) = target.take().filter(|_| ground.history.machines.awaits_refresh) {
             return LaneAction::Ask(Request::Service(ServiceRequest::Delete(id)));
         }
         let machine = 1 + ground.rng.below(ground.options.agents.saturating_sub(1).max(1) as u64) as usize;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::server::io::{Input, NodeInput};
 use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
 use crate::sim::network::Party;
 use crate::sim::world::World;
@@ -22,7 +23,7 @@ pub enum MachineFault {
     ToggleProgram(usize),
     /// A reload adds a program's service, removes it, or changes its tags.
     Reload(usize),
-    /// The relay is killed or stopped, and starts again.
+    /// The relay is killed, stopped or replaced, and starts again.
     Restart,
     /// The machine is powered on or off.
     Power(bool),
@@ -89,6 +90,9 @@ impl World {
             }
             MachineFault::Restart => {
                 self.change(machine, "restarts of agents", |_| {});
+                if !coin && self.ground.rng.chance(1, 2) {
+                    self.feed(site, Input::Node(NodeInput::Replaced));
+                }
                 self.nemesis(site, if coin { Nemesis::Kill } else { Nemesis::Terminate });
             }
             MachineFault::Power(is_on) => {

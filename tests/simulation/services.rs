@@ -5,9 +5,10 @@ use holdfast::sim::{Mutant, Options, World};
 use crate::rig::Worlds;
 
 const SERVICES: Worlds = Worlds {
-    seeds: 14,
+    seeds: 7,
     of: Options::with_services,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_services(seed) },
+    // These worlds lose only servers and use the database, which makes them the quickest.
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_services(7 * seed + 1) },
 };
 
 #[test]

@@ -4,12 +4,13 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const SERVICES: Worlds = Worlds {
-    seeds: 7,
-    of: Options::with_services,
-    // These worlds lose only servers and use the database, which makes them the quickest.
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_services(7 * seed + 1) },
-};
+const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, planted };
+
+/// Returns one of the quickest worlds: it uses the database, and loses its leaders only if the mutant needs that.
+fn planted(seed: u64, fault: Mutant) -> Options {
+    let kind = if fault == Mutant::ServiceNoFailoverTtl { 8 } else { 1 };
+    Options { fault: Some(fault), ..Options::with_services(21 * seed + kind) }
+}
 
 #[test]
 fn all_is_well_in_even_seeds() {
@@ -35,7 +36,7 @@ fn a_seed_replays() {
 fn catch(mutant: Mutant, findings: &[&[&str]]) {
     let mut missing = findings.to_vec();
     for seed in 0..40 {
-        let report = World::new((SERVICES.planted)(seed, mutant)).run();
+        let report = World::new(planted(seed, mutant)).run();
         let is_found = |parts: &[&str]| report.wrongs.iter().any(|wrong| parts.iter().all(|part| wrong.contains(part)));
         missing.retain(|parts| report.faults_done == 0 || !is_found(parts));
         if missing.is_empty() {

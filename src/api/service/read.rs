@@ -23,7 +23,7 @@ use crate::wire::body::service::{
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 
 use super::choose::Choice;
-use super::namespace_or_default;
+use crate::api::var::read::namespace_or_default;
 
 /// An authorized query.
 struct Reader<'a> {

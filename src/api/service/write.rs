@@ -25,7 +25,7 @@ use crate::wire::body::service::{PublishedService, RefusedService, ServiceDelete
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
-use super::namespace_or_default;
+use crate::api::var::read::namespace_or_default;
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };

@@ -34,6 +34,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Time within which a server without a leader refuses a write: the default of `rpc.hold_timeout`, and a margin.
 const HELD_MAX: Duration = Duration::from_secs(6);
 
+/// A server that lacks a leader holds a call for longer than this before it refuses.
+const REFUSED_AT_ONCE: Duration = Duration::from_secs(1);
+
 /// The kind of a call, which determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallKind {
@@ -90,6 +93,8 @@ struct RetryState<'a> {
     leaderless: usize,
     /// Whether the request itself has been sent, and not only the question for a leader.
     was_attempted: bool,
+    /// Time at which the last attempt began.
+    attempted_at: Instant,
     pauses: Backoff<'a>,
 }
 
@@ -107,8 +112,17 @@ impl Core {
     ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
         let pauses = Backoff::new(&self.rng);
-        let mut retry_state =
-            RetryState { core: self, kind, deadline, at, lost: 0, leaderless: 0, was_attempted: false, pauses };
+        let mut retry_state = RetryState {
+            core: self,
+            kind,
+            deadline,
+            at,
+            lost: 0,
+            leaderless: 0,
+            was_attempted: false,
+            attempted_at: Instant::now(),
+            pauses,
+        };
         let mut failed = Failed { error: Error::Deadline { sent: false }, may_be_done: false };
         while let Some(body) = body() {
             let answer = retry_state.check_leader(method).and_then(|()| {
@@ -167,6 +181,7 @@ impl RetryState<'_> {
 
     /// Makes one attempt on one connection.
     fn attempt(&mut self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, (Error, Reached)> {
+        self.attempted_at = Instant::now();
         let fresh = self.lost >= TRIES - 1;
         if fresh {
             add(&self.core.counters.fresh);
@@ -197,8 +212,21 @@ impl RetryState<'_> {
             (Error::Deadline { .. } | Error::System(_), _) => false,
             (Error::Connect { .. }, _) => self.kind == CallKind::Repeatable && self.pauses.wait(self.deadline),
             (_, Class::NotSent | Class::Broken) => self.on_lost(reached),
-            _ => self.on_leaderless(reached),
+            _ => self.on_leaderless(reached) || self.leave_draining_connection(error, reached),
         }
+    }
+
+    /// Prepares one more attempt, on a new connection, if a reused one was refused at once. A server that closes its
+    /// connections, as after a change of its certificate, answers late calls as if it had no leader.
+    fn leave_draining_connection(&mut self, error: &Error, reached: Reached) -> bool {
+        let Some((at, true)) = reached else { return false };
+        let may_be_draining = error.answer() == Some(NO_LEADER) && self.attempted_at.elapsed() < REFUSED_AT_ONCE;
+        // The probe for a leader reports its result as such a refusal, also on a new connection.
+        if !may_be_draining || !self.was_attempted || self.lost >= TRIES - 1 {
+            return false;
+        }
+        (self.at, self.lost) = (at, TRIES - 1);
+        true
     }
 
     fn on_lost(&mut self, reached: Reached) -> bool {

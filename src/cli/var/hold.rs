@@ -154,7 +154,8 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     if args.kill_after > longest {
         let longest = format_duration(Duration::from_millis(u64::try_from(longest.as_millis()).unwrap_or(u64::MAX)));
         return Err(Failure::Usage(format!(
-            "--kill-after is too long for this --ttl and --delay: {longest} at most, or the command could outlive its lock"
+            "--kill-after is too long for this --ttl and --delay: set it to {longest} at most, or the command could \
+             outlive its lock"
         )));
     }
     Ok(())

@@ -165,6 +165,35 @@ fn a_renewed_certificate_is_taken_up() {
 }
 
 #[test]
+fn a_waiter_gets_its_lock_after_the_server_has_reloaded_its_certificate() {
+    let (setup, authority) = (Setup::new(""), Authority::new());
+    let directory = setup.folder().to_owned();
+    let Identity { certificate, key, .. } = authority.issue("cli.global.nomad", 1);
+    fs::write(directory.join("cli.pem"), certificate.pem()).unwrap();
+    fs::write(directory.join("cli-key.pem"), key.serialize_pem()).unwrap();
+    let install = |serial| Files::write(&directory, &authority, &authority.issue("server.global.nomad", serial));
+    let daemon = setup.config(&install(2).table("")).start();
+    let cli = |line: &[&str]| {
+        let mut command = program();
+        command.current_dir(&directory).args(["--address", &daemon.rpc.to_string(), "--ca-file", "ca.pem"]);
+        command.args(["--tls-server-name", "none", "--cert-file", "cli.pem", "--key-file", "cli-key.pem"]).args(line);
+        command
+    };
+    let mut holder = Follow::start(
+        cli(&["var", "lock", "--wait", "40s", "p", "--", "sh", "-c", "echo up; cat"]).stdin(Stdio::piped()),
+    );
+    holder.out.until("up");
+    let mut waiter = Follow::start(&mut cli(&["var", "lock", "--wait", "40s", "p", "true"]));
+    eventually("a waiter", || {
+        (Ran::of(cli(&["var", "lock", "show", "--json", "p"]).output().unwrap()).json()["waiting"] == 1).then_some(())
+    });
+    install(3);
+    Ran::of(cli(&["operator", "reload"]).output().unwrap()).ok();
+    drop(holder.child.stdin.take());
+    assert_eq!((holder.status(), waiter.status()), (Some(0), Some(0)), "{:?}", waiter.err.lines());
+}
+
+#[test]
 fn renewals_move_on_from_a_server_that_has_gone_silent() {
     let setup = Setup::new("locks.min_ttl = \"2s\"");
     let daemon = setup.start().with_keys();

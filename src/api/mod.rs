@@ -296,6 +296,9 @@ pub struct ServerEntry {
     pub lax: Option<String>,
     /// The health conditions that another server last reported; see [`Ctx::conditions`] for this one.
     pub conditions: Vec<HealthCondition>,
+    /// Whether the address is known only from a data directory that may be a copy. It may then lead to the original
+    /// cluster, and is not given to relays and agents.
+    pub may_be_foreign: bool,
 }
 
 impl ServerEntry {
@@ -461,6 +464,8 @@ pub struct ServerInfo {
     pub max_token_ttl: Duration,
     /// The namespace whose policies and quotas apply to Consul's keys.
     pub consul_namespace: String,
+    /// Whether the log is in a database, so that the leader needs no majority of the servers.
+    pub shares_log: bool,
     /// Quotas per namespace and per client address.
     pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.

@@ -6,6 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
+use holdfast::client::{Client, Settings};
+use holdfast::wire::body::status::{ServersRequest, ServersResponse};
+
 use crate::cluster_rig::{Cluster, Shape};
 use crate::rig::eventually;
 
@@ -43,6 +46,24 @@ fn a_server_whose_log_was_deleted_does_not_vote_until_it_has_it_again() {
     cluster.until_ready();
     cluster.until_held(emptied, "kept", 1);
     eventually("the removal of the marker", || (!data.join("lost-entries").exists()).then_some(()));
+}
+
+#[test]
+fn a_copy_at_another_address_does_not_lead_relays_to_the_originals() {
+    let mut cluster = Cluster::three();
+    cluster.put(0, "shared", 1).unwrap();
+    cluster.until_held(2, "shared", 1);
+    assert_eq!(cluster.stop(2), Some(0));
+    let absent = cluster.more();
+    let copy = add_copy(&mut cluster, 2, &[absent]);
+    cluster.run(copy);
+    cluster.until_held(copy, "shared", 1);
+    let client = Client::new(Settings::new(cluster.daemon(copy).rpc.to_string()));
+    let table: ServersResponse = client.call("Holdfast.Servers", &ServersRequest::default()).unwrap();
+    assert_eq!(
+        table.servers.into_iter().map(|server| server.address).collect::<Vec<_>>(),
+        [cluster.address(copy).to_string()]
+    );
 }
 
 #[test]

@@ -126,7 +126,8 @@ pub(super) fn servers_reply(node: &Node, state: &State, ctx: &Ctx) -> NodeUpdate
         datacenter: datacenter.to_owned(),
         ..NodeServerInfo::default()
     };
-    let mut servers: Vec<_> = ctx.servers.iter().map(|server| info(&server.rpc_addr, &server.datacenter)).collect();
+    let own_cluster = ctx.servers.iter().filter(|server| !server.may_be_foreign);
+    let mut servers: Vec<_> = own_cluster.map(|server| info(&server.rpc_addr, &server.datacenter)).collect();
     if servers.is_empty() {
         // An agent takes an empty list for a failure.
         servers.push(info(&ctx.server.rpc_addr, &ctx.server.datacenter));

@@ -80,7 +80,8 @@ pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &
 }
 
 /// Checks that the remaining voters can continue without `peer`. A membership change needs both the old and the new
-/// majority, so one that leaves no live majority would block the cluster until a dead server returns.
+/// majority, so one that leaves no live majority would block the cluster until a dead server returns. With the
+/// log in a database, one live server is enough.
 fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     if !peer.voter {
         return Ok(());
@@ -90,7 +91,7 @@ fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     if left == 0 {
         return Err("it is the only one with a vote, and all there is would be lost".to_owned());
     }
-    if alive < left / 2 + 1 {
+    if alive < if ctx.server.shares_log { 1 } else { left / 2 + 1 } {
         return Err(format!("of the {left} voters that would be left {alive} are alive, too few to agree on anything"));
     }
     Ok(())

@@ -149,6 +149,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Ha
         term: ctx.raft.last_term,
         leader: ctx.leader_rpc_addr.to_string(),
         servers: rows
+            .filter(|server| !server.may_be_foreign)
             .map(|server| ServerRow {
                 id: server.id.clone(),
                 name: server.name.clone(),

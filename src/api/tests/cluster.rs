@@ -133,6 +133,11 @@ fn a_member_is_removed_while_enough_stay() {
     assert_eq!(remove(&mut world, IDS[2]), gone(IDS[2]));
     let text = remove(&mut world, IDS[1]).error().to_owned();
     assert!(text.starts_with("RPC Error:: 400,server ") && text.contains("of the 2 voters"), "{text}");
+    // A leader with its log in a database needs no majority.
+    let with_raft = Arc::clone(&world.ctx.server);
+    world.ctx.server = Arc::new(ServerInfo { shares_log: true, ..ServerInfo::clone(&with_raft) });
+    assert_eq!(remove(&mut world, IDS[1]), gone(IDS[1]));
+    world.ctx.server = with_raft;
     // One without a vote may go at any time.
     change(&mut world, 1, |second| second.voter = false);
     assert_eq!(remove(&mut world, IDS[1]), gone(IDS[1]));

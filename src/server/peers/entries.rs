@@ -112,6 +112,7 @@ impl Peers {
             disk: cx.space.own,
             lax: None,
             conditions: Vec::new(),
+            may_be_foreign: false,
         }
     }
 
@@ -149,6 +150,7 @@ impl Peers {
             disk: peer.beat.disk,
             lax: None,
             conditions: HealthCondition::bounded(&conditions.cloned().collect::<Vec<_>>()),
+            may_be_foreign: false,
         }
     }
 
@@ -164,6 +166,7 @@ impl Peers {
             http_addr: record.http_addr.clone(),
             build: split_build(&record.build).0.to_owned(),
             status: ServerStatus::Failed,
+            may_be_foreign: self.machine.ignores_former_peers,
             ..ServerEntry::default()
         }
     }

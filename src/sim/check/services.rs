@@ -17,7 +17,7 @@ use crate::wire::entry::Command;
 
 use super::{Case, SLACK};
 
-/// Time for which a machine must have been undisturbed before its agent is expected to report at once.
+/// Time for which a machine must have been on and connected before its agent is expected to report at once.
 const SETTLED: Duration = Duration::from_secs(20);
 
 /// The registry after one entry.
@@ -206,10 +206,12 @@ fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     }
     let limit = INTERVAL * FAILURES + PROBE_TIMEOUT + Duration::from_secs(1);
     for (machine, id) in machines(case) {
-        for (before, after) in machine.conditions().zip(machine.conditions().skip(1)) {
+        let periods = || machine.conditions().zip(machine.conditions().skip(1));
+        for after in machine.conditions() {
             let (died, due) = (after.since, after.since + limit);
             let is_alone = machine.conditions().all(|other| other.since <= died || other.since > due);
-            let is_settled = before.since + SETTLED < died && after.is_on && !after.is_cut_off;
+            let mut recent = periods().filter(|(one, next)| one.since <= died && died < next.since + SETTLED);
+            let is_settled = after.is_on && recent.all(|(one, _)| one.is_on && !one.is_cut_off);
             if !(is_alone && is_settled && case.is_steady(died, due)) {
                 continue;
             }
@@ -225,7 +227,7 @@ fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that exactly the healthy instances are listed after the faults have ended, and none once all machines are off.
+/// Checks that exactly the healthy instances are listed after the faults, and none once all machines are off.
 fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     for time in [case.history.machines.converged_at, case.end] {
         let Some(version) = at_time(versions, time) else { return Err("the log is empty".to_owned()) };

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use holdfast::client::{Client, Settings};
-use holdfast::wire::body::status::{ServersRequest, ServersResponse};
+use holdfast::wire::body::query::GenericRequest;
+use holdfast::wire::body::status::{ServerMembersResponse, ServersRequest, ServersResponse};
 
 use crate::cluster_rig::{Cluster, Shape};
 use crate::rig::eventually;
@@ -51,14 +52,20 @@ fn a_server_whose_log_was_deleted_does_not_vote_until_it_has_it_again() {
 #[test]
 fn a_copy_at_another_address_does_not_lead_relays_to_the_originals() {
     let mut cluster = Cluster::three();
-    cluster.put(0, "shared", 1).unwrap();
-    cluster.until_held(2, "shared", 1);
+    // The commit index reaches the disk with later entries.
+    for number in 1..=3 {
+        cluster.put(0, "shared", number).unwrap();
+        cluster.until_held(2, "shared", number);
+    }
     assert_eq!(cluster.stop(2), Some(0));
     let absent = cluster.more();
     let copy = add_copy(&mut cluster, 2, &[absent]);
     cluster.run(copy);
-    cluster.until_held(copy, "shared", 1);
     let client = Client::new(Settings::new(cluster.daemon(copy).rpc.to_string()));
+    eventually("the records of the originals", || {
+        let known: ServerMembersResponse = client.call("Status.Members", &GenericRequest::default()).unwrap();
+        (known.members.len() == 3).then_some(())
+    });
     let table: ServersResponse = client.call("Holdfast.Servers", &ServersRequest::default()).unwrap();
     assert_eq!(
         table.servers.into_iter().map(|server| server.address).collect::<Vec<_>>(),

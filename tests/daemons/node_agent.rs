@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -259,7 +260,39 @@ fn with_tls_the_relay_needs_the_certificate_of_a_node() {
     eventually("a call to the node", || (get(&server, "", &stats).status == 200).then_some(()));
 }
 
-/// The test plays the other machine, because all processes of one machine have the same boot ID.
+#[test]
+fn a_copy_of_the_state_on_the_same_kernel_is_a_clone() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, DB);
+    let listed = until_listed(&server, "", "db", 1);
+    let [state, copy] = ["state", "copy"].map(|name| server.setup.folder().join(name));
+    assert!(Command::new("cp").arg("-a").args([&state, &copy]).status().unwrap().success());
+    let lines = config(&server, &DB.replace("5432", "5433")).replace(state.to_str().unwrap(), copy.to_str().unwrap());
+    let clone = Setup::new(&lines).start();
+    until_conditions(&clone, &["node_cloned"]);
+    until_conditions(&agent, &["node_cloned"]);
+    assert_eq!(until_listed(&server, "", "db", 1), listed);
+}
+
+#[test]
+fn a_restored_snapshot_is_corrected_at_the_next_heartbeat() {
+    let server = Daemon::start(QUICK_HEARTBEATS);
+    let agent = start_agent(&server, DB);
+    until_listed(&server, "", "db", 1);
+    let file = server.setup.folder().join("snapshot");
+    let file = file.to_str().unwrap();
+    server.holdfast(&["operator", "snapshot", "save", file]).ok();
+    // A new agent repeats its first publications for a while, and these would hide a missing correction.
+    for name in ["one", "two", "three", "four"] {
+        reconfigure(&agent, &server, &DB.replace("db", name));
+        until_listed(&server, "", name, 1);
+        server.holdfast(&["operator", "snapshot", "restore", file]).ok();
+        until_listed(&server, "", name, 1);
+        until_listed(&server, "", "db", 0);
+    }
+}
+
+/// The test plays the other machine, so that it controls the order of the steps.
 #[test]
 fn clones_are_named_and_only_the_holder_publishes() {
     let server = Daemon::start(QUICK_HEARTBEATS);

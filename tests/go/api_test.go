@@ -875,6 +875,11 @@ func nothingThere(c *called, client *api.Client) {
 		return errors.Join(err, err2, err3, err4, err5, err6,
 			expect("things", len(services)+len(plugins)+len(volumes)+len(volumes2)+len(host)+len(policies), 0))
 	})
+	c.ok("Services.Get Services.Delete", func() error {
+		instances, _, err := client.Services().Get("web", nil)
+		_, refusal := client.Services().Delete("web", "web-0", nil)
+		return errors.Join(err, expect("instances", len(instances), 0), refused(refusal, 500, "service registration not found"))
+	})
 	c.ok("Agent.GetSchedulerWorkersInfo Agent.GetSchedulerWorkerConfig", func() error {
 		info, err := client.Agent().GetSchedulerWorkersInfo(nil)
 		if err != nil || len(info.Schedulers) != 0 {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_agent::AgentHeartbeat;
+use crate::wire::body::node_agent::{AgentHeartbeat, AgentHeartbeatReply};
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::class::HEARTBEAT_NOT_RESET;
 use crate::wire::entry::Command;
@@ -104,7 +104,10 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
         reply.heartbeat_ttl = reset_heartbeat(node, &mut effects, ctx)?;
     }
     reply.signed_identity = identity_for(node, sign, state, ctx);
-    Ok(body_with(&reply, effects))
+    Ok(match state.services_revision(&node.id) {
+        0 => body_with(&reply, effects),
+        services_revision => body_with(&AgentHeartbeatReply { services_revision, reply }, effects),
+    })
 }
 
 /// Restarts the node's heartbeat timer, and returns the TTL to send to it in nanoseconds.

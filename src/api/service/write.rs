@@ -124,7 +124,7 @@ impl<'a> Difference<'a> {
             Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
             Ok(_) => "the node's token lacks the permission",
             Err(AuthError::Expired) => "the node's token has expired",
-            Err(_) => "the node's token is unknown",
+            Err(_) => "the node's token is unknown, deleted or expired",
         };
         Err(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted()))
     }

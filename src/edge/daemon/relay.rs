@@ -44,7 +44,8 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     let state_dir = StateDir::open(&node.state_dir, predecessor).map_err(wrong)?;
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
     info!(target: LOG_TARGET, "node agent enabled: id={} services={}", identity.id, node.services.len());
-    relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret));
+    let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
+    relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
     Ok(Some(state_dir))
 }
 

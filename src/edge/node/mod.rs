@@ -10,7 +10,8 @@ pub(in crate::edge) mod state_dir;
 mod stats;
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -59,8 +60,15 @@ impl NodeFiles {
         })
     }
 
+    /// Returns the value of [`NodeSetup::boot_id`]. Containers share the kernel's boot ID, so it is extended by the
+    /// device and the inode of the state directory, which no copy of the directory has.
+    pub(in crate::edge) fn boot_id(&self, state_dir: &Path) -> std::io::Result<String> {
+        let directory = std::fs::metadata(state_dir)?;
+        Ok(format!("{}.{:x}.{:x}", self.facts.boot_id, directory.dev(), directory.ino()))
+    }
+
     /// Returns the setup of the node with this identity.
-    pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token) -> Arc<NodeSetup> {
+    pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
         let NodeFiles { facts, service_token, intro_token, .. } = self.clone();
         Arc::new(NodeSetup {
             id,
@@ -73,7 +81,7 @@ impl NodeFiles {
             cpu_cores: facts.cpu_cores,
             cpu_mhz: facts.cpu_mhz,
             memory_mib: facts.memory_mib,
-            boot_id: facts.boot_id,
+            boot_id,
             service_token,
             intro_token,
             services: config.node.services.clone(),
@@ -164,7 +172,8 @@ mod tests {
 
         fs::write(&token, "first\n").unwrap();
         let mut loaded = read("node.enabled = true").unwrap();
-        let setup = loaded.node.as_ref().unwrap().setup(&loaded.config, "id".into(), Token("secret".into()));
+        let setup =
+            loaded.node.as_ref().unwrap().setup(&loaded.config, "id".into(), Token("secret".into()), "b".into());
         loaded.relay.as_mut().unwrap().as_mut().unwrap().node = Some(setup);
         let mut reloader = Reloader::new(source.clone(), loaded);
 

@@ -250,8 +250,8 @@ impl Reloader {
             in_force.config.node.adopt(&new.config.node);
             in_force.node.clone_from(&new.node);
         }
-        let old = relay.node.as_ref()?;
-        relay.node = Some(in_force.node.as_ref()?.setup(&in_force.config, old.id.clone(), old.secret.clone()));
+        let NodeSetup { id, secret, boot_id, .. } = NodeSetup::clone(relay.node.as_ref()?);
+        relay.node = Some(in_force.node.as_ref()?.setup(&in_force.config, id, secret, boot_id));
         relay.node.clone()
     }
 

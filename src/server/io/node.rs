@@ -32,7 +32,8 @@ pub struct NodeSetup {
     pub cpu_mhz: u64,
     /// Size of the memory, in MiB.
     pub memory_mib: u64,
-    /// Identifies the running kernel. Two machines never share it, even if one is a clone of the other.
+    /// Identifies the running kernel and the state directory. Two machines never share it,
+    /// even if one is a clone of the other.
     pub boot_id: String,
     /// The token of `node.token_file`.
     pub service_token: Option<Token>,

@@ -31,8 +31,6 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const FAILURES: u32 = 2;
 /// Time within which an agent has recovered from a fault.
 const RECOVERY: Duration = Duration::from_secs(90);
-/// Time within which an agent registers and publishes again without a cause, which repairs a deletion or a restore.
-const REFRESH: Duration = Duration::from_secs(400);
 
 /// A program that provides a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,8 +156,8 @@ pub(super) struct Machines {
     pub(super) converged_at: Instant,
     /// Time at which all machines are powered off. From `converged_at` until then they must write nothing.
     pub(super) off_at: Instant,
-    /// Whether instances are deleted and snapshots restored, so that the run must wait for the agents' refresh.
-    pub(super) awaits_refresh: bool,
+    /// Whether instances are deleted and snapshots restored.
+    pub(super) has_restores: bool,
     /// Whether servers only die and come back. Otherwise faults can keep a running agent's heartbeats from the leader.
     pub(super) only_loses_servers: bool,
     /// Whether the clients connect through a relay.
@@ -168,12 +166,11 @@ pub(super) struct Machines {
 
 impl Machines {
     pub(super) fn new(options: &Options) -> Machines {
-        let wait = if options.restores { REFRESH } else { RECOVERY };
         Machines {
             all: (0..options.agents).map(|nth| Machine::new(options, nth)).collect(),
-            converged_at: options.quiet_at() + wait,
-            off_at: options.quiet_at() + 2 * wait,
-            awaits_refresh: options.restores,
+            converged_at: options.quiet_at() + RECOVERY,
+            off_at: options.quiet_at() + 2 * RECOVERY,
+            has_restores: options.restores,
             only_loses_servers: options.only_loses_servers(),
             is_relayed: options.relays > 0,
         }

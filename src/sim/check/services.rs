@@ -200,8 +200,8 @@ fn steady_instances(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), Str
 
 /// Checks that a program that dies leaves the list within its failure threshold plus a second, while all else is well.
 fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
-    // A restore brings back the health of an earlier time, until the next refresh.
-    if case.history.machines.awaits_refresh {
+    // A restore brings back the health of an earlier time, until the next heartbeat.
+    if case.history.machines.has_restores {
         return Ok(());
     }
     let limit = INTERVAL * FAILURES + PROBE_TIMEOUT + Duration::from_secs(1);

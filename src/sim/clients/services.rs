@@ -133,7 +133,7 @@ impl ServiceRole {
             }
             ServiceRole::Operator(target) => target,
         };
-        if let Some(id) = target.take().filter(|_| ground.history.machines.awaits_refresh) {
+        if let Some(id) = target.take().filter(|_| ground.history.machines.has_restores) {
             return LaneAction::Ask(Request::Service(ServiceRequest::Delete(id)));
         }
         let machine = 1 + ground.rng.below(ground.options.agents.saturating_sub(1).max(1) as u64) as usize;

@@ -3,7 +3,7 @@
 
 use crate::wire_structs;
 
-use super::node_call::{NodeRegisterRequest, NodeUpdateStatusRequest};
+use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
 use super::query::QueryOptions;
 use super::service::ServicePublishRequest;
 
@@ -33,6 +33,12 @@ wire_structs! {
     pub struct AgentHeartbeat {
         ..request: NodeUpdateStatusRequest,
         ..agent: AgentFields,
+    }
+    /// Reply of Node.UpdateStatus for a node that has instances.
+    pub struct AgentHeartbeatReply {
+        /// Index of the last change to the node's instances. The agent publishes again if it did not make that change.
+        services_revision: u64 = "HoldfastServicesRevision",
+        ..reply: NodeUpdateResponse,
     }
     /// Arguments of Holdfast.ServicePublish.
     pub struct AgentPublication {

@@ -229,6 +229,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.Relay",
     "Holdfast.RelayMove",
     "Holdfast.Servers",
+    "Holdfast.NodeHolder",
     "Holdfast.ServicePublish",
     "Namespace.GetNamespaces",
     "Node.BatchDeregister",

@@ -10,7 +10,8 @@ use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::io::NodeSetup;
-use crate::wire::body::node_agent::Claimant;
+use crate::wire::body::node_agent::{AgentHeartbeatReply, Claimant};
+use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
 use super::publisher::Publisher;
@@ -158,6 +159,11 @@ impl Agent {
         let Some(facts) = self.host.facts() else { return };
         match lane {
             Lane::Node => {
+                if self.registration.awaits_heartbeat()
+                    && let Some(reply) = result.ok().and_then(|body| AgentHeartbeatReply::from_bytes(body).ok())
+                {
+                    self.publisher.on_revision(reply.services_revision);
+                }
                 if let Some(registered) = self.registration.on_answer(step, facts, result) {
                     self.publisher.publish_now(step.now, registered.is_health_stale);
                 }

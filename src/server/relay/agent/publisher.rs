@@ -44,6 +44,8 @@ pub(super) struct Publisher {
     is_health_stale: bool,
     /// Interval after which a successful publication is repeated.
     repeat_after: Option<Duration>,
+    /// Index of the last known change to the stored instances; 0 if there are none.
+    revision: u64,
     backoff: Backoff,
     /// The error of the last publication.
     error: Option<Refusal>,
@@ -65,6 +67,13 @@ impl Publisher {
     /// Publishes a change of health as soon as the pause or the backoff allows.
     pub(super) fn on_health_changed(&mut self) {
         self.due = Some(self.not_before);
+    }
+
+    /// Publishes again if the stored instances have changed without this agent, as by a restore or a deletion.
+    pub(super) fn on_revision(&mut self, revision: u64) {
+        if std::mem::replace(&mut self.revision, revision) != revision {
+            self.due = Some(self.not_before);
+        }
     }
 
     /// Publishes at once, after a registration or a change of the configuration.
@@ -110,7 +119,10 @@ impl Publisher {
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
         match result.map(ServicePublishResponse::from_bytes) {
-            Ok(Ok(reply)) => self.on_published(step, &sent, &reply.refused),
+            Ok(Ok(reply)) => {
+                self.revision = self.revision.max(reply.meta.index);
+                self.on_published(step, &sent, &reply.refused);
+            }
             Ok(Err(error)) => self.on_error(step, &sent, Refusal { text: error.to_string(), class: Class::Broken }),
             Err(error) => self.on_error(step, &sent, error.clone()),
         }

@@ -106,6 +106,11 @@ impl Registration {
         self.standing == Standing::Holder
     }
 
+    /// Whether the call in flight is a heartbeat.
+    pub(super) fn awaits_heartbeat(&self) -> bool {
+        self.in_flight == Some(Request::Heartbeat)
+    }
+
     /// Returns the time at which to call [`Registration::on_due`].
     pub(super) fn due(&self) -> Option<Instant> {
         let call_at = self.next_call.filter(|_| !self.awaits_publication).map(|(_, at)| at);

@@ -149,7 +149,8 @@ fn a_restart_and_an_upgrade_write_nothing() {
 
     agent.stop();
     let earlier = server.log.count("Holdfast.ServicePublish");
-    let mut agent = agent.setup.start();
+    // The HTTP address is part of the registration.
+    let mut agent = agent.setup.clone().http(&agent.http.to_string()).start();
     until_published(earlier);
     agent.signal(Signal::USR2);
     let line = agent.log.until("the new process is ready, this one ends: successor=");

@@ -90,7 +90,8 @@ pub(super) struct Registration {
     awaits_publication: bool,
     /// Whether this process has ever registered the node.
     has_registered: bool,
-    takeovers: u32,
+    /// Number of times that this process has taken its node back, and the time of the last.
+    takeovers: (u32, Instant),
     backoff: Backoff,
     refusals: Backoff,
     /// The servers' reason for refusing the last registration.
@@ -140,7 +141,7 @@ impl Registration {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE_MIN.saturating_mul(1 << (2 * self.takeovers.min(8))).min(PATIENCE_MAX)
+        PATIENCE_MIN.saturating_mul(1 << (2 * self.takeovers.0.min(8))).min(PATIENCE_MAX)
     }
 
     /// Sends the call that is due.
@@ -238,8 +239,13 @@ impl Registration {
             // The publication may be slow, and another registration would not revive the node.
             self.lapses_at = step.now + REFRESH_MAX;
         }
+        if took_over && self.has_registered {
+            self.takeovers = (self.takeovers.0.saturating_add(1), step.now);
+        } else if step.now.since(self.takeovers.1) > 2 * PATIENCE_MAX {
+            // A rival would have come back by now.
+            self.takeovers.0 = 0;
+        }
         (self.standing, self.has_registered, self.awaits_publication) = (Standing::Holder, true, is_down);
-        self.takeovers = self.takeovers.saturating_add(u32::from(took_over));
         self.refusal = None;
         self.refusals.reset();
         step.actions.push(Action::OpenSession);

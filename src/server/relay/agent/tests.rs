@@ -386,6 +386,31 @@ fn a_rebooted_machine_takes_over_from_a_silent_holder_but_not_during_an_outage()
 }
 
 #[test]
+fn only_a_repeated_loss_of_the_node_delays_its_takeover() {
+    /// Gives the node to a silent holder, as a restore does, and returns the seconds until the agent takes it over.
+    fn lose(rig: &mut Rig) -> u64 {
+        rig.fail(REGISTER, NODE_HELD);
+        rig.fail(HEARTBEAT, NODE_HELD);
+        rig.fail(ASK, "No path to node");
+        rig.calls.clear();
+        let mut waited = 0;
+        while !rig.registrations().iter().any(|sent| sent.agent.takes_over) && waited < 600 {
+            rig.run(seconds(1));
+            waited += 1;
+        }
+        rig.answers.extend([(REGISTER, ttl(seconds(12))), (HEARTBEAT, ttl(seconds(12)))]);
+        rig.run(seconds(30));
+        assert!(rig.agent.is_holder());
+        waited
+    }
+    let mut rig = Rig::new(setup());
+    let [at_boot, first, second] = [(); 3].map(|()| lose(&mut rig));
+    assert!(at_boot < 25 && first < 25 && second >= 40, "{at_boot} {first} {second}");
+    rig.run(seconds(3 * 3600));
+    assert!(lose(&mut rig) < 25);
+}
+
+#[test]
 fn only_a_process_without_a_successor_says_that_it_leaves() {
     for leaves in [false, true] {
         let Rig { agent, mut rng, now, .. } = Rig::settled();

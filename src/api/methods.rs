@@ -213,7 +213,7 @@ methods! {
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.DeleteByID" Light => service::write::delete, "namespace:submit-job, or own pool", NAMESPACED;
+    "ServiceRegistration.DeleteByID" Light => service::write::delete, "namespace:submit-job, or own", NAMESPACED;
     "ServiceRegistration.GetService" Heavy => service::read::get, "namespace:read-job", NAMESPACED;
     "ServiceRegistration.List" Heavy => service::read::list, "namespace:read-job", NAMESPACED;
     "Session.Close" Light => session::close, "own session" (nomad "no such call"), SESSION;

@@ -226,11 +226,11 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let namespace = namespace_or_default(&args.write.namespace);
     let service = args.id.rsplit_once('-').map_or("", |(service, _)| service);
     let name = InstanceName { namespace: namespace.into(), service: service.into(), id: args.id.as_str().into() };
-    let owner = state.instance(&name).and_then(|instance| state.node(&instance.node.id));
-    // A node may delete the instances of its own pool.
-    let own_pool = access.node(state).is_some_and(|node| owner.is_none_or(|owner| owner.node_pool == node.node_pool));
+    let owner = state.instance(&name).map(|instance| &instance.node.id);
+    // Nomad admits every node of the owner's pool, but a node chooses its pool itself.
+    let is_own = access.node(state).is_some_and(|node| owner.is_none_or(|owner| *owner == node.id));
     let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
-    access.require(own_pool || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
+    access.require(is_own || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
     if owner.is_none() {
         return Err(NOT_FOUND.into());
     }

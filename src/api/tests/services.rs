@@ -265,7 +265,7 @@ fn reads_and_events_need_read_job() {
 }
 
 #[test]
-fn deletion_has_the_permissions_of_nomad() {
+fn deletion_needs_a_capability_or_the_secret_of_the_owner() {
     let mut world = World::with_acls().for_services();
     world.register(OTHER, OTHER_SECRET);
     let foreign = with_field(&node_map(NOBODY, ROOT_ACCESSOR, "2.0.5"), "NodePool", &text("gpu"));
@@ -276,7 +276,7 @@ fn deletion_has_the_permissions_of_nomad() {
         (&*deletes, true),
         (&submits, true),
         (SECRET, true),
-        (OTHER_SECRET, true),
+        (OTHER_SECRET, false),
         (&reads, false),
         (ROOT_ACCESSOR, false),
     ] {

@@ -127,8 +127,10 @@ fn services_are_shown_with_their_health_and_follow_their_node() {
     let cart = || run(&server, "service info --namespace * --json cart").json()[0].clone();
     run(&server, "node drain web-03").ok();
     assert_eq!(cart()["status"], "draining");
+    assert!(run(&server, "node list").ok().contains("complete"));
     run(&server, "node drain --disable web-03").ok();
     assert_eq!(cart()["status"], "passing");
+    assert!(!run(&server, "node list").ok().contains("complete"));
     assert_eq!(run(&server, "node status --json web-03").json()["eligibility"], "eligible");
 
     let id = cart()["id"].as_str().unwrap().to_owned();

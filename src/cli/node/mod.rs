@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::cli::args::NodeCommand;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output};
+use crate::wire::body::node::LastDrain;
 use crate::wire::body::node_call::NodeListItem;
 
 /// Runs a `node` subcommand.
@@ -53,12 +54,20 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) ->
             output::or_dash(&node.node_pool),
             output::or_dash(&node.node_class),
             output::or_dash(&node.version),
-            yes_no(node.drain),
+            drain_text(node.drain, &node.scheduling_eligibility, node.last_drain.as_ref()),
             output::or_dash(&node.scheduling_eligibility),
             output::or_dash(&node.status),
         ]);
     }
     Ok(output::table(out, &rows)?)
+}
+
+/// Returns the text of the column Drain. A drain ends at once without allocations, and leaves the node ineligible.
+fn drain_text(is_draining: bool, eligibility: &str, last: Option<&LastDrain>) -> String {
+    match last {
+        Some(last) if !is_draining && eligibility == "ineligible" && last.status == "complete" => last.status.clone(),
+        _ => yes_no(is_draining),
+    }
 }
 
 fn stub_json(node: &NodeListItem) -> Value {

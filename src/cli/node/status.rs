@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use crate::base::time::{self, GO_EPOCH_SECONDS};
 use crate::cli::node::host::{self, HostStats, HostStatsResponse};
 use crate::cli::node::resolve::{Purpose, resolve};
-use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
@@ -77,7 +76,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         ("Since", time::format_rfc3339(node.status_updated_at, 0)),
         ("Last heartbeat", extras.heard.clone().unwrap_or_else(|| "-".to_owned())),
         ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
-        ("Drain", yes_no(!node.drain.is_nil())),
+        ("Drain", super::drain_text(!node.drain.is_nil(), &node.scheduling_eligibility, extras.last_drain.as_ref())),
     ]);
     if let Some(last) = &extras.last_drain {
         pairs.push(("Last drain", format!("{}, {}", output::clean(&last.status), go_time_text(&last.updated_at))));

@@ -65,5 +65,10 @@ fn was_heard(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, befor
     };
     let from = back(operation.invoked, before + skew).unwrap_or(Instant::ZERO);
     let led = life.led.iter().any(|(begin, end)| *begin <= to && end.is_none_or(|end| end >= from));
-    led || life.heard.get(life.heard.partition_point(|at| *at < from)).is_some_and(|at| *at <= to)
+    // A server that lacks a key forwards the read to the leader, which may step down before it answers.
+    let during_call = operation.invoked..=operation.returned;
+    let mut reigns = case.history.lives.iter().flat_map(|life| &life.led);
+    let is_former_leaders =
+        reigns.any(|(begin, end)| *begin <= to && end.is_some_and(|end| during_call.contains(&end)));
+    led || is_former_leaders || life.heard.get(life.heard.partition_point(|at| *at < from)).is_some_and(|at| *at <= to)
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::base::time::{self, GO_EPOCH_SECONDS};
+use crate::base::time::{self, WallTime};
 use crate::cli::node::host::{self, HostStats, HostStatsResponse};
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
-use crate::wire::body::node::{LastDrain, NodeEvent, go_zero_time};
+use crate::wire::body::node::{LastDrain, NodeEvent, go_time_unix_nanos, go_zero_time};
 use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::service::ServiceInstance;
 use crate::wire::msgpack::{Bytes, Msg};
@@ -141,15 +141,8 @@ fn node_json(node: &Node, extras: &Extras) -> Value {
 
 /// Formats a time in Go's binary encoding as UTC, ignoring its zone.
 fn go_time_text(time: &Bytes) -> String {
-    let read = || {
-        let seconds = i64::from_be_bytes(time.0.get(1..9)?.try_into().ok()?);
-        let nanos = u32::from_be_bytes(time.0.get(9..13)?.try_into().ok()?);
-        Some((seconds.checked_sub(GO_EPOCH_SECONDS)?, nanos))
-    };
-    match read() {
-        Some((seconds, nanos)) if *time != go_zero_time() && nanos < 1_000_000_000 => {
-            time::format_rfc3339(seconds, nanos)
-        }
+    match go_time_unix_nanos(&time.0) {
+        Some(nanos) if *time != go_zero_time() => WallTime::from_unix_nanos(nanos).rfc3339(),
         _ => "-".to_owned(),
     }
 }

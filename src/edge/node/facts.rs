@@ -68,7 +68,7 @@ impl Facts {
 /// Reads a file of `/proc`.
 ///
 /// # Errors
-/// It is hidden. The message names it and the remedy.
+/// The file cannot be read. The message names the file and the remedy.
 pub(super) fn read_proc(path: &str) -> Result<String, String> {
     fs::read_to_string(path)
         .map_err(|error| format!("cannot read {path}: {error}; under systemd, restart the unit with ProcSubset=all"))

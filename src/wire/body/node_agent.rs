@@ -7,7 +7,8 @@ use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatus
 use super::query::QueryOptions;
 use super::service::ServicePublishRequest;
 
-/// The node attribute that identifies the running kernel of the machine that holds the node.
+/// The node attribute with the boot ID of the machine that holds the node: that of its running kernel, extended by the
+/// identity of the agent's state directory, because containers share a kernel.
 pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
 /// The node attribute with the version of holdfast's agent.
 pub(crate) const AGENT_VERSION: &str = "holdfast.version";

@@ -5,7 +5,7 @@
 //! rebooted and takes the node over.
 //!
 //! **Invariant:** a process that knows itself to be a clone never takes the node over, not even while the node is down.
-//! It would otherwise attract the traffic of a machine that is only restarting.
+//! The clone would otherwise attract the traffic of a machine that is only restarting.
 
 use std::time::Duration;
 

@@ -42,6 +42,7 @@ use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
 use super::net::connections::Connections;
 use super::net::listener::{Acceptor, ListenSocket};
+use super::net::read_batch::ReadBatch;
 use super::node::NodeWorkers;
 use super::storage::bootstrap_reset::BootstrapReset;
 use super::sys::clock::SystemClock;
@@ -74,8 +75,6 @@ const FIRST_LISTENER_TOKEN: usize = 2;
 const EVENTS_MAX: usize = 1024;
 /// Messages of each channel in a turn.
 const MESSAGES_PER_TURN: usize = 1024;
-/// Bytes read with one call, into a buffer that all connections share.
-const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum interval between checks of certificate expiry, because the wall clock may be set in between.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval between retries when the service manager's socket is full.
@@ -224,7 +223,7 @@ pub struct EventLoop<M> {
     pub(super) stopping: bool,
     pub(super) gauges_at: Option<Instant>,
     pub(super) exit: Option<u8>,
-    pub(super) buffer: Vec<u8>,
+    pub(super) reads: ReadBatch,
 }
 
 impl<M: Machine> EventLoop<M> {
@@ -279,7 +278,7 @@ impl<M: Machine> EventLoop<M> {
             stopping: false,
             gauges_at: None,
             exit: None,
-            buffer: vec![0; READ_BUFFER_BYTES],
+            reads: ReadBatch::default(),
         })
     }
 

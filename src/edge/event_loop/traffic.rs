@@ -11,8 +11,9 @@ use crate::base::time::{Clock, Instant};
 use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
-use super::{EventLoop, READ_BUFFER_BYTES, Timer};
+use super::{EventLoop, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
+use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
 const LOG_TARGET: &str = "holdfast::edge::traffic";
@@ -25,6 +26,9 @@ const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;
 const TAIL_BYTES_MAX: usize = 192 * 1024 * 1024;
 /// Size of the stack buffer into which a closed connection's input is discarded, in bytes.
 const DRAIN_BUFFER_BYTES: usize = 8 * 1024;
+/// Unsent bytes from which a reply is written at once. Many such replies would otherwise wait for the end of the turn,
+/// outgrow the processor's caches, and make the heap grow and shrink in every turn.
+const WRITE_AT_ONCE_BYTES: usize = 8 * 1024;
 
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
@@ -87,24 +91,26 @@ impl<M: Machine> EventLoop<M> {
     /// Reads the sockets scheduled for this turn. Returns whether that completes a pass over all waiting sockets,
     /// apart from those within a handshake.
     pub(super) fn read_sockets(&mut self) -> bool {
-        let mut buffer = mem::take(&mut self.buffer);
+        let mut batch = mem::take(&mut self.reads);
         let completes_pass = self.connections.begin_reads();
         while let Some((conn, share)) = self.connections.next_read() {
             match self.machine.handshake_stage(conn) {
                 Some(stage) => self.connections.queue_handshake(conn, stage),
-                None => self.read_socket(conn, share, &mut buffer),
+                None => self.read_socket(conn, share, &mut batch),
             }
         }
+        self.deliver(&mut batch);
         if !self.connections.handshakes.is_empty() {
             while let Some(conn) = self.connections.next_handshake(self.clock.now()) {
-                self.read_socket(conn, READ_BUFFER_BYTES, &mut buffer);
+                self.read_socket(conn, READ_BUFFER_BYTES, &mut batch);
+                self.deliver(&mut batch);
             }
         }
-        self.buffer = buffer;
+        self.reads = batch;
         completes_pass
     }
 
-    fn read_socket(&mut self, conn: ConnId, share: usize, buffer: &mut [u8]) {
+    fn read_socket(&mut self, conn: ConnId, share: usize, batch: &mut ReadBatch) {
         let mut left = share;
         loop {
             let Some(socket) = self.connections.get_mut(conn) else { return };
@@ -118,15 +124,30 @@ impl<M: Machine> EventLoop<M> {
                 // The others first.
                 return self.connections.queue_rest(conn);
             }
-            match socket.read(buffer) {
+            match socket.read(batch.room()) {
                 ReadStep::Bytes(count) => {
                     left = left.saturating_sub(count);
-                    let bytes = buffer.get(..count).unwrap_or_default();
-                    self.feed(Input::Received { conn, bytes });
+                    batch.add(conn, count);
+                    // The bytes may pause or close the connection, so it is not read again before they are delivered.
+                    if socket.readable || batch.is_full() {
+                        self.deliver(batch);
+                    }
                 }
                 ReadStep::Eof => return self.feed(Input::Eof { conn }),
                 ReadStep::Blocked => return,
                 ReadStep::Failed(error) => return self.fail(conn, &error),
+            }
+        }
+    }
+
+    /// Passes the bytes of a batch to the state machine, except those of connections that have been closed meanwhile.
+    fn deliver(&mut self, batch: &mut ReadBatch) {
+        for (conn, bytes) in batch.drain() {
+            if self.connections.get_mut(conn).is_some_and(|socket| socket.lingering.is_none()) {
+                self.feed(Input::Received { conn, bytes });
+                if self.machine.to_send(conn).len() >= WRITE_AT_ONCE_BYTES {
+                    self.write_socket(conn);
+                }
             }
         }
     }

@@ -4,5 +4,6 @@ pub(super) mod connections;
 mod handshakes;
 pub(crate) mod listener;
 pub(crate) mod own_address;
+pub(super) mod read_batch;
 mod read_order;
 pub(super) mod socket;

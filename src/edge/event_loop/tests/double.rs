@@ -48,6 +48,8 @@ pub(in crate::edge) struct Seen {
     pub(super) handshaking: Vec<ConnId>,
     /// The connection of each `Input::Received` and `None` for each write, while `handshaking` is not empty.
     pub(super) order: Vec<Option<ConnId>>,
+    /// Connections of which the first that sends bytes has the others closed.
+    pub(super) rivals: Vec<ConnId>,
     /// Bytes that the sockets have taken.
     pub(in crate::edge) sent: BTreeMap<ConnId, usize>,
     to_do: VecDeque<ToDo>,
@@ -91,6 +93,14 @@ impl Machine for Double {
                 }
                 if seen.handshaking.contains(&conn) {
                     std::thread::sleep(Duration::from_millis(3));
+                }
+                if seen.rivals.contains(&conn) {
+                    let others = std::mem::take(&mut seen.rivals).into_iter().filter(|other| *other != conn);
+                    self.outputs.extend(others.map(|conn| Output::Close {
+                        conn,
+                        linger: conn.0 % 2 == 0,
+                        abort: false,
+                    }));
                 }
                 if seen.echo {
                     self.send(conn, bytes);

@@ -76,6 +76,22 @@ fn costly_handshakes_take_a_turn_each_after_the_established_connections() {
     assert_eq!(rig.stop(), 0);
 }
 
+#[test]
+fn bytes_that_were_read_ahead_are_dropped_if_their_connection_is_closed_first() {
+    let rig = Rig::start();
+    let (mut first, _) = rig.connect();
+    let (mut clients, ids): (Vec<_>, Vec<_>) = (0..20).map(|_| rig.connect()).unzip();
+    // The loop waits for the lock with the first input, and then finds the others together.
+    let mut seen = rig.seen();
+    seen.rivals = ids.clone();
+    first.write_all(b"first").unwrap();
+    clients.iter_mut().for_each(|client| client.write_all(b"hello").unwrap());
+    drop(seen);
+    rig.wait("two echoes", |seen| seen.sent.len() >= 2);
+    assert_eq!(rig.seen().received.keys().filter(|conn| ids.contains(conn)).count(), 1);
+    assert_eq!(rig.stop(), 0);
+}
+
 // R6.8, R6.9
 #[test]
 fn a_peer_that_never_reads_holds_up_nobody() {

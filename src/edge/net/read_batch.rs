@@ -1,0 +1,72 @@
+//! Holds the bytes of several short reads, so that the state machine handles them in a row.
+//!
+//! A system call displaces much of the state machine from the processor's caches and branch predictors. Requests that
+//! are handled without one between them cost less.
+
+use crate::base::id::ConnId;
+
+/// Bytes read with one call.
+pub(in crate::edge) const READ_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Reads, and their bytes, at which a batch is full.
+const READS_MAX: usize = 64;
+const BYTES_MAX: usize = 32 * 1024;
+
+/// Reads that have not been delivered, in a buffer that all connections share.
+#[derive(Default)]
+pub(in crate::edge) struct ReadBatch {
+    buffer: Vec<u8>,
+    /// The connection of each read, and the end of its bytes in `buffer`.
+    reads: Vec<(ConnId, usize)>,
+}
+
+impl ReadBatch {
+    /// Returns the room for the next read. The batch must not be full.
+    pub(in crate::edge) fn room(&mut self) -> &mut [u8] {
+        let start = self.end();
+        self.buffer.resize(BYTES_MAX + READ_BUFFER_BYTES, 0);
+        &mut self.buffer[start..start + READ_BUFFER_BYTES]
+    }
+
+    /// Records that `count` bytes of a connection were read into the room.
+    pub(in crate::edge) fn add(&mut self, conn: ConnId, count: usize) {
+        self.reads.push((conn, self.end() + count));
+    }
+
+    /// Whether the batch must be drained before the next read.
+    pub(in crate::edge) fn is_full(&self) -> bool {
+        self.reads.len() >= READS_MAX || self.end() >= BYTES_MAX
+    }
+
+    /// Removes the reads, and returns them in order.
+    pub(in crate::edge) fn drain(&mut self) -> impl Iterator<Item = (ConnId, &[u8])> {
+        let (buffer, mut start) = (&self.buffer, 0);
+        self.reads.drain(..).map(move |(conn, end)| (conn, &buffer[std::mem::replace(&mut start, end)..end]))
+    }
+
+    fn end(&self) -> usize {
+        self.reads.last().map_or(0, |(_, end)| *end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_read_comes_back_with_its_connection_and_has_the_whole_room() {
+        let mut batch = ReadBatch::default();
+        for (sizes, is_full) in
+            [(vec![3, 1, 2], false), (vec![1; READS_MAX], true), (vec![BYTES_MAX - 1, READ_BUFFER_BYTES], true)]
+        {
+            let reads: Vec<_> = (0u8..).zip(sizes).map(|(nth, size)| (ConnId(nth.into()), vec![nth; size])).collect();
+            for (conn, bytes) in &reads {
+                assert!(!batch.is_full() && batch.room().len() == READ_BUFFER_BYTES);
+                batch.room()[..bytes.len()].copy_from_slice(bytes);
+                batch.add(*conn, bytes.len());
+            }
+            assert_eq!(batch.is_full(), is_full);
+            assert!(batch.drain().eq(reads.iter().map(|(conn, bytes)| (*conn, &bytes[..]))));
+        }
+    }
+}

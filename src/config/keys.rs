@@ -48,7 +48,7 @@ pub const KEYS: &[Key] = &[
         "data_dir",
         Kind::Path,
         "none; needed unless --dev is given",
-        "The directory of the log, the snapshots and the signing keys",
+        "The directory of the log, the snapshots and the key ring",
     ),
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
@@ -242,7 +242,7 @@ pub const KEYS: &[Key] = &[
     unset(
         "tls.verify_server_hostname",
         Kind::Flag,
-        "what tls.rpc is",
+        "the value of tls.rpc",
         "Whether servers must show a certificate for server.REGION.nomad to one another",
     ),
     key("tls.rpc_upgrade_mode", Kind::Flag, "false", "Whether plain connections are let in beside TLS for a while"),

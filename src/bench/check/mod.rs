@@ -146,10 +146,10 @@ fn add_counts(report: &mut Report, counts: &[(&str, &str, u64)]) {
 fn promises(report: &mut Report, judgement: &Judgement) {
     let counts = [
         ("lost", "acknowledged or seen, and lost", judgement.lost),
-        ("doubled", "doubled", judgement.doubled),
+        ("doubled", "applied twice", judgement.doubled),
         ("stale", "stale reads", judgement.stale),
-        ("refused_there", "refused, and there", judgement.refused_there),
-        ("invented", "there, and written by nobody", judgement.invented),
+        ("refused_there", "refused, but applied", judgement.refused_there),
+        ("invented", "read, but never written", judgement.invented),
         ("indexes_reused", "with an index that did not grow", judgement.indexes_reused),
         ("keys", "variables", judgement.keys),
         ("keys_unordered", "  without an order that fits", judgement.unordered),

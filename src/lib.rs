@@ -87,7 +87,7 @@
 //! `src/server/relay/node_sessions.rs` keeps a yamux session at a server for each node behind the relay.
 //!
 //! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result
-//! into an HTTP response.
+//! into an HTTP response. For speed, the handler of a list of variables writes the JSON itself (`src/wire/json/var.rs`).
 //!
 //! # Adding to the server
 //!

@@ -73,6 +73,11 @@ pub(super) fn arguments<T: Msg>(request: &Request<'_>) -> Result<T, DecodeError>
     T::decode(&mut Decoder::with_base(request.body, request.base).within_own_size())
 }
 
+/// Returns the namespace that a request means.
+pub(super) fn namespace_or_default(namespace: &str) -> &str {
+    if namespace.is_empty() { "default" } else { namespace }
+}
+
 /// An error with an HTTP status in its text, as `structs.NewErrRPCCoded` of Nomad writes it.
 pub(super) fn coded(code: u16, text: impl fmt::Display) -> HandlerError {
     HandlerError::Text(format!("RPC Error:: {code},{text}"))

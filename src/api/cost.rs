@@ -11,9 +11,10 @@ use crate::wire::body::query::{QueryOptions, has_filter};
 use crate::wire::msgpack::{Decoder, Msg};
 use crate::wire::patch::text_at;
 
+use super::answer::namespace_or_default;
 use super::auth::access::rules_bytes;
 use super::outcome::{Finish, Resolved};
-use super::var::read::{ALL_NAMESPACES, namespace_or_default};
+use super::var::read::ALL_NAMESPACES;
 use super::{Method, Weight};
 
 /// Largest request body that is decoded on the event loop, in bytes of JSON or msgpack.

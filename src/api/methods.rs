@@ -4,6 +4,8 @@
 //! A row that is missing from either table, incomplete or out of order fails to compile. Handlers check permissions
 //! themselves; tests hold them, and holdfast-rights(7), to the permission in their row.
 
+use std::sync::LazyLock;
+
 use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
@@ -295,10 +297,25 @@ pub(crate) fn rows() -> Vec<&'static Row> {
     rows
 }
 
+/// Number of [`BUCKETS`].
+const BUCKET_COUNT: usize = 256;
+
+/// The methods by [`bucket_of`] their names. Every call looks one up, and a binary search compares eight names.
+static BUCKETS: LazyLock<Vec<Vec<&Method>>> = LazyLock::new(|| {
+    let mut buckets = vec![Vec::new(); BUCKET_COUNT];
+    METHODS.iter().for_each(|method| buckets[bucket_of(method.name)].push(method));
+    buckets
+});
+
+fn bucket_of(name: &str) -> usize {
+    let [first, last] = [name.bytes().next(), name.bytes().next_back()].map(|byte| usize::from(byte.unwrap_or(0)));
+    (name.len() * 31 + first * 7 + last) % BUCKET_COUNT
+}
+
 /// See [`super::method`].
 pub(super) fn find(name: &str) -> Result<&'static Method, UnknownMethod> {
-    if let Ok(at) = METHODS.binary_search_by(|method| method.name.cmp(name)) {
-        return Ok(&METHODS[at]);
+    if let Some(method) = BUCKETS[bucket_of(name)].iter().find(|method| method.name == name) {
+        return Ok(method);
     }
     let Some((service, _)) = name.rsplit_once('.') else {
         return Err(UnknownMethod(format!("rpc: service/method request ill-formed: {name}")));

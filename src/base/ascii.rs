@@ -18,6 +18,17 @@ fn around(text: &str, at: usize) -> Option<(&str, &str)> {
     Some((text.get(..at)?, text.get(at + 1..)?))
 }
 
+/// Decodes the percent escapes of a part of a URL (RFC 3986 section 2.1). Returns `None` for an invalid escape.
+#[cfg(feature = "server")]
+pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
+    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
+    while let Some(byte) = rest.next() {
+        let mut digit = || char::from(rest.next()?).to_digit(16);
+        bytes.push(if byte == b'%' { u8::try_from(digit()? << 4 | digit()?).ok()? } else { byte });
+    }
+    Some(bytes)
+}
+
 /// Appends a number in decimal digits.
 #[cfg(feature = "server")]
 pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {

@@ -60,6 +60,24 @@ impl Host {
         };
         Some((Host::parse(host)?, port))
     }
+
+    /// Whether [`Host::parse_with_port`] accepts the text. The usual forms take one pass and no allocation.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_valid_with_port(text: &str) -> bool {
+        let (mut rest, mut last) = (text.as_bytes(), b'.');
+        // An IPv4 address is also valid as a name.
+        while let [byte, after @ ..] = rest
+            && (byte.is_ascii_alphanumeric() || *byte == b'-' || (*byte == b'.' && last != b'.'))
+        {
+            (rest, last) = (after, *byte);
+        }
+        let is_usual_port = match rest {
+            [] => true,
+            [b':', port @ ..] => port.iter().all(u8::is_ascii_digit) && (port.len(), port) <= (5, b"65535".as_slice()),
+            _ => false,
+        };
+        (is_usual_port && last != b'.' && text.len() <= MAX_NAME_BYTES) || Host::parse_with_port(text).is_some()
+    }
 }
 
 impl fmt::Display for Host {
@@ -306,6 +324,17 @@ mod tests {
         }
         for text in ["", "null", "a", "a:80", "://a", "http://", "http://a/", "http://a/b", "1a://b", "http://a b"] {
             assert_eq!(Origin::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "server")]
+    fn the_quick_check_of_a_host_agrees_with_the_parser() {
+        let long = "a".repeat(250);
+        let parts = ["", "a", "1", ".", "-", "_", ":", "65535", "65536", "[::1]", "é", " ", &long];
+        for nth in 0..parts.len().pow(4) {
+            let text: String = (0..4).map(|place| parts[nth / parts.len().pow(place) % parts.len()]).collect();
+            assert_eq!(Host::is_valid_with_port(&text), Host::parse_with_port(&text).is_some(), "{text}");
         }
     }
 

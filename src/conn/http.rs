@@ -119,7 +119,9 @@ impl Http {
             if let (Stage::Body(_), Some(deadline)) = (&self.stage, &mut self.deadline) {
                 *deadline = extended(*deadline, layer_cx.now, bytes.len(), layer_cx.limits.http_body_timeout);
             }
-            self.input.extend_from_slice(bytes);
+            if !self.take_whole_head(layer_cx, bytes) {
+                self.input.extend_from_slice(bytes);
+            }
             self.advance(layer_cx);
         }
     }

@@ -61,17 +61,27 @@ fn moved(mut error: DecodeError, base: u64) -> DecodeError {
 /// A head of a message.
 pub(super) trait Head: Sized {
     fn decode(bytes: &[u8]) -> msgpack::Result<Self>;
+    /// Reads a complete head of the usual form from the start of `bytes`, and returns it with its length.
+    fn usual(bytes: &[u8]) -> Option<(Self, usize)>;
 }
 
 impl Head for RequestHead {
     fn decode(bytes: &[u8]) -> msgpack::Result<Self> {
         rpc::decode_request_head(bytes)
     }
+
+    fn usual(bytes: &[u8]) -> Option<(Self, usize)> {
+        rpc::usual_request_head(bytes)
+    }
 }
 
 impl Head for ReplyHead {
     fn decode(bytes: &[u8]) -> msgpack::Result<Self> {
         rpc::decode_reply_head(bytes)
+    }
+
+    fn usual(bytes: &[u8]) -> Option<(Self, usize)> {
+        rpc::usual_reply_head(bytes)
     }
 }
 
@@ -93,6 +103,11 @@ impl<H: Head> MessageScan<H> {
     /// Continues scanning `bytes`, which start at the beginning of the message. Returns the message's length once it is
     /// complete. An invalid head is rejected without waiting for the body.
     pub(super) fn scan(&mut self, bytes: &[u8], max_bytes: usize, base: u64) -> Result<Option<usize>, Malformed> {
+        if self.head.is_none()
+            && let Some(head) = H::usual(bytes).filter(|(_, end)| *end <= max_bytes)
+        {
+            (self.head, self.scanner) = (Some(head), Scanner::default());
+        }
         let head_end = match &self.head {
             Some((_, end)) => *end,
             None => {

@@ -203,7 +203,7 @@ impl<P: Clone> Outbound<P> {
 
     fn send<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket, mut call: Call<P>) {
         let (to, Stage::Waiting(request)) = (Arc::clone(&call.to), &call.stage) else { return };
-        for conn in self.pool.sessions(&to) {
+        for conn in self.pool.sessions_inline(&to) {
             self.outputs.push_back(Output::Count(Id::PoolCheck));
             let reason = match conns.conn(conn) {
                 Some(c) => c.unusable(),

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 
@@ -83,7 +85,13 @@ impl<W> Pool<W> {
 
     /// Connections to an address, in the order in which they are to be tried.
     pub fn sessions(&self, address: &str) -> Vec<ConnId> {
-        self.remotes.get(address).into_iter().flat_map(|place| &place.sessions).map(|session| session.conn).collect()
+        self.sessions_inline(address).into_vec()
+    }
+
+    /// Like [`Pool::sessions`], without an allocation for the usual number.
+    pub(super) fn sessions_inline(&self, address: &str) -> SmallVec<[ConnId; 4]> {
+        let sessions = self.remotes.get(address).map_or([].as_slice(), |place| &place.sessions);
+        sessions.iter().map(|session| session.conn).collect()
     }
 
     /// Returns the connections to an address that were ready at or before `time`.

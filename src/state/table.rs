@@ -125,6 +125,11 @@ impl<T> Table<T> {
         self.rows.range(from).map(|(_, row)| row)
     }
 
+    /// Returns the rows whose keys have this prefix, in key order, starting at the first key at or after `from`.
+    pub(super) fn rows_under<'a>(&'a self, prefix: &str, from: &str) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
+        self.rows.under(prefix, from)
+    }
+
     /// Returns whether more than `most` keys have this prefix. Reads no row.
     pub(super) fn has_more_under(&self, prefix: &str, most: usize) -> bool {
         self.rows.range(prefix).nth(most).is_some_and(|(key, _)| key.starts_with(prefix))

@@ -4,7 +4,7 @@
 use ring::digest::{Context, SHA256};
 
 use crate::wire::body::query::{CALLER, CallerInfo};
-use crate::wire::msgpack::{Bytes, Decoder, Kind, Msg};
+use crate::wire::msgpack::{Bytes, Decoder, Encoder, Kind, Msg};
 use crate::wire::patch::{Patch, rewrite};
 use crate::wire_structs;
 
@@ -57,7 +57,7 @@ impl CallerNote {
 
     /// Returns `body` with `patch` applied and with this note in place of any other, or `None` if it is malformed.
     pub(crate) fn attach(&self, body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
-        rewrite(body, patch, Some((CALLER, &self.to_bytes())))
+        attach_note(body, patch, &|e| self.encode(e))
     }
 
     /// Returns the IDs of the caller's certificates.
@@ -65,6 +65,11 @@ impl CallerNote {
         let (ids, _) = self.certificates.0.as_chunks();
         ids.get(..CERTIFICATES_MAX).unwrap_or(ids)
     }
+}
+
+/// Like [`CallerNote::attach`], for the note that `write` encodes.
+pub(crate) fn attach_note(body: &[u8], patch: &Patch<'_>, write: &dyn Fn(&mut Encoder)) -> Option<Vec<u8>> {
+    rewrite(body, patch, Some((CALLER, write)))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::mem::MaybeUninit;
 
 use httparse::Status;
 
-use crate::base::ascii::{push_decimal, split_at_byte};
+use crate::base::ascii::split_at_byte;
 
 use self::grammar::{WHITESPACE, is_chunk_extension, is_field_line};
 
@@ -325,11 +325,11 @@ pub(crate) fn begin_reply_head<'a>(
     status: u16,
     headers: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) {
-    out.extend_from_slice(b"HTTP/1.1 ");
-    push_decimal(out, status.into());
-    out.push(b' ');
-    out.extend_from_slice(reason(status).as_bytes());
-    out.extend_from_slice(b"\r\n");
+    if status == 200 {
+        out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
+    } else {
+        out.extend_from_slice(format!("HTTP/1.1 {status} {}\r\n", reason(status)).as_bytes());
+    }
     for (name, value) in headers {
         out.extend_from_slice(name.as_bytes());
         out.extend_from_slice(b": ");

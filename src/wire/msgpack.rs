@@ -16,6 +16,8 @@ mod fast;
 mod messages;
 mod msg;
 mod scan;
+#[cfg(feature = "server")]
+mod sparse;
 
 pub use decode::{Decoder, Kind};
 pub use encode::{Encoder, owned, shared};
@@ -23,6 +25,8 @@ pub use messages::Messages;
 pub(crate) use msg::charge_copy;
 pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
 pub use scan::{MAX_DEPTH, Scan, Scanner};
+#[cfg(feature = "server")]
+pub(crate) use sparse::SparseMap;
 
 /// An error from decoding or scanning msgpack.
 #[derive(Clone, Debug, PartialEq, Eq)]

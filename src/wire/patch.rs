@@ -7,6 +7,9 @@ use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOP};
 use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg};
 
+/// Bytes that are reserved for the fields of a patch.
+const USUAL_PATCH_BYTES: usize = 256;
+
 /// The fields to overwrite. A field that is `None` or false is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Patch<'a> {
@@ -113,8 +116,11 @@ pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
     rewrite(body, patch, None)
 }
 
-/// Like [`patched`], and also sets one more field, given by its name and its encoded value.
-pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])>) -> Option<Vec<u8>> {
+/// The name of a field, and a function that writes its value.
+type Field<'a> = (&'a str, &'a dyn Fn(&mut Encoder));
+
+/// Like [`patched`], and also sets one more field.
+pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<Field<'_>>) -> Option<Vec<u8>> {
     let mut d = Decoder::new(body);
     let len = match body.first() {
         None => 0,
@@ -124,11 +130,13 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])
             _ => return None,
         },
     };
-    let mut fields = Encoder { out: Vec::with_capacity(256) };
-    let mut count = patch.write(&mut fields);
-    if let Some((name, value)) = more {
-        fields.str(name);
-        fields.raw(value);
+    let mut whole = Encoder { out: Vec::with_capacity(USUAL_PATCH_BYTES + body.len()) };
+    // The map's header is known last. Most take one byte.
+    whole.out.push(0);
+    let mut count = patch.write(&mut whole);
+    if let Some((name, write)) = more {
+        whole.str(name);
+        write(&mut whole);
         count += 1;
     }
     let is_replaced = |key: &[u8]| patch.names(key) || more.is_some_and(|(name, _)| name.as_bytes() == key);
@@ -149,9 +157,12 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])
         }
     }
     kept.push(body.get(from..d.position())?);
-    let mut whole = Encoder { out: Vec::with_capacity(fields.out.len() + body.len() + 5) };
+    let end = whole.out.len();
     whole.map(count);
-    whole.raw(&fields.out);
+    whole.out[0] = whole.out.remove(end);
+    let more_header_bytes = whole.out.len() - end;
+    whole.out[1..].rotate_right(more_header_bytes);
+    whole.out.reserve_exact(body.len());
     kept.into_iter().for_each(|run| whole.raw(run));
     Some(whole.out)
 }

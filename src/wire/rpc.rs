@@ -30,6 +30,10 @@ wire_structs! {
 /// The body of a reply that carries an error: an empty map.
 pub const EMPTY_BODY: &[u8] = &[0x80];
 
+/// The encoded name of the last field of a header.
+#[cfg(feature = "server")]
+const SERVICE_METHOD: &[u8; 14] = b"\xadServiceMethod";
+
 /// Decodes a request header that fills `bytes`. In array form the order is ServiceMethod, Seq: the declaration order of
 /// Go's `rpc.Request`, which differs from the sorted order that is written.
 ///
@@ -60,6 +64,27 @@ pub fn decode_reply_head(bytes: &[u8]) -> Result<ReplyHead> {
         }
         Ok(())
     })
+}
+
+/// Reads a request header from the start of `bytes` if it is complete and has the form that Go peers write. Returns it
+/// with its length. That is several times faster than finding its end and then decoding it.
+#[cfg(feature = "server")]
+pub(crate) fn usual_request_head(bytes: &[u8]) -> Option<(RequestHead, usize)> {
+    let mut d = Decoder::new(bytes);
+    let (seq, method) =
+        d.fast(|head| Some((head.after(b"\x82\xa3Seq")?.u64()?, head.after(SERVICE_METHOD)?.bytes()?)))?;
+    Some((RequestHead { seq, service_method: str::from_utf8(method).ok()?.to_owned() }, d.position()))
+}
+
+/// Like [`usual_request_head`], for the header of a reply without an error. The method's name is left empty.
+#[cfg(feature = "server")]
+pub(crate) fn usual_reply_head(bytes: &[u8]) -> Option<(ReplyHead, usize)> {
+    let mut d = Decoder::new(bytes);
+    let seq = d.fast(|head| {
+        let seq = head.after(b"\x83\xa5Error\xa0\xa3Seq")?.u64()?;
+        head.after(SERVICE_METHOD)?.bytes()?.is_ascii().then_some(seq)
+    })?;
+    Some((ReplyHead { seq, ..ReplyHead::default() }, d.position()))
 }
 
 /// Appends a request header.
@@ -123,6 +148,29 @@ mod tests {
 
     fn request(seq: u64, service_method: &str) -> RequestHead {
         RequestHead { seq, service_method: service_method.to_owned() }
+    }
+
+    #[test]
+    fn usual_heads_agree_with_the_decoder_whichever_byte_changes() {
+        let (mut call, mut reply) = (Encoder::new(), Encoder::new());
+        encode_request_head(&mut call, 300, "A.B");
+        encode_reply_head(&mut reply, "", 1 << 40, "A.B");
+        assert_eq!(usual_request_head(&call.out), Some((request(300, "A.B"), call.out.len())));
+        assert_eq!(usual_reply_head(&reply.out).map(|(head, len)| (head.seq, len)), Some((1 << 40, reply.out.len())));
+        for whole in [call.out, reply.out] {
+            for (at, byte) in (0..whole.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let changed = [&whole[..at], &[byte], &whole[at + 1..]].concat();
+                for bytes in [&changed[..], &changed[..=at]] {
+                    if let Some((head, len)) = usual_request_head(bytes) {
+                        assert_eq!(decode_request_head(&bytes[..len]), Ok(head));
+                    }
+                    if let Some((head, len)) = usual_reply_head(bytes) {
+                        let full = decode_reply_head(&bytes[..len]).unwrap();
+                        assert_eq!(ReplyHead { service_method: String::new(), ..full }, head);
+                    }
+                }
+            }
+        }
     }
 
     // R1.45, R1.105: what a Go peer takes for a head.

@@ -263,8 +263,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
             other => (other, None),
         };
         let (start, mut count, quiet) = (self.e.out.len(), 0, self.quiet);
-        while let Some(key) = map.next_key::<String>()? {
-            self.e.str(&key);
+        while map.next_key_seed(Seed { shape: Shape::Text, guard: None, quiet, depth, e: self.e })?.is_some() {
             map.next_value_seed(Seed { shape: each, guard, quiet, depth, e: self.e })?;
             count += 1;
         }

@@ -2,6 +2,7 @@
 //!
 //! To add a path, add a row in `routes`. Source: Nomad `command/agent/http.go`.
 
+mod arguments;
 mod body;
 mod consul;
 mod origin_policy;
@@ -327,13 +328,10 @@ pub fn accepts_gzip(request: &HttpRequest) -> bool {
         })
 }
 
-/// Returns 1 or 2, from a hash of the request and its sender, so that clients do not all retry at once (R8.7). The hash
-/// is FNV-1a and excludes the token.
+/// Returns 1 or 2, from the parity of the request and its sender, so that clients do not all retry at once (R8.7). The
+/// token is not part of it.
 fn retry_after_seconds(request: &HttpRequest) -> u8 {
-    let parts = [&request.path, &request.query].into_iter().map(String::as_bytes);
-    let headers = request.headers.iter().filter(|(name, _)| matches!(name.as_str(), "host" | "user-agent"));
-    let bytes = parts.chain(headers.map(|(_, value)| value.as_bytes())).flatten();
-    let hash =
-        bytes.fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
-    if (hash >> 32) % 2 == 0 { 1 } else { 2 }
+    let fold = |text: &str| text.bytes().fold(0, |all, byte| all ^ byte);
+    let sender = request.header("host").map_or(0, fold) ^ request.header("user-agent").map_or(0, fold);
+    if (fold(&request.path) ^ fold(&request.query) ^ sender).count_ones().is_multiple_of(2) { 1 } else { 2 }
 }

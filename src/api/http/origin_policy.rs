@@ -35,7 +35,12 @@ impl OriginPolicy {
             return Ok(origin.is_some());
         }
         // HTTP/1.0 may leave it out, and no browser speaks that.
-        let called = request.header("host").and_then(Host::parse_with_port);
+        let host = request.header("host");
+        let is_usual = |host: &str| host.starts_with("127.0.0.1:") || host.starts_with("localhost:");
+        if origin.is_none() && (!is_loopback || host.is_some_and(is_usual)) {
+            return Ok(false);
+        }
+        let called = host.and_then(Host::parse_with_port);
         if let Some((host, _)) = &called
             && is_loopback
             && !self.is_own_name(host)

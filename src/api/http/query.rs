@@ -5,11 +5,12 @@
 
 use std::borrow::Cow;
 
-use crate::base::ascii::split_at_byte;
+use crate::base::ascii::{percent_decoded, split_at_byte};
 use crate::base::time::parse_duration;
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::WriteRequest;
 use crate::wire::http::HttpRequest;
 
+use super::arguments::ReadOptions;
 use super::reply::{Refusal, refusal};
 
 /// Maximum number of parameters in a request.
@@ -110,15 +111,15 @@ impl<'a> Query<'a> {
         self.get(name).map(read).transpose()
     }
 
-    /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is in the wrong
-    /// letter case, or is not supported on this path.
+    /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is spelled with
+    /// other letter case or punctuation, or is not supported on this path.
     pub(super) fn check_write(&self, path: &str) -> Result<(), Refusal> {
         if self.0.is_empty() {
             return Ok(());
         }
         let wrong = |text: String| Err(refusal(400, &text));
         for (held, _) in &self.0 {
-            let meant = WRITE_PARAMETERS.iter().find(|name| name.eq_ignore_ascii_case(held));
+            let meant = WRITE_PARAMETERS.iter().find(|name| letters(name).eq(letters(held)));
             if let Some(meant) = meant.filter(|meant| **meant != *held) {
                 return wrong(format!("{held} is not known: write {meant}"));
             }
@@ -150,7 +151,11 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the query options for a read.
-    pub(super) fn read_options(&self, request: &HttpRequest, own_region: &str) -> Result<QueryOptions, Refusal> {
+    pub(super) fn read_options<'r>(
+        &'r self,
+        request: &'r HttpRequest,
+        own_region: &'r str,
+    ) -> Result<ReadOptions<'r>, Refusal> {
         let mut options = self.non_blocking_options(request, own_region)?;
         options.max_query_time = self.wait()?;
         if let Some(text) = self.non_empty("index") {
@@ -161,11 +166,11 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the query options for a read that never blocks; `index` and `wait` are ignored.
-    pub(super) fn non_blocking_options(
-        &self,
-        request: &HttpRequest,
-        own_region: &str,
-    ) -> Result<QueryOptions, Refusal> {
+    pub(super) fn non_blocking_options<'r>(
+        &'r self,
+        request: &'r HttpRequest,
+        own_region: &'r str,
+    ) -> Result<ReadOptions<'r>, Refusal> {
         let allow_stale = match self.get("stale") {
             None => false,
             Some("") => true,
@@ -178,17 +183,17 @@ impl<'a> Query<'a> {
                 text.parse().map_err(|_| refusal(400, "Expect a number for `per_page` query string parameter"))?
             }
         };
-        Ok(QueryOptions {
-            region: self.non_empty("region").unwrap_or(own_region).to_owned(),
-            namespace: self.non_empty("namespace").unwrap_or(DEFAULT_NAMESPACE).to_owned(),
+        Ok(ReadOptions {
+            region: self.non_empty("region").unwrap_or(own_region),
+            namespace: self.non_empty("namespace").unwrap_or(DEFAULT_NAMESPACE),
             allow_stale,
-            prefix: self.text("prefix"),
-            auth_token: token(request).to_owned(),
-            filter: self.text("filter"),
+            prefix: self.get("prefix").unwrap_or_default(),
+            auth_token: token(request),
+            filter: self.get("filter").unwrap_or_default(),
             per_page,
-            next_token: self.text("next_token"),
+            next_token: self.get("next_token").unwrap_or_default(),
             reverse: self.get("reverse") == Some("true"),
-            ..QueryOptions::default()
+            ..ReadOptions::default()
         })
     }
 
@@ -202,6 +207,11 @@ impl<'a> Query<'a> {
             forwarded: false,
         }
     }
+}
+
+/// Returns the letters and digits of a parameter's name, in lower case.
+fn letters(name: &str) -> impl Iterator<Item = char> {
+    name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase())
 }
 
 /// The namespace of a request that names none.
@@ -231,18 +241,7 @@ pub(super) fn percent_decode(text: &str, plus: bool) -> Option<Cow<'_, str>> {
     if !text.bytes().any(|byte| byte == b'%' || (plus && byte == b'+')) {
         return Some(Cow::Borrowed(text));
     }
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        match byte {
-            b'+' if plus => bytes.push(b' '),
-            b'%' => {
-                let (hi, lo) = (char::from(rest.next()?).to_digit(16)?, char::from(rest.next()?).to_digit(16)?);
-                bytes.push(u8::try_from(hi << 4 | lo).ok()?);
-            }
-            other => bytes.push(other),
-        }
-    }
+    let bytes = if plus { percent_decoded(&text.replace('+', " ")) } else { percent_decoded(text) }?;
     String::from_utf8(bytes).ok().map(Cow::Owned)
 }
 

@@ -5,6 +5,7 @@
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, WRONG_SESSION_KEY, without_prefixes};
 use crate::wire::http::HttpReply;
+use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::{push_json_string, push_pretty};
 
 /// Content type of errors and other messages for people.
@@ -54,6 +55,13 @@ pub(super) fn json_bytes_reply(status: u16, mut body: Vec<u8>, pretty: bool) -> 
     let mut headers = Vec::with_capacity(USUAL_HEADERS);
     headers.push(("Content-Type", JSON.to_owned()));
     HttpReply { status, headers, body }
+}
+
+impl JsonBuffer {
+    /// Returns a response with this JSON as its body.
+    pub(super) fn into_reply(self, status: u16, pretty: bool) -> HttpReply {
+        json_bytes_reply(status, self.into_bytes(), pretty)
+    }
 }
 
 /// Maps a call's error text to an HTTP response.
@@ -126,19 +134,16 @@ pub(super) fn is_leaderless(text: &str) -> bool {
 }
 
 /// Returns the metadata headers of a read's response.
-pub(super) fn read_headers(meta: &QueryMeta) -> Vec<(&'static str, String)> {
-    let mut headers = vec![
+pub(super) fn read_headers(meta: &QueryMeta) -> impl Iterator<Item = (&'static str, String)> {
+    let always = [
         ("X-Nomad-Index", meta.index.to_string()),
         ("X-Nomad-LastContact", (meta.last_contact.max(0) / 1_000_000).to_string()),
         ("X-Nomad-KnownLeader", meta.known_leader.to_string()),
     ];
-    if !meta.next_token.is_empty() {
-        headers.push(("X-Nomad-NextToken", meta.next_token.clone()));
-    }
-    headers
+    always.into_iter().chain((!meta.next_token.is_empty()).then(|| ("X-Nomad-NextToken", meta.next_token.clone())))
 }
 
 /// Returns the metadata headers of a write's response.
-pub(super) fn write_headers(index: u64) -> Vec<(&'static str, String)> {
-    vec![("X-Nomad-Index", index.to_string())]
+pub(super) fn write_headers(index: u64) -> [(&'static str, String); 1] {
+    [("X-Nomad-Index", index.to_string())]
 }

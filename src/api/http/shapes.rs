@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::var::VariableLock;
+use crate::wire::body::var::{Variable, VariableLock};
 use crate::wire_structs;
 
 use super::body::Fields;
@@ -25,6 +25,7 @@ pub(super) const VARIABLE: Fields = &[
     ("CreateIndex", Unsigned),
     ("ModifyIndex", CHECK_INDEX),
     ("Items", Map(&Text)),
+    ("Fence", Guard(&Unsigned)),
 ];
 
 /// A variable in a transaction. Read-only fields are accepted and ignored, so the result of a read can be sent back.
@@ -174,6 +175,12 @@ pub(super) const SEARCH: Fields = &[("Prefix", Text), ("Context", Text), ("Names
 pub(super) const SESSION: Fields = &[("TTL", Duration), ("Name", Text)];
 
 wire_structs! {
+    /// The body of a write to a variable.
+    pub struct PutBody {
+        /// The fence, where the reply to an earlier write shows it.
+        fence: u64 = "Fence",
+        ..var: Variable,
+    }
     /// Body of a drain.
     pub struct DrainBody {
         /// `nil` ends the drain.

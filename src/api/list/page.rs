@@ -8,6 +8,9 @@ use crate::wire::body::query::QueryOptions;
 use super::filter::Filter;
 use crate::api::answer::{HandlerError, coded};
 
+/// Rows for which a page has room from the start.
+const USUAL_ROWS: usize = 120;
+
 /// Parses the query's filter expression, if it has one.
 pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, HandlerError> {
     match query.filter.trim() {
@@ -45,7 +48,7 @@ pub(in crate::api) fn page<T>(
     mut wanted: impl FnMut(&T) -> Result<bool, HandlerError>,
 ) -> Result<(Vec<T>, Option<T>), HandlerError> {
     let most = page_size(query);
-    let mut page = Vec::new();
+    let mut page = Vec::with_capacity(most.min(USUAL_ROWS));
     for row in rows {
         if !wanted(&row)? {
             continue;

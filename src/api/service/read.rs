@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -23,7 +23,6 @@ use crate::wire::body::service::{
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 
 use super::choose::Choice;
-use crate::api::var::read::namespace_or_default;
 
 /// An authorized query.
 struct Reader<'a> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
+use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
 use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
 use crate::api::node::heartbeat::NODE_NOT_FOUND;
@@ -24,8 +24,6 @@ use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
-
-use crate::api::var::read::namespace_or_default;
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };

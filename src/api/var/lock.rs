@@ -20,10 +20,9 @@ use crate::wire::msgpack::{Encoder, Msg};
 
 use super::check::errors;
 use super::read::{
-    ALL_NAMESPACES, LockView, changes_of, changes_under, namespace_or_default, parse_page_token, push_metadata, reply,
-    sort_key, token_of,
+    ALL_NAMESPACES, LockView, changes_of, changes_under, parse_page_token, push_metadata, reply, sort_key, token_of,
 };
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::auth::node::same_secret;
 use crate::api::list::filter::Filter;

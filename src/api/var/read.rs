@@ -11,12 +11,15 @@ use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::var::{Var, VarLock};
 use crate::state::watch::WatchKey;
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::var::VariablesReadRequest;
-use crate::wire::msgpack::{Encoder, Fields};
+use crate::wire::json::buffer::JsonBuffer;
+use crate::wire::json::var::{LIST_AS_JSON, LockJson, VarJson};
+use crate::wire::msgpack::{Encoder, Fields, shared};
+use crate::wire::patch::has_field;
 
 use super::encryption::NOT_IN_RING;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -35,8 +38,8 @@ pub(super) const NO_ITEMS: &[u8] = b"\x80";
 /// nil, for items that are not shown.
 pub(in crate::api) const NIL: &[u8] = b"\xc0";
 
-/// Approximate size of a variable in a reply, without its names and items, in bytes.
-const VAR_BYTES: usize = 160;
+/// Most rows of a list that is written as JSON. JSON is longer than msgpack, and a longer list must still fit a message.
+const JSON_ROWS_MAX: usize = 10_000;
 
 /// The part of a lock that a reply shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,11 +57,12 @@ impl LockView {
     pub(super) fn of_reads(acl: &Acl) -> LockView {
         if acl.management { LockView::Whole } else { LockView::Hidden }
     }
-}
 
-/// The namespace that a request means.
-pub(in crate::api) fn namespace_or_default(namespace: &str) -> &str {
-    if namespace.is_empty() { "default" } else { namespace }
+    /// Returns a variable's lock if it is visible, and the ID to show for it.
+    fn of(self, var: &Var) -> Option<(&str, &VarLock)> {
+        let lock = var.lock.as_deref().filter(|_| self != LockView::Hidden)?;
+        Some((if self == LockView::Whole { &lock.id } else { "" }, lock))
+    }
 }
 
 /// Variables.Read. A blocking query on a missing variable wakes when the variable is created.
@@ -71,14 +75,14 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let keys = || vec![WatchKey::var(namespace, path)];
     blocking_on_part(request, ctx, &args.query, changes_of(state, (namespace, path), var), keys, |meta| {
         let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
-        let mut e = Encoder { out: Vec::with_capacity(2 * VAR_BYTES + namespace.len() + path.len() + items.len()) };
-        e.raw(b"\x85\xa4Data");
-        match var {
-            Some(var) => push_var(&mut e, var, LockView::of_reads(&access.acl), &items),
-            None => e.nil(),
-        }
-        meta.encode_fields(&mut e);
-        Ok(reply(e))
+        Ok(reply_of(|e| {
+            e.raw(b"\x85\xa4Data");
+            match var {
+                Some(var) => push_var(e, var, LockView::of_reads(&access.acl), &items),
+                None => e.nil(),
+            }
+            meta.encode_fields(e);
+        }))
     })
 }
 
@@ -95,14 +99,43 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
         let (vars, next) = page_of(state, query, namespace, acl, filter.as_ref())?;
         meta.next_token = next;
-        let mut e = Encoder { out: Vec::with_capacity(VAR_BYTES * (vars.len() + 1)) };
-        e.raw(b"\x85\xa4Data");
-        e.array(vars.len());
         let lock = LockView::of_reads(acl);
-        vars.iter().for_each(|var| push_metadata(&mut e, var, lock));
-        meta.encode_fields(&mut e);
-        Ok(reply(e))
+        Ok(reply_of(|e| {
+            e.map(1 + QueryMeta::COUNT);
+            if vars.len() <= JSON_ROWS_MAX && has_field(request.body, LIST_AS_JSON) {
+                e.str(LIST_AS_JSON);
+                JsonBuffer::write_into(e, |out| push_json_list(out, &vars, lock));
+            } else {
+                e.str("Data");
+                e.array(vars.len());
+                vars.iter().for_each(|var| push_metadata(e, var, lock));
+            }
+            meta.encode_fields(e);
+        }))
     })
+}
+
+/// Writes the metadata of variables as the HTTP API shows it.
+fn push_json_list(out: &mut JsonBuffer, vars: &[&Arc<Var>], view: LockView) {
+    out.raw("[");
+    for (nth, var) in vars.iter().enumerate() {
+        if nth > 0 {
+            out.raw(",");
+        }
+        let row = VarJson {
+            namespace: var.namespace.as_bytes(),
+            path: var.path.as_bytes(),
+            lock: view.of(var).map(|(id, lock)| LockJson { id: id.as_bytes(), ttl: lock.ttl, delay: lock.delay }),
+            create_index: var.create_index,
+            create_time: var.create_time,
+            modify_index: var.modify_index,
+            modify_time: var.modify_time,
+            fence: 0,
+            items: None,
+        };
+        row.push(out).expect("only items can be malformed");
+    }
+    out.raw("]");
 }
 
 /// Returns the index of a reply about one variable, and a test of whether the variable has changed after an index.
@@ -139,10 +172,14 @@ fn page_of<'a>(
     filter: Option<&Filter>,
 ) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {
     let token = parse_page_token(&query.next_token);
-    let first = if namespace == ALL_NAMESPACES { ("", "") } else { (namespace, query.prefix.as_str()) };
-    let from = if query.reverse { first } else { first.max(token) };
-    let rows = within(state.vars_from(from.0, from.1), namespace, &query.prefix);
-    let rows = page::in_order(query, rows, move |var| sort_key(var) > token);
+    let from = if query.reverse { ("", "") } else { token };
+    let beyond = move |var: &&Arc<Var>| sort_key(var) > token;
+    let rows = if namespace == ALL_NAMESPACES {
+        let rows = state.vars_from(from.0, from.1).filter(|var| var.path.starts_with(&query.prefix));
+        page::in_order(query, rows, beyond)
+    } else {
+        page::in_order(query, state.vars_under(namespace, &query.prefix, from), beyond)
+    };
     let lock = LockView::of_reads(acl);
     let for_all = match namespace {
         ALL_NAMESPACES => None,
@@ -155,17 +192,6 @@ fn page_of<'a>(
         filter.map_or(Ok(true), |filter| filter.matches_row(&filtered(var, lock)).map_err(page::unreadable))
     })?;
     Ok((vars, next.map_or_else(String::new, |var| token_of(var))))
-}
-
-/// Filters rows by namespace (`*` for any) and path prefix.
-fn within<'a>(
-    rows: impl Iterator<Item = &'a Arc<Var>> + 'a,
-    namespace: &'a str,
-    prefix: &'a str,
-) -> impl Iterator<Item = &'a Arc<Var>> + 'a {
-    let all = namespace == ALL_NAMESPACES;
-    rows.take_while(move |var| all || (&*var.namespace == namespace && var.path.starts_with(prefix)))
-        .filter(move |var| !all || var.path.starts_with(prefix))
 }
 
 /// Returns a variable's sort key in lists.
@@ -220,9 +246,9 @@ fn push_fields(e: &mut Encoder, var: &Var, lock: LockView) {
     e.raw(b"\xa4Path");
     e.str(&var.path);
     e.raw(b"\xa4Lock");
-    match &var.lock {
-        Some(held) if lock != LockView::Hidden => push_lock(e, held, lock),
-        _ => e.nil(),
+    match lock.of(var) {
+        Some((id, held)) => push_lock(e, id, held),
+        None => e.nil(),
     }
     e.raw(b"\xabCreateIndex");
     e.u64(var.create_index);
@@ -234,9 +260,9 @@ fn push_fields(e: &mut Encoder, var: &Var, lock: LockView) {
     e.i64(var.modify_time);
 }
 
-fn push_lock(e: &mut Encoder, lock: &VarLock, view: LockView) {
+fn push_lock(e: &mut Encoder, id: &str, lock: &VarLock) {
     e.raw(b"\x83\xa2ID");
-    e.str(if view == LockView::Whole { &lock.id } else { "" });
+    e.str(id);
     e.raw(b"\xa3TTL");
     e.i64(lock.ttl);
     e.raw(b"\xa9LockDelay");
@@ -256,6 +282,11 @@ pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError
 /// Whether an error says that a key is missing here, which other servers may have.
 pub fn lacks_a_key(error: &str) -> bool {
     error == NO_KEY_RING || error.ends_with(NOT_IN_RING)
+}
+
+/// Returns a reply with the body that `write` encodes.
+fn reply_of(write: impl FnOnce(&mut Encoder)) -> Outcome {
+    Outcome::Reply(Reply { result: ReplyResult::Body(shared(write)), effects: Vec::new() })
 }
 
 /// Wraps an already encoded body in a reply.

@@ -16,8 +16,8 @@ use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::{Encoder, Msg, owned, shared};
 
 use super::check::{MAX_OWNER_BYTES, check, or_default};
-use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, namespace_or_default, open, push_metadata, push_var, reply};
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, coded};
+use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, open, push_metadata, push_var, reply};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, coded, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;

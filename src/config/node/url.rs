@@ -1,5 +1,6 @@
 //! Parses the URL of an HTTP check (RFC 3986 section 3).
 
+use crate::base::ascii::percent_decoded;
 use crate::base::host::Host;
 use crate::config::check::check_text;
 use crate::config::keys::Kind;
@@ -53,14 +54,7 @@ impl CheckUrl {
 }
 
 fn decode_credentials(text: &str) -> Result<Vec<u8>, &'static str> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let decoded = part.split_at_checked(2).and_then(|(digits, rest)| Some((hex::decode(digits).ok()?, rest)));
-        let (byte, rest) = decoded.ok_or("a % in the URL's user or password must be written as %25")?;
-        bytes.extend(byte);
-        bytes.extend(rest.bytes());
-    }
+    let mut bytes = percent_decoded(text).ok_or("a % in the URL's user or password must be written as %25")?;
     if !text.contains(':') {
         bytes.push(b':');
     }

@@ -28,6 +28,20 @@ const HEAD_TOO_LARGE: &str = "request head is too large";
 const MALFORMED: &str = "malformed request";
 
 impl Http {
+    /// Takes `bytes` if they begin with the complete head of the next request, as most do, and buffers only what follows
+    /// the head. Returns false and takes nothing otherwise.
+    pub(super) fn take_whole_head(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) -> bool {
+        let is_at_start = matches!(self.stage, Stage::Idle) && self.input.is_empty() && self.blank_bytes == 0;
+        if !(is_at_start && bytes.first().is_some_and(u8::is_ascii_graphic) && layer_cx.takes_calls()) {
+            return false;
+        }
+        let within_limit = bytes.get(..layer_cx.limits.http_max_head_bytes).unwrap_or(bytes);
+        let Ok(Some((head, len))) = http::parse_request_head(within_limit) else { return false };
+        self.input.extend_from_slice(bytes.get(len..).unwrap_or_default());
+        self.begin_body(layer_cx, head);
+        true
+    }
+
     /// Passes over empty lines before a request (RFC 9112 section 2.2), then looks at its first byte.
     pub(super) fn begin(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         self.is_head = false;
@@ -96,12 +110,6 @@ impl Http {
                 HeadError::TooManyHeaders => (431, "too many header fields"),
             })
         };
-        // Most heads arrive whole. The steps below would give the same result for them.
-        if searched == 0
-            && let Ok(Some(whole)) = parse(input)
-        {
-            return Ok(Some(whole));
-        }
         if !self.has_request_line
             && let Some(at) = input.iter().skip(searched).position(|byte| *byte == b'\n')
         {
@@ -126,7 +134,7 @@ impl Http {
         if is_repeated || (host.is_none() && head.minor_version > 0) {
             return self.refuse(layer_cx, 400, "a request has one Host header");
         }
-        if host.is_some_and(|host| Host::parse_with_port(host).is_none()) {
+        if host.is_some_and(|host| !Host::is_valid_with_port(host)) {
             return self.refuse(layer_cx, 400, "the Host header is neither a name nor an address");
         }
         let remaining = match head.body_length() {

@@ -16,37 +16,56 @@ use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
-use crate::wire::body::query::CallerInfo;
-use crate::wire::caller::CallerNote;
-use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::caller::attach_note;
+use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 
-/// Builds the note that identifies a caller to another server, with the node's secret if the call is a node's own.
-pub(super) fn note_of(settings: &Settings, caller: &Caller, node: Option<&ProvenNode>) -> CallerNote {
-    let (relay, relay_peer) = match &caller.provenance.relay {
-        _ if settings.is_relay() => (settings.name.clone(), String::new()),
-        Some(relay) => (relay.name.clone(), address_text(relay.peer)),
-        None => Default::default(),
-    };
-    let info = CallerInfo {
-        peer: address_text(caller.peer),
-        names: caller.tls_names.as_ref().map(|names| names.to_vec()),
-        node_secret_id: node.map_or_else(String::new, |node| node.secret_id.to_string()),
-        resumes: false,
-    };
-    let certificates = Bytes(caller.provenance.certificates.as_deref().unwrap_or_default().concat());
-    CallerNote { relay, relay_peer, certificates, info }
+/// The facts that identify a caller to another server, which reads them as a
+/// [`CallerNote`](crate::wire::caller::CallerNote).
+pub(super) struct Note<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) caller: &'a Caller,
+    /// The node whose own call this is.
+    pub(super) node: Option<&'a ProvenNode>,
+    /// Whether this server resumes the stream at another server when it ends.
+    pub(super) resumes: bool,
 }
 
-/// Formats an address as `Display` does, which takes a tenth of the time to forward a call.
-fn address_text(address: SocketAddr) -> String {
-    let SocketAddr::V4(v4) = address else { return address.to_string() };
-    let mut text = Vec::with_capacity("255.255.255.255:65535".len());
-    for (octet, separator) in v4.ip().octets().into_iter().zip(*b"...:") {
-        push_decimal(&mut text, octet.into());
-        text.push(separator);
+impl Note<'_> {
+    /// Returns `body` with `patch` applied and with this note in place of any other, or `None` if it is malformed.
+    pub(super) fn attach(&self, body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
+        attach_note(body, patch, &|e| SparseMap::write(e, |map| self.add_to(map)))
     }
-    push_decimal(&mut text, v4.port().into());
-    String::from_utf8(text).unwrap_or_default()
+
+    fn add_to(&self, map: &mut SparseMap<'_>) {
+        let Note { settings, caller, node, resumes } = *self;
+        if settings.is_relay() {
+            map.text("Relay", &settings.name);
+        } else if let Some(relay) = &caller.provenance.relay {
+            push_address(map.text("Relay", &relay.name).field("RelayPeer"), relay.peer);
+        }
+        push_address(map.field("Peer"), caller.peer);
+        if let Some(names) = &caller.tls_names {
+            let e = map.field("Names");
+            e.array(names.len());
+            names.iter().for_each(|name| e.str(name));
+        }
+        map.text("Certificates", caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
+        map.text("NodeSecretID", node.map_or("", |node| &node.secret_id)).flag("Resumes", resumes);
+    }
+}
+
+/// Writes an address as `Display` does, which takes a tenth of the time to forward a call.
+fn push_address(e: &mut Encoder, address: SocketAddr) {
+    let SocketAddr::V4(v4) = address else { return e.str(&address.to_string()) };
+    // The text has at most 21 bytes, so its length fits the header of the empty string.
+    let start = e.out.len();
+    e.str("");
+    for (octet, separator) in v4.ip().octets().into_iter().zip(*b"...:") {
+        push_decimal(&mut e.out, octet.into());
+        e.out.push(separator);
+    }
+    push_decimal(&mut e.out, v4.port().into());
+    e.out[start] |= (e.out.len() - start - 1) as u8;
 }
 
 /// Returns the node that a call acts for: the connection's proven node, if the method is one that nodes call for
@@ -63,7 +82,7 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
 
 /// Returns the token to add to a node's own call that has none, as with agents of the 1.1 series.
 ///
-/// The token is the node's SecretID, which servers understand even if they do not know [`CallerInfo`].
+/// The token is the node's SecretID, which servers understand even if they do not know the [`Note`].
 pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q str> {
     let body = &query.body;
     let names_it = match query.method.name {
@@ -150,7 +169,9 @@ mod tests {
     #[test]
     fn an_address_is_written_as_it_is_parsed() {
         for text in ["0.0.0.0:0", "10.0.100.9:4647", "255.255.255.255:65535", "[fd00::1]:80"] {
-            assert_eq!(address_text(text.parse().unwrap()), text);
+            let mut e = Encoder::new();
+            push_address(&mut e, text.parse().unwrap());
+            assert_eq!(e.out, text.to_owned().to_bytes());
         }
     }
 }

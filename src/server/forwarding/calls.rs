@@ -24,7 +24,7 @@ use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
 
 use super::Forwarding;
 use super::Purpose;
-use super::callers::{early_effects, effects_of, for_client, node_of, note_of, token_for};
+use super::callers::{Note, early_effects, effects_of, for_client, node_of, token_for};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
 use super::trust::NOT_A_MAP;
@@ -449,7 +449,7 @@ fn body_for(
         Destination::Any { .. } => (is_own, false),
     };
     let node = node_of(&active.query, &active.fields.region, &settings.region, state);
-    let note = note_of(settings, &active.query.caller, node);
+    let note = Note { settings, caller: &active.query.caller, node, resumes: false };
     let mut patch = Patch {
         forwarded,
         hop,

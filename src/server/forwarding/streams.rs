@@ -29,7 +29,7 @@ use super::Forwarding;
 use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
-use super::callers::note_of;
+use super::callers::Note;
 use super::node_search::SearchResult;
 use super::trust::{DENIED, NOT_A_MAP};
 
@@ -231,8 +231,7 @@ impl Forwarding {
         // A stream that this server may serve itself later is not moved: its client resubscribes.
         let may_serve = in_region && !cx.settings.is_relay() && !cx.leader.is_barred;
         let resumes = method.name == "Event.Stream" && cx.settings.migrates() && !may_serve;
-        let mut note = note_of(cx.settings, &caller, None);
-        note.info.resumes = resumes;
+        let note = Note { settings: cx.settings, caller: &caller, node: None, resumes };
         // A server that a relay has picked must still forward a stream for another region.
         let is_abroad = || route_fields(&body, 0).is_ok_and(|told| !["", &cx.settings.region].contains(&&*told.region));
         let forwarded = !(matches!(toward, StreamDestination::Any(_)) && is_abroad());

@@ -129,14 +129,27 @@ impl<T> Tree<T> {
 
     /// Returns the rows whose keys are at least `from`, in key order.
     pub(super) fn range(&self, from: &str) -> Range<'_, T> {
+        self.range_of_bytes(from.as_bytes())
+    }
+
+    /// Returns the rows whose keys have `prefix` and are at least `from`, in key order. Reads no key on the way.
+    pub(super) fn under<'a>(&'a self, prefix: &str, from: &str) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
+        // No text contains the byte 0xff, so this is above all keys with the prefix and below all later ones.
+        let above: SmallVec<[u8; 64]> = prefix.bytes().chain([0xff]).collect();
+        let end = self.range_of_bytes(&above).next().map_or(std::ptr::null(), |(key, _)| std::ptr::from_ref(key));
+        let rows = self.range_of_bytes(from.max(prefix).as_bytes().min(&above));
+        rows.take_while(move |(key, _)| !std::ptr::eq(*key, end)).map(|(_, row)| row)
+    }
+
+    fn range_of_bytes(&self, from: &[u8]) -> Range<'_, T> {
         let (mut node, mut runs) = (&*self.root, SmallVec::new());
         loop {
-            let count = node.count_through(from.as_bytes());
+            let count = node.count_through(from);
             let (through, after) = node.entries.split_at(count);
             match through.last() {
                 Some((_, Slot::Child(child))) => node = child,
                 last => {
-                    let is_exact = last.is_some_and(|(key, _)| **key == *from);
+                    let is_exact = last.is_some_and(|(key, _)| key.as_bytes() == from);
                     runs.push(node.entries[count - usize::from(is_exact)..].iter());
                     return Range { runs };
                 }
@@ -308,6 +321,18 @@ impl<'a, T> Iterator for Range<'a, T> {
                 Some((_, Slot::Child(child))) => self.runs.push(child.entries.iter()),
                 None => self.runs.truncate(self.runs.len() - 1),
             }
+        }
+    }
+
+    /// Skips the rows of a leaf in one step.
+    fn nth(&mut self, mut skipped: usize) -> Option<Self::Item> {
+        loop {
+            let row = self.next()?;
+            let Some(more) = skipped.checked_sub(1) else { return Some(row) };
+            let leaf = self.runs.last_mut()?;
+            let passed = more.min(leaf.len());
+            *leaf = leaf.as_slice()[passed..].iter();
+            skipped = more - passed;
         }
     }
 }

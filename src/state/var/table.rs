@@ -247,6 +247,16 @@ impl State {
         self.vars.table.rows_from(&key_of(namespace, path))
     }
 
+    /// Returns the variables of a namespace with this path prefix, starting at or after a namespace and path.
+    pub(crate) fn vars_under<'a>(
+        &'a self,
+        namespace: &str,
+        prefix: &str,
+        from: (&str, &str),
+    ) -> impl Iterator<Item = &'a Arc<Var>> + use<'a> {
+        with_key(namespace, prefix, |prefix| self.vars.table.rows_under(prefix, &key_of(from.0, from.1)))
+    }
+
     /// Returns whether more than `most` variables of a namespace have this path prefix.
     pub(crate) fn has_more_vars_under(&self, namespace: &str, prefix: &str, most: usize) -> bool {
         with_key(namespace, prefix, |prefix| self.vars.table.has_more_under(prefix, most))

@@ -215,7 +215,12 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// The value has another type.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool> {
+        if self.consume_byte(Marker::False.to_u8()) { Ok(false) } else { self.any_bool() }
+    }
+
+    fn any_bool(&mut self) -> Result<bool> {
         let (value, size) = self.peek(decode::read_bool, "invalid byte descriptor for decoding bool")?;
         self.pos += size;
         Ok(value)

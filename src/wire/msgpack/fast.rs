@@ -24,7 +24,7 @@ impl<'a> FastReader<'a> {
         self.0.split_off(..len)
     }
 
-    /// Reads a positive fixint or an unsigned integer of up to 32 bits, as indexes are written.
+    /// Reads a positive fixint or an unsigned integer, as indexes are written.
     #[inline]
     pub(crate) fn u64(&mut self) -> Option<u64> {
         match self.take()? {
@@ -32,6 +32,7 @@ impl<'a> FastReader<'a> {
             [0xcc] => self.take().map(|bytes| u8::from_be_bytes(bytes).into()),
             [0xcd] => self.take().map(|bytes| u16::from_be_bytes(bytes).into()),
             [0xce] => self.take().map(|bytes| u32::from_be_bytes(bytes).into()),
+            [0xcf] => self.take().map(u64::from_be_bytes),
             _ => None,
         }
     }

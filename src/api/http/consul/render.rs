@@ -1,7 +1,6 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
 use crate::api::audit;
-use crate::api::http::render::buffer::JsonBuffer;
 use crate::api::http::reply::{coded, empty_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
@@ -9,6 +8,7 @@ use crate::wire::body::kv::{
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, OUTCOME_UNKNOWN, without_prefixes};
 use crate::wire::http::HttpReply;
+use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
 use crate::wire::msgpack::{Msg, Result};
 
@@ -168,7 +168,8 @@ fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
     for (name, value) in texts {
         out.raw("\"").raw(name).raw("\":").text(value.as_bytes()).raw(",");
     }
-    out.raw("\"LockDelay\":").signed(session.lock_delay).raw(",\"NodeChecks\":[],\"ServiceChecks\":null");
+    out.numbers(|out| out.raw("\"LockDelay\":").signed(session.lock_delay));
+    out.raw(",\"NodeChecks\":[],\"ServiceChecks\":null");
     push_indexes(session.create_index, session.create_index, out);
 }
 

@@ -5,7 +5,6 @@
 
 mod acl;
 mod agent;
-pub(super) mod buffer;
 mod nomad;
 mod session;
 mod var;
@@ -271,7 +270,7 @@ fn headers(heads: MetaHeaders, body: &[u8]) -> Result<Vec<(&'static str, String)
         return Ok(Vec::new());
     }
     let ([], meta) = split(body, [])?;
-    Ok(if heads == MetaHeaders::Read { read_headers(&meta) } else { write_headers(meta.index) })
+    Ok(if heads == MetaHeaders::Read { read_headers(&meta).collect() } else { write_headers(meta.index).into() })
 }
 
 fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {

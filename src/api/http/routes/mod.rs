@@ -26,14 +26,18 @@ use crate::base::ascii::split_at_byte;
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
-use crate::wire::msgpack::Msg;
+use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 
 pub(super) use self::nearest::nearest;
+use super::arguments::ReadOptions;
 use super::body::{self, Fields};
 use super::query::Query;
 use super::render::Rendering;
 use super::reply::{INVALID_METHOD, Refusal, refusal};
 use super::{HttpInfo, Plan, RenderOptions, SessionFields, StreamBody, not_served};
+
+/// Bytes that are reserved for the arguments of a call, beside those of the request's body.
+const USUAL_ARGUMENT_BYTES: usize = 256;
 
 /// A route's plan for a request, or the response that refuses it.
 pub(super) type PlanResult = Result<Plan, Refusal>;
@@ -274,12 +278,17 @@ impl RouteRequest<'_> {
 
     /// Returns the query options for a read.
     pub(super) fn read(&self) -> Result<QueryOptions, Refusal> {
+        self.read_options().map(QueryOptions::from)
+    }
+
+    /// Like [`RouteRequest::read`], without copies.
+    pub(super) fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
         self.query.read_options(self.request, &self.facts.region)
     }
 
     /// Returns the query options for a read that never blocks.
     pub(super) fn non_blocking(&self) -> Result<QueryOptions, Refusal> {
-        self.query.non_blocking_options(self.request, &self.facts.region)
+        self.query.non_blocking_options(self.request, &self.facts.region).map(QueryOptions::from)
     }
 
     /// Returns the query options for a read that this server answers itself, whichever region the request names.
@@ -316,9 +325,24 @@ impl RouteRequest<'_> {
 
     /// Plans a call of the named method.
     pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Rendering) -> PlanResult {
+        self.call_with_body(name, arguments.to_bytes(), kind)
+    }
+
+    /// Like [`RouteRequest::call`], with the arguments that `write` adds.
+    pub(super) fn sparse_call(
+        &self,
+        name: &str,
+        kind: Rendering,
+        write: impl FnOnce(&mut SparseMap<'_>),
+    ) -> PlanResult {
+        let mut e = Encoder { out: Vec::with_capacity(USUAL_ARGUMENT_BYTES + self.request.body.len()) };
+        SparseMap::write(&mut e, write);
+        self.call_with_body(name, e.out, kind)
+    }
+
+    fn call_with_body(&self, name: &str, body: Vec<u8>, kind: Rendering) -> PlanResult {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
-        let (body, marks) = (arguments.to_bytes(), SessionFields::default());
-        Ok(Plan::Call { method, body, marks, view: RenderOptions { kind, ..self.view } })
+        Ok(Plan::Call { method, body, marks: SessionFields::default(), view: RenderOptions { kind, ..self.view } })
     }
 
     /// Plans a call of the named streaming method.

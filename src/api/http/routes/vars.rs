@@ -5,13 +5,15 @@
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::var::{
     FencesForgetRequest, LockBreakRequest, LockReadRequest, TxnRequest, Variable, VariableLock, VariablesApplyRequest,
-    VariablesReadRequest, VariablesRenewLockRequest,
+    VariablesRenewLockRequest,
 };
+use crate::wire::json::var::LIST_AS_JSON;
 
 use super::{PlanResult, Route, RouteRequest};
+use crate::api::http::arguments::add_apply;
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
-use crate::api::http::shapes::{self, RenewBody};
+use crate::api::http::shapes::{self, PutBody, RenewBody};
 use crate::api::http::txn::read_body;
 
 /// Below `/v1/vars`.
@@ -22,7 +24,8 @@ pub(super) static VAR: &[Route] = &[Route { pattern: "*", plan: one }, Route { p
 
 fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Variables.List", &GenericRequest { query: ask.read()? }, Rendering::Variables)
+    let options = ask.read_options()?;
+    ask.sparse_call("Variables.List", Rendering::Variables, |map| options.add_to(map.flag(LIST_AS_JSON, true)))
 }
 
 fn one(ask: &RouteRequest<'_>) -> PlanResult {
@@ -32,8 +35,8 @@ fn one(ask: &RouteRequest<'_>) -> PlanResult {
     }
     match ask.method() {
         "GET" => {
-            let arguments = VariablesReadRequest { path: path.to_owned(), query: ask.read()? };
-            ask.call("Variables.Read", &arguments, Rendering::Variable)
+            let options = ask.read_options()?;
+            ask.sparse_call("Variables.Read", Rendering::Variable, |map| options.add_to(map.text("Path", path)))
         }
         "PUT" | "POST" => put(ask, path),
         "DELETE" => delete(ask, path),
@@ -51,7 +54,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     if operation == Some("lock-renew") && operations.next().is_none() {
         return renew(ask, path);
     }
-    let mut var: Variable = ask.body("Variables.Apply", shapes::VARIABLE)?;
+    let PutBody { mut var, fence: body_fence } = ask.body("Variables.Apply", shapes::VARIABLE)?;
     if operations.next().is_some() || (operation == Some("lock-renew")) {
         return Err(refusal(400, "multiple lock operations"));
     }
@@ -74,13 +77,15 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let arguments = VariablesApplyRequest {
         op: op.to_owned(),
         var: Some(var),
-        fence: fence(ask)?,
+        // Clients send a lock's whole reply back for a lock operation, without meaning its fence.
+        fence: fence(ask)?.unwrap_or(if operation.is_none() { body_fence } else { 0 }),
         owner: if acquires { ask.query.text("owner") } else { String::new() },
         wait_time: if acquires { ask.query.wait()?.max(0) } else { 0 },
         keep_items: acquires && ask.query.flag("keep-items"),
         write: ask.write(),
     };
-    ask.call("Variables.Apply", &arguments, Rendering::VariableWritten { lock: operation.is_some() })
+    let kind = Rendering::VariableWritten { lock: operation.is_some() };
+    ask.sparse_call("Variables.Apply", kind, |map| add_apply(&arguments, map))
 }
 
 fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
@@ -109,11 +114,11 @@ fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let arguments = VariablesApplyRequest {
         op: if cas.is_some() { "delete-cas" } else { "delete" }.to_owned(),
         var: Some(var),
-        fence: fence(ask)?,
+        fence: fence(ask)?.unwrap_or(0),
         write: ask.write(),
         ..VariablesApplyRequest::default()
     };
-    ask.call("Variables.Apply", &arguments, Rendering::VariableDeleted)
+    ask.sparse_call("Variables.Apply", Rendering::VariableDeleted, |map| add_apply(&arguments, map))
 }
 
 fn check_index(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
@@ -121,8 +126,8 @@ fn check_index(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
 }
 
 /// Extension: refuse the write below this fence (R8.1).
-fn fence(ask: &RouteRequest<'_>) -> Result<u64, Refusal> {
-    Ok(ask.query.guard("fence", "can not parse fence")?.unwrap_or(0))
+fn fence(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
+    ask.query.guard("fence", "can not parse fence")
 }
 
 /// PUT `/v1/holdfast/txn` (R8.29).

@@ -71,6 +71,27 @@ fn what_says_where_is_written_is_there_once_and_known() {
 }
 
 #[test]
+fn a_parameter_with_other_punctuation_is_refused() {
+    for (query, meant) in
+        [("lock-acquire&keep_items", "keep-items"), ("lock_acquire", "lock-acquire"), ("lockRelease", "lock-release")]
+    {
+        check(&format!("PUT /v1/var/a?{query}"), ITEMS, &format!("write {meant}"));
+    }
+}
+
+#[test]
+fn a_fence_in_the_body_guards_a_write_of_items() {
+    const FENCED: &str = r#"{"Items":{"k":"v"},"Fence":5}"#;
+    check_calls(&[
+        ("PUT /v1/var/a", FENCED, "Variables.Apply", r#"{"Fence":5}"#),
+        ("PUT /v1/var/a?cas=1", FENCED, "Variables.Apply", r#"{"Fence":5}"#),
+        ("PUT /v1/var/a?fence=7", FENCED, "Variables.Apply", r#"{"Fence":7}"#),
+        ("PUT /v1/var/a?lock-acquire", FENCED, "Variables.Apply", r#"{"Fence":0}"#),
+    ]);
+    check("PUT /v1/var/a", r#"{"Items":{"k":"v"},"Fence":"5"}"#, "Fence");
+}
+
+#[test]
 fn a_guard_in_a_body_is_of_its_type_and_there_once() {
     let bad = [r#""5""#, "null", "-1", "5.0", "18446744073709551616", "true", "[5]", "{}"];
     for (line, before, name, after) in [

@@ -82,11 +82,15 @@ fn called(plan: &Plan) -> (&'static str, Value) {
     }
 }
 
-/// Whether every field of `expected` is in `actual`, with the same value.
+fn is_zero(value: &Value) -> bool {
+    value.is_null() || *value == 0 || *value == "" || *value == false
+}
+
+/// Whether every field of `expected` has the same value in `actual`, where a missing field is zero.
 fn holds(expected: &Value, actual: &Value) -> bool {
     match (expected, actual) {
         (Value::Object(expected), Value::Object(actual)) => {
-            expected.iter().all(|(key, value)| actual.get(key).is_some_and(|other| holds(value, other)))
+            expected.iter().all(|(key, value)| actual.get(key).map_or(is_zero(value), |other| holds(value, other)))
         }
         (Value::Array(expected), Value::Array(actual)) => {
             expected.len() == actual.len() && expected.iter().zip(actual).all(|(e, a)| holds(e, a))

@@ -4,10 +4,15 @@ use proptest::prelude::*;
 
 use super::{ID, applied, changed, lock, set, world, write};
 use crate::api::cost::is_small_call;
+use crate::api::http::{HttpInfo, Plan, plan, render};
 use crate::api::tests::*;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::VariablesListResponse;
+use crate::wire::http::HttpRequest;
+use crate::wire::json::var::LIST_AS_JSON;
+use crate::wire::msgpack::Raw;
+use crate::wire::patch::has_field;
 
 pub(in crate::api::tests) fn list(world: &mut World, query: &QueryOptions) -> CallResult {
     world.call_bytes("Variables.List", &query.to_bytes())
@@ -37,6 +42,45 @@ fn only_short_lists_under_few_rules_run_on_the_event_loop() {
     assert!(!is_small(QueryOptions { filter: "Path == x".to_owned(), ..short.clone() }));
     assert!(!is_small(QueryOptions { min_query_index: 2, ..short.clone() }));
     assert!(!is_small(QueryOptions { auth_token: many, ..short }));
+}
+
+#[test]
+fn a_list_in_json_is_the_same_as_one_converted_from_msgpack() {
+    let mut world = world();
+    for (namespace, path) in [("default", "a/1"), ("default", "a/2"), ("default", "b"), ("é\"\n", "a/3")] {
+        set(&mut world, namespace, path);
+    }
+    applied(&mut world, &changed(write("lock-acquire", "a/held"), |var| var.lock = lock(ID)));
+    let narrow = world.token_with(1, r#"namespace "*" { variables { path "a/*" { capabilities = ["list"] } } }"#);
+    let mut bodies = Vec::new();
+    for is_narrow in [false, true] {
+        world.ctx.server = Arc::new(ServerInfo { acl_enabled: is_narrow, ..ServerInfo::clone(&world.ctx.server) });
+        for query in ["", "namespace=*", "prefix=a/&per_page=2&reverse=true", "prefix=none", "prefix=b&pretty"] {
+            let (method, path, query) = ("GET".to_owned(), "/v1/vars".to_owned(), query.to_owned());
+            let headers = vec![("x-nomad-token".to_owned(), narrow.clone())];
+            let request = HttpRequest { method, path, query, headers, ..HttpRequest::default() };
+            let Plan::Call { body, view, .. } = plan(&request, &HttpInfo::default()) else { panic!("no call") };
+            let direct: Raw = world.call_bytes("Variables.List", &body).body();
+            let converted: Raw = list(&mut world, &QueryOptions::from_bytes(&body).unwrap()).body();
+            assert!(has_field(&direct.0, LIST_AS_JSON) && !has_field(&converted.0, LIST_AS_JSON));
+            let [direct, converted] = [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply.0)));
+            assert_eq!(direct, converted, "{}", request.query);
+            bodies.push(String::from_utf8(direct.body).unwrap());
+        }
+    }
+    assert!(bodies[0].contains(ID) && bodies[5].contains("a/held") && !bodies[5].contains("Lock"), "{bodies:?}");
+}
+
+#[test]
+fn a_page_token_leads_to_nothing_outside_the_prefix() {
+    let mut world = world();
+    for (namespace, path) in [("a", "x"), ("default", "a"), ("default", "b/1"), ("default", "c"), ("z", "b/2")] {
+        set(&mut world, namespace, path);
+    }
+    for (token, count) in [("a.x", 1), ("default.a", 1), ("default.b/2", 0), ("default.c", 0), ("z.b/2", 0)] {
+        let query = QueryOptions { prefix: "b/".to_owned(), next_token: token.to_owned(), ..QueryOptions::default() };
+        assert_eq!(paths(&list(&mut world, &query).body()), ["default.b/1"][..count], "{token}");
+    }
 }
 
 #[test]

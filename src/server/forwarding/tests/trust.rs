@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::callers::note_of;
+use super::super::callers::Note;
 use super::super::effective_caller;
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
@@ -34,7 +34,8 @@ fn relay_settings() -> Settings {
 
 /// Returns `body` as a process with these settings forwards it for `caller`.
 fn forwarded(by: &Settings, caller: &Caller, body: &[u8]) -> Vec<u8> {
-    note_of(by, caller, None).attach(body, &Patch { forwarded: true, ..Patch::default() }).unwrap()
+    let note = Note { settings: by, caller, node: None, resumes: false };
+    note.attach(body, &Patch { forwarded: true, ..Patch::default() }).unwrap()
 }
 
 /// Returns the caller that a server takes a request on this connection to be from.

@@ -91,3 +91,23 @@ fn the_tree_and_its_clones_behave_like_a_map() {
         assert_eq!((height, checked_height(&tree.root, 0)), (3, 1), "seed {seed}");
     }
 }
+
+#[test]
+fn rows_under_a_prefix_and_skipped_rows_are_those_of_a_map() {
+    let rng = &mut Rng::from_seed(1);
+    let (mut tree, mut model) = (Tree::default(), Model::new());
+    for step in 0..3_000 {
+        let (key, prefix) = (random_key(rng), random_key(rng));
+        let prefix: String = prefix.chars().take(rng.below(4) as usize).collect();
+        let from = if rng.chance(1, 2) { format!("{prefix}{}", random_key(rng)) } else { random_key(rng) };
+        let expected = model.range(from.clone()..).filter(|(key, _)| key.starts_with(&prefix)).map(|(_, row)| *row);
+        assert!(tree.under(&prefix, &from).map(|row| **row).eq(expected), "{prefix:?} from {from:?}");
+        let (mut found, mut expected) = (tree.range(&from), model.range(from..));
+        for skipped in [rng.below(3), rng.below(300), 0].map(|count| count as usize) {
+            assert_eq!(found.nth(skipped).map(|(_, row)| **row), expected.nth(skipped).map(|(_, row)| *row));
+        }
+        drop(found);
+        tree.insert(key.as_str().into(), Arc::new(step));
+        model.insert(key, step);
+    }
+}

@@ -78,6 +78,10 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
     let second = installed();
     assert!(second != first && ends() < first_end, "the new certificate has 30 days");
 
+    // `step ca renew` keeps the key, so the hook is given the installed one.
+    renew("/usr/local/sbin/holdfast-renew next.pem /etc/holdfast/tls/server-key.pem").ok();
+    assert!(installed() == second);
+
     let refused = renew(&usage.replace("--server", "--server --region west")).failed(1);
     assert!(refused.contains("is not for server.global.nomad"), "{refused}");
     assert!(installed() == second, "the files that work are back for the next start");

@@ -267,6 +267,7 @@ impl<M: Send + 'static> Supervisor<M> {
     }
 
     fn on_signal(&mut self, signal: Signal) {
+        signals::note_delivered(signal);
         self.events.push_back(Ok(Event::Signal(signal)));
         if self.run.is_some() {
             self.handle(Input::Signal(signal));
@@ -309,6 +310,9 @@ impl<M: Send + 'static> Supervisor<M> {
             Action::ContinuePipeline => {
                 let _ = kill_current_process_group(Signal::CONT);
             }
+            // A shell kills a stopped job with TERM and CONT. The command may stop again before TERM is forwarded, which
+            // would then never happen. Forwarding it continues the command.
+            Action::Suspend(_) if signals::is_end_pending() => {}
             Action::Suspend(signal) => {
                 if let Some(ends) = run.lock_ends {
                     let left = format_duration(Duration::from_secs(ends.since(now()).as_secs()));

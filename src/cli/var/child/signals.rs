@@ -23,6 +23,11 @@ const CONTINUED_STEP: Duration = Duration::from_millis(2);
 static IS_UNSUPERVISED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 /// Whether CONT has arrived since the last suspension.
 static WAS_CONTINUED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+/// Whether one of [`END_SIGNALS`] has been caught, and has not reached the supervisor yet.
+static IS_END_PENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// Signals that ask a process to end.
+const END_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// Lets signals end this process until a supervisor takes them over, also as PID 1, which the kernel spares every signal
 /// that it does not catch.
@@ -31,7 +36,7 @@ static WAS_CONTINUED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Fails if a handler cannot be installed.
 pub(crate) fn end_on_signals_as_init() -> Result<(), Failure> {
     if getpid().is_init() {
-        for number in not_ignored(&[Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM]) {
+        for number in not_ignored(&END_SIGNALS) {
             flag::register_conditional_shutdown(number, 128 + number, Arc::clone(&IS_UNSUPERVISED)).map_err(failed)?;
         }
     }
@@ -47,12 +52,28 @@ pub(super) fn listen(has_terminal: bool, deliver: impl Fn(Signal) -> bool + Send
         wanted.extend(not_ignored(&STOP_SIGNALS));
         wanted.push(Signal::WINCH.as_raw());
         flag::register(Signal::CONT.as_raw(), Arc::clone(&WAS_CONTINUED)).map_err(failed)?;
+        // Handlers run in the order of their registration, so the flag is set before the signal is passed on.
+        for number in not_ignored(&END_SIGNALS) {
+            flag::register(number, Arc::clone(&IS_END_PENDING)).map_err(failed)?;
+        }
     }
     let mut signals = Signals::new(wanted).map_err(failed)?;
     IS_UNSUPERVISED.store(false, Ordering::SeqCst);
     let handle = signals.handle();
     thread::spawn(move || signals.forever().filter_map(Signal::from_named_raw).all(deliver));
     Ok(handle)
+}
+
+/// Records that a signal has reached the supervisor.
+pub(super) fn note_delivered(signal: Signal) {
+    if END_SIGNALS.contains(&signal) {
+        IS_END_PENDING.store(false, Ordering::SeqCst);
+    }
+}
+
+/// Returns whether a signal that asks this process to end is on its way to the supervisor.
+pub(super) fn is_end_pending() -> bool {
+    IS_END_PENDING.load(Ordering::SeqCst)
 }
 
 fn failed(error: std::io::Error) -> Failure {

@@ -275,7 +275,8 @@ fn twenty_thousand_syns_cost_little() {
             while let Ok((header, _)) = peer.next() {
                 resets += usize::from(header.flags & RST != 0);
                 if header.frame_type == FrameType::Ping && header.flags & ACK != 0 {
-                    assert_eq!(resets, 20_000 - 4096);
+                    // Of the streams in one read, those beyond the accept backlog of 256 are reset too.
+                    assert!((20_000 - 4096..=20_000 - 256).contains(&resets), "{resets}");
                     break;
                 }
             }

@@ -342,7 +342,7 @@ fn the_protocol_page_has_every_class_of_error() {
 fn the_protocol_page_has_every_field() {
     let page = read(PROTOCOL);
     let of_bodies: BTreeSet<String> =
-        [STAMP, "HoldfastResent", SEEN, HOP, CALLER, CONSISTENT].map(str::to_owned).into();
+        [STAMP, "HoldfastResent", "HoldfastJSON", SEEN, HOP, CALLER, CONSISTENT].map(str::to_owned).into();
     assert_eq!(named(&section(&page, ".Ss Fields of a body")), of_bodies);
     let mut head = holdfast::wire::msgpack::Encoder::new();
     encode_classed_head(&mut head, "", Class::Refused, 1, "");

@@ -279,10 +279,12 @@ fn with_nearest_path(reply: HttpReply, request: &HttpRequest) -> reply::Refusal 
 fn refuse_extensions(request: &HttpRequest, query: &Query<'_>) -> Result<(), reply::Refusal> {
     let parameter = ["fence", "keep-items"].into_iter().find(|name| request.method != "GET" && query.has(name));
     let is_sent = |name: &&str| request.headers.iter().any(|(sent, _)| sent.eq_ignore_ascii_case(name));
-    match parameter.or_else(|| [SESSION, SEQUENCE].into_iter().find(is_sent)) {
-        Some(name) => Err(refusal(501, &format!("the servers are Nomad's, which ignore {name}: nothing was sent"))),
-        None => Ok(()),
-    }
+    let name = parameter.or_else(|| [SESSION, SEQUENCE].into_iter().find(is_sent));
+    name.map_or(Ok(()), |name| Err(ignored_by_nomad(name)))
+}
+
+fn ignored_by_nomad(name: &str) -> reply::Refusal {
+    refusal(501, &format!("the servers are Nomad's, which ignore {name}: nothing was sent"))
 }
 
 /// Whether a path allows cross-origin access.

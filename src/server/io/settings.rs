@@ -323,7 +323,8 @@ fn conn_limits(config: &Config) -> conn::Limits {
         max_message_bytes: config.max_message_bytes,
         max_partial_bytes: PARTIAL_BYTES_MAX.max(config.max_message_bytes),
         max_unsent_bytes: UNSENT_BYTES_MAX,
-        idle_streams: 256,
+        // A relay has all calls of its clients in flight at once, and would open a stream for each call beyond this.
+        idle_streams: if config.relay.is_some() { 256 } else { 64 },
         // Raft's window keeps a link below this, also with the largest entry and after a change of leader.
         max_raft_unsent_bytes: 2 * crate::wire::raft::FRAME_BYTES_MAX,
         mux: session::Limits::default(),

@@ -11,6 +11,7 @@ use crate::wire::json::var::LIST_AS_JSON;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::arguments::add_apply;
+use crate::api::http::ignored_by_nomad;
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
 use crate::api::http::shapes::{self, PutBody, RenewBody};
@@ -68,6 +69,11 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     if operation.is_none() && var.lock.as_ref().is_some_and(|lock| *lock == VariableLock::default()) {
         return Err(refusal(400, "Lock.ID is empty"));
     }
+    // Clients send a lock's whole reply back for a lock operation, without meaning its fence.
+    let body_fence = if operation.is_none() { body_fence } else { 0 };
+    if body_fence > 0 && ask.facts.fronts_nomad {
+        return Err(ignored_by_nomad("Fence"));
+    }
     var.path = path.to_owned();
     if let Some(index) = cas {
         var.modify_index = index;
@@ -77,8 +83,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let arguments = VariablesApplyRequest {
         op: op.to_owned(),
         var: Some(var),
-        // Clients send a lock's whole reply back for a lock operation, without meaning its fence.
-        fence: fence(ask)?.unwrap_or(if operation.is_none() { body_fence } else { 0 }),
+        fence: fence(ask)?.unwrap_or(body_fence),
         owner: if acquires { ask.query.text("owner") } else { String::new() },
         wait_time: if acquires { ask.query.wait()?.max(0) } else { 0 },
         keep_items: acquires && ask.query.flag("keep-items"),

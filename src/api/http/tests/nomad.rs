@@ -113,6 +113,8 @@ fn what_cannot_be_answered_truly_gets_501() {
         let Plan::Reply(reply) = plan(&request(line, ""), &facts) else { panic!("{line}") };
         assert!(reply.status == 501 && String::from_utf8_lossy(&reply.body).contains(hint), "{line}: {reply:?}");
     }
+    let fenced = plan(&request("PUT /v1/var/a", r#"{"Items":{"k":"v"},"Fence":7}"#), &facts);
+    assert!(matches!(&fenced, Plan::Reply(reply) if reply.status == 501), "{fenced:?}");
     let unknown = ReplyResult::Error("rpc error: rpc: can't find service Holdfast.LockList".to_owned());
     assert_eq!(render(&view_of("GET /v1/holdfast/locks", ""), &unknown).status, 501);
 }

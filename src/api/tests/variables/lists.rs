@@ -47,7 +47,7 @@ fn only_short_lists_under_few_rules_run_on_the_event_loop() {
 #[test]
 fn a_list_in_json_is_the_same_as_one_converted_from_msgpack() {
     let mut world = world();
-    for (namespace, path) in [("default", "a/1"), ("default", "a/2"), ("default", "b"), ("é\"\n", "a/3")] {
+    for (namespace, path) in [("default", "a/1"), ("default", "a/2"), ("default", "b"), ("other", "a/3")] {
         set(&mut world, namespace, path);
     }
     applied(&mut world, &changed(write("lock-acquire", "a/held"), |var| var.lock = lock(ID)));

@@ -143,7 +143,7 @@ impl Server {
     pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
         let (index, index_offset) = (root.load().index().0, root.load().index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
-        let events_index = events_index(&root.load());
+        let events_index = root.load().events_index().0;
         let times = HeartbeatSettings {
             min_ttl: settings.heartbeat_min_ttl,
             grace: settings.heartbeat_grace,
@@ -197,11 +197,4 @@ impl Server {
             settings,
         }
     }
-}
-
-/// Returns the last index whose entry may have produced events. A starting server has none of those events buffered.
-fn events_index(state: &State) -> u64 {
-    let tables =
-        [state.nodes_index(), state.vars_index(), state.tokens_index(), state.policies_index(), state.roles_index()];
-    tables.into_iter().map(|index| index.0).max().unwrap_or(0)
 }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::id::Index;
+use crate::state::State;
 use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
 use crate::state::service::Instance;
@@ -128,6 +130,15 @@ impl Payload {
             Payload::Policy(policy) => 1024 + 2 * policy.body.rules.len(),
             Payload::Service(instance) => 512 + instance.spec.tag_bytes(),
         }
+    }
+}
+
+impl State {
+    /// Returns the last index whose entry may have produced events. A starting server has none of those events, and
+    /// reports them as a gap. Every table with a topic must be listed here.
+    pub(crate) fn events_index(&self) -> Index {
+        let acl = [self.tokens_index(), self.policies_index(), self.roles_index()];
+        [self.nodes_index(), self.vars_index(), self.services_index()].into_iter().chain(acl).fold(Index(0), Index::max)
     }
 }
 

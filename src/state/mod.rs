@@ -182,7 +182,12 @@ impl State {
     /// Applies a command, and the changes to services that follow from it.
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
         let applied = self.apply_command(at, command);
-        self.follow_nodes(at, applied)
+        let applied = self.follow_nodes(at, applied);
+        debug_assert!(
+            applied.events.is_empty() || self.events_index() >= at.index,
+            "a restart would hide these events"
+        );
+        applied
     }
 
     /// Passes a command to the table that it changes.

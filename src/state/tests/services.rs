@@ -56,6 +56,15 @@ impl World {
 }
 
 #[test]
+fn a_state_from_a_snapshot_knows_of_the_last_event_of_a_service() {
+    let mut world = World::with_two_nodes();
+    for (put, remove) in [(vec![spec("1", None)], &[][..]), (Vec::new(), &["1"])] {
+        assert_eq!(world.apply(world.update("a", put, remove)).events.len(), 1);
+        assert_eq!(read(&bytes(&world.state)).unwrap().events_index(), world.state.api_index());
+    }
+}
+
+#[test]
 fn a_nodes_status_flips_the_listing_in_the_same_entry() {
     let mut world = World::with_two_nodes();
     let applied = world.publish("a", vec![spec("1", None), spec("2", Some("refused"))]);

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -20,17 +21,38 @@ def programs():
     return found if all(found) else None
 
 
+def start_driver(driver):
+    """Starts chromedriver, and returns its process and its URL.
+
+    chromedriver picks a port that is free for IPv6, and exits if that port is in use for IPv4. Other tests hold
+    thousands of ports, so it is started again after that failure alone.
+    """
+    for attempt in range(30):
+        time.sleep(0.02 * attempt)
+        process = subprocess.Popen([driver, '--port=0'], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        limit = threading.Timer(120, process.kill)
+        limit.start()
+        output = ''
+        try:
+            for line in process.stdout:
+                output += line
+                if started := re.search(r'started successfully on port (\d+)', line):
+                    return process, f'http://127.0.0.1:{started[1]}'
+        finally:
+            limit.cancel()
+        process.wait()
+        if 'port not available' not in output:
+            break
+    raise RuntimeError(f'{driver} did not start; it ended with {process.returncode} and printed:\n{output}')
+
+
 class Browser:
     """One window, with a profile of its own."""
 
     def __init__(self, size=(1280, 800), dark=False):
         chromium, driver = programs()
+        self.process, self.base = start_driver(driver)
         self.profile = tempfile.mkdtemp(prefix='holdfast-ui-')
-        self.process = subprocess.Popen([driver, '--port=0'], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        for line in self.process.stdout:
-            if 'started successfully on port' in line:
-                self.base = 'http://127.0.0.1:' + line.rstrip('.\n').rsplit(' ', 1)[1]
-                break
         options = {'binary': chromium, 'args': [
             '--headless=new', '--no-sandbox', '--disable-gpu', '--disable-dev-shm-usage', '--no-first-run',
             '--disable-background-networking', '--disable-component-update', '--disable-sync',

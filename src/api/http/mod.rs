@@ -6,6 +6,7 @@ mod arguments;
 mod body;
 mod consul;
 mod origin_policy;
+mod page_token;
 mod query;
 mod render;
 mod reply;
@@ -167,8 +168,8 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
             location.push('?');
             location.push_str(&request.query);
         }
-        let mut reply = empty_reply(307);
-        reply.headers.push(("Location", location));
+        let mut reply = text_reply(307, "nothing was done: the path has a doubled slash, or a part . or ..");
+        reply.headers.insert(0, ("Location", location));
         return Ok(Plan::Reply(reply));
     }
     let found = match routes::find(&request.path) {

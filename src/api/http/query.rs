@@ -11,6 +11,7 @@ use crate::wire::body::query::WriteRequest;
 use crate::wire::http::HttpRequest;
 
 use super::arguments::ReadOptions;
+use super::page_token;
 use super::reply::{Refusal, refusal};
 
 /// Maximum number of parameters in a request.
@@ -55,6 +56,7 @@ impl<'a> Query<'a> {
             }
             let (name, value) = split_at_byte(pair, b'=').unwrap_or((pair, ""));
             match (percent_decode(name, true), percent_decode(value, true)) {
+                (Some(name), Some(value)) if name == "next_token" => pairs.push((name, page_token::decode(value))),
                 (Some(name), Some(value)) => pairs.push((name, value)),
                 _ => return Err(refusal(400, "invalid URL escape in query")),
             }

@@ -5,8 +5,9 @@
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, WRONG_SESSION_KEY, without_prefixes};
 use crate::wire::http::HttpReply;
-use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::{push_json_string, push_pretty};
+
+use super::page_token;
 
 /// Content type of errors and other messages for people.
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
@@ -55,13 +56,6 @@ pub(super) fn json_bytes_reply(status: u16, mut body: Vec<u8>, pretty: bool) -> 
     let mut headers = Vec::with_capacity(USUAL_HEADERS);
     headers.push(("Content-Type", JSON.to_owned()));
     HttpReply { status, headers, body }
-}
-
-impl JsonBuffer {
-    /// Returns a response with this JSON as its body.
-    pub(super) fn into_reply(self, status: u16, pretty: bool) -> HttpReply {
-        json_bytes_reply(status, self.into_bytes(), pretty)
-    }
 }
 
 /// Maps a call's error text to an HTTP response.
@@ -140,7 +134,8 @@ pub(super) fn read_headers(meta: &QueryMeta) -> impl Iterator<Item = (&'static s
         ("X-Nomad-LastContact", (meta.last_contact.max(0) / 1_000_000).to_string()),
         ("X-Nomad-KnownLeader", meta.known_leader.to_string()),
     ];
-    always.into_iter().chain((!meta.next_token.is_empty()).then(|| ("X-Nomad-NextToken", meta.next_token.clone())))
+    let next = (!meta.next_token.is_empty()).then(|| ("X-Nomad-NextToken", page_token::encode(&meta.next_token)));
+    always.into_iter().chain(next)
 }
 
 /// Returns the metadata headers of a write's response.

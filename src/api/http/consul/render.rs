@@ -1,7 +1,7 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
 use crate::api::audit;
-use crate::api::http::reply::{coded, empty_reply, json_reply, text_reply};
+use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
 };
@@ -43,7 +43,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
     let written = |write: &dyn Fn(&mut JsonBuffer)| {
         let mut out = JsonBuffer::for_value(body);
         write(&mut out);
-        out.into_reply(200, pretty)
+        json_bytes_reply(200, out.into_bytes(), pretty)
     };
     Ok(match kind {
         ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {

@@ -56,7 +56,7 @@ pub(in crate::api::http) fn read(body: &[u8], pretty: bool) -> Result<HttpReply>
         Some(var) => {
             let mut out = JsonBuffer::for_value(body);
             var.push(&mut out)?;
-            out.into_reply(200, pretty)
+            json_bytes_reply(200, out.into_bytes(), pretty)
         }
         None => text_reply(404, "variable not found"),
     };
@@ -72,7 +72,7 @@ pub(in crate::api::http) fn written(body: &[u8], lock: bool, pretty: bool) -> Re
     }
     let fence = Decoder::new(fence.unwrap_or(NIL)).u64()?;
     let mut reply = match output.filter(|output| *output != NIL) {
-        Some(output) => json(output, fence)?.into_reply(200, pretty),
+        Some(output) => json_bytes_reply(200, json(output, fence)?.into_bytes(), pretty),
         None => empty_reply(200),
     };
     reply.headers.extend(write_headers(meta.index));
@@ -93,7 +93,7 @@ fn conflicted(conflict: &[u8], with_index: bool, pretty: bool) -> Result<HttpRep
     let var = VarJson::decode(&mut Decoder::new(conflict))?;
     let mut out = JsonBuffer::for_value(conflict);
     var.push(&mut out)?;
-    let mut reply = out.into_reply(409, pretty);
+    let mut reply = json_bytes_reply(409, out.into_bytes(), pretty);
     if with_index {
         reply.headers.extend(write_headers(var.modify_index));
     }
@@ -103,7 +103,7 @@ fn conflicted(conflict: &[u8], with_index: bool, pretty: bool) -> Result<HttpRep
 /// Variables.RenewLock: no headers.
 pub(super) fn renewed(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([var], _) = split(body, ["VarMeta"])?;
-    Ok(json(var.unwrap_or(NIL), 0)?.into_reply(200, pretty))
+    Ok(json_bytes_reply(200, json(var.unwrap_or(NIL), 0)?.into_bytes(), pretty))
 }
 
 /// Holdfast.VariablesTxn: 200 when all was written, 409 when nothing was.
@@ -127,7 +127,7 @@ pub(in crate::api::http) fn txn(body: &[u8], pretty: bool) -> Result<HttpReply> 
     }
     out.raw("]}");
     let written = result == "ok";
-    let mut reply = out.into_reply(if written { 200 } else { 409 }, pretty);
+    let mut reply = json_bytes_reply(if written { 200 } else { 409 }, out.into_bytes(), pretty);
     if written {
         reply.headers.extend(write_headers(meta.index));
     }

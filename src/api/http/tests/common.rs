@@ -142,7 +142,8 @@ fn paths_are_cleaned_by_a_redirect() {
         ("GET //evil.example/", "/evil.example/"),
     ] {
         let Plan::Reply(reply) = plan_of(line, "") else { panic!("{line}") };
-        assert_eq!(shown(reply), empty_shown(307, &[&format!("Location: {location}")]), "{line}");
+        assert_eq!((reply.status, &reply.headers[0]), (307, &("Location", location.to_owned())), "{line}");
+        assert!(reply.body.starts_with(b"nothing was done"), "{line}");
     }
 }
 

@@ -198,6 +198,19 @@ fn numbers_are_exact() {
 }
 
 #[test]
+fn a_page_token_of_any_name_survives_its_header() {
+    for token in [" a.b", "a.b ", "a\r\n\t.b", "é.b", "hex:61.b", "hex:61"] {
+        let meta = crate::wire::body::query::QueryMeta { next_token: token.to_owned(), ..meta() };
+        let body = VariablesListResponse { data: vec![], meta }.to_shared();
+        let reply = render(&view_of("GET /v1/vars", ""), &ReplyResult::Body(body));
+        let (_, value) = reply.headers.iter().find(|(name, _)| *name == "X-Nomad-NextToken").unwrap();
+        assert!(value.bytes().all(|byte| byte.is_ascii_graphic()), "{value:?}");
+        let (_, arguments) = called(&plan_of(&format!("GET /v1/vars?next_token={value}"), ""));
+        assert_eq!(arguments["NextToken"], token);
+    }
+}
+
+#[test]
 fn lists_are_never_null_and_have_next_pages() {
     let metadata =
         VariableMetadata { namespace: "default".to_owned(), path: "a".to_owned(), ..VariableMetadata::default() };

@@ -13,6 +13,8 @@ use crate::base::time::Instant;
 /// Signals that the supervisor forwards to the command.
 pub(super) const FORWARDED_SIGNALS: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+/// Signals that ask a process to end.
+pub(super) const END_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// Signals by which a terminal stops a process group.
 pub(super) const STOP_SIGNALS: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 /// Time after KILL at which the supervisor stops waiting for the command.
@@ -35,6 +37,8 @@ pub(super) enum Foreground {
 pub(super) enum Input {
     /// The supervisor received a signal.
     Signal(Signal),
+    /// One of [`END_SIGNALS`] has been caught, and will follow as [`Input::Signal`].
+    EndCaught,
     /// A signal stopped the command.
     Stopped(Signal),
     /// [`Action::Suspend`] is over. The kernel does not stop an orphaned process group, which no shell would continue.
@@ -81,6 +85,8 @@ pub(super) struct Job {
     deadlines: Option<(Instant, Instant)>,
     /// Whether the command has got a signal that asks it to end.
     is_asked_to_end: bool,
+    /// Whether one of [`END_SIGNALS`] has been caught, but not forwarded yet.
+    is_end_pending: bool,
     /// Whether TSTP was forwarded and the command has not stopped yet.
     is_asked_to_stop: bool,
     /// Whether the command had the terminal when it was suspended.
@@ -102,6 +108,10 @@ impl Job {
         let mut actions = self.on_time(now);
         actions.extend(match input {
             Input::Signal(signal) => self.on_signal(foreground, signal),
+            Input::EndCaught => {
+                self.is_end_pending = true;
+                Vec::new()
+            }
             Input::Stopped(signal) => self.on_stopped(foreground, signal),
             Input::Resumed { was_stopped } => self.on_resumed(foreground, was_stopped),
             Input::Deadlines(..) | Input::Tick => Vec::new(),
@@ -152,7 +162,10 @@ impl Job {
 
     fn on_signal(&mut self, foreground: Foreground, signal: Signal) -> Vec<Action> {
         match (signal, foreground) {
-            (Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM, _) => self.ask_to_end(signal),
+            _ if END_SIGNALS.contains(&signal) => {
+                self.is_end_pending = false;
+                self.ask_to_end(signal)
+            }
             // Another process of the pipeline, such as a pager, needs the terminal.
             (Signal::TTIN | Signal::TTOU, Foreground::Command) => vec![Action::TakeTerminal, Action::ContinuePipeline],
             (Signal::TTIN | Signal::TTOU, Foreground::Supervisor) => Vec::new(),
@@ -174,6 +187,9 @@ impl Job {
             }
             // A suspended supervisor could not send KILL.
             _ if self.is_overdue() => Vec::new(),
+            // Nor could it forward a signal. A shell kills a stopped job with TERM and CONT, and the command may stop
+            // again before TERM is forwarded, which continues it.
+            _ if self.is_end_pending => Vec::new(),
             Foreground::Command => {
                 self.had_terminal = true;
                 vec![Action::TakeTerminal, Action::Suspend(Signal::TSTP)]
@@ -262,6 +278,18 @@ mod tests {
             (0, Supervisor, RESUMED, &[CONT]),
             (0, Supervisor, Input::Stopped(Signal::STOP), &[]),
             (0, NoTerminal, Input::Stopped(Signal::TSTP), &[]),
+        ]);
+    }
+
+    #[test]
+    fn a_job_is_not_suspended_while_a_signal_to_end_it_is_pending() {
+        check(&[
+            (0, Other, Input::Stopped(Signal::TTIN), &[Suspend(Signal::TTIN)]),
+            (0, Other, RESUMED, &[CONT]),
+            (0, Other, Input::EndCaught, &[]),
+            (0, Other, Input::Stopped(Signal::TTIN), &[]),
+            (0, Other, Input::Signal(Signal::TERM), &[Send(Signal::TERM), CONT]),
+            (0, Other, Input::Stopped(Signal::TTIN), &[Suspend(Signal::TTIN)]),
         ]);
     }
 

@@ -310,9 +310,6 @@ impl<M: Send + 'static> Supervisor<M> {
             Action::ContinuePipeline => {
                 let _ = kill_current_process_group(Signal::CONT);
             }
-            // A shell kills a stopped job with TERM and CONT. The command may stop again before TERM is forwarded, which
-            // would then never happen. Forwarding it continues the command.
-            Action::Suspend(_) if signals::is_end_pending() => {}
             Action::Suspend(signal) => {
                 if let Some(ends) = run.lock_ends {
                     let left = format_duration(Duration::from_secs(ends.since(now()).as_secs()));
@@ -345,7 +342,12 @@ impl<M: Send + 'static> Supervisor<M> {
                 Ok(Some((pid, _))) if Some(pid) != command => {}
                 Ok(Some((_, status))) => match status.stopping_signal().and_then(Signal::from_named_raw) {
                     // Signals that arrived during a suspension come before further news.
-                    Some(signal) => return self.handle(Input::Stopped(signal)),
+                    Some(signal) => {
+                        if signals::is_end_pending() {
+                            self.handle(Input::EndCaught);
+                        }
+                        return self.handle(Input::Stopped(signal));
+                    }
                     None => self.finish(ExitStatus::from_raw(status.as_raw())),
                 },
                 Ok(None) => return,

@@ -10,7 +10,7 @@ use signal_hook::flag;
 use signal_hook::iterator::{Handle, Signals};
 
 use crate::cli::Failure;
-use crate::cli::var::child::job::{FORWARDED_SIGNALS, STOP_SIGNALS};
+use crate::cli::var::child::job::{END_SIGNALS, FORWARDED_SIGNALS, STOP_SIGNALS};
 use crate::client::boot_now as now;
 use crate::edge::sys::os::{Disposition, with_disposition};
 
@@ -25,9 +25,6 @@ static IS_UNSUPERVISED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(At
 static WAS_CONTINUED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Whether one of [`END_SIGNALS`] has been caught, and has not reached the supervisor yet.
 static IS_END_PENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
-
-/// Signals that ask a process to end.
-const END_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// Lets signals end this process until a supervisor takes them over, also as PID 1, which the kernel spares every signal
 /// that it does not catch.

@@ -419,7 +419,7 @@ fn report(bench: &Bench<'_>, ask: &Workers, shared: &Shared, writers: &Tally, re
     report.row("writes_unknown", "writes of unknown outcome", writers.unknown as f64, "");
     report.row("writes_unknown_applied", "  of them applied", writers.applied as f64, "");
     report.row("writes_lost", "acknowledged writes lost", writers.lost as f64, "");
-    report.row("writes_doubled", "writes doubled", writers.doubled as f64, "");
+    report.row("writes_doubled", "writes applied twice", writers.doubled as f64, "");
     report.row("reads_stale", "reads older than what was acknowledged", readers.stale as f64, "");
     for (what, latencies) in ["writes", "reads"].iter().zip(&shared.latencies) {
         let latencies = latencies.lock().unwrap_or_else(PoisonError::into_inner);

@@ -36,7 +36,8 @@ fn load(bench: &Bench<'_>, nodes: &[BenchNode], shape: Shape, span: &Span) -> Re
     closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
     let to_the_end = bench.to_the_end();
     let mut source = Registrations::new(nodes, region);
-    let registered = closed_loop::run(&mut net, shape.streams, &mut source, &to_the_end, &bench.meter)?;
+    let registered = closed_loop::run(&mut net, shape.streams, &mut source, &to_the_end, &bench.meter)
+        .map_err(|failure| bench.explain_denied_nodes(failure))?;
     let identities = source.identities;
     // A node's first heartbeat makes it ready, which is a write, so it is not measured.
     let mut source = StatusChanges::new(nodes, region, "ready");

@@ -121,5 +121,5 @@ pub(crate) fn memory_rows(report: &mut Report, before: Option<u64>, after: Optio
     report.row("memory_before_bytes", "server memory before", before as f64, "bytes");
     report.row("memory_after_bytes", "server memory after", after as f64, "bytes");
     let each = (after as f64 - before as f64) / count.max(1) as f64;
-    report.row(&format!("memory_per_{}_bytes", thing.replace(' ', "_")), &format!("memory a {thing}"), each, "bytes");
+    report.row(&format!("memory_per_{}_bytes", thing.replace(' ', "_")), &format!("memory per {thing}"), each, "bytes");
 }

@@ -103,7 +103,7 @@ pub(crate) struct Link {
     pub(crate) since: Instant,
     pub(crate) pipe: Pipe,
     pub(crate) is_up: bool,
-    speech: LinkProtocol,
+    protocol: LinkProtocol,
     mux: Option<Box<Mux>>,
     channels: Vec<Channel>,
     batch: bool,
@@ -113,11 +113,11 @@ impl Link {
     /// Creates a connection that is not established yet.
     pub(crate) fn new(id: usize, pipe: Pipe, plan: &Plan, limits: Limits, now: Instant) -> Link {
         let channels = (0..plan.streams).map(|_| Channel::default()).collect();
-        let mux = (plan.speech == LinkProtocol::Multiplex).then(|| {
+        let mux = (plan.protocol == LinkProtocol::Multiplex).then(|| {
             let session = MuxSession::new(Side::Client, limits, now);
             Box::new(Mux { session, by_stream: Vec::new(), to_open: VecDeque::new() })
         });
-        Link { id, since: now, pipe, is_up: false, speech: plan.speech, mux, channels, batch: plan.batch }
+        Link { id, since: now, pipe, is_up: false, protocol: plan.protocol, mux, channels, batch: plan.batch }
     }
 
     /// Sends the protocol byte, once the connection is established.
@@ -126,7 +126,7 @@ impl Link {
     /// Returns socket errors.
     pub(crate) fn send_first_byte(&mut self) -> io::Result<()> {
         self.is_up = true;
-        let byte = match self.speech {
+        let byte = match self.protocol {
             LinkProtocol::Plain => FirstByte::Rpc,
             LinkProtocol::Multiplex => FirstByte::MultiplexV2,
         };

@@ -35,6 +35,7 @@ use crate::bench::net::{Net, Plan};
 use crate::bench::report::Report;
 use crate::console::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::msgpack::Msg;
 
 /// A method that every server answers with an empty reply.
@@ -108,9 +109,18 @@ fn bench<'a>(context: &'a Context, common: &Common) -> Result<Bench<'a>, Failure
 
 impl Bench<'_> {
     /// Creates an event loop for connections of one protocol.
-    fn net(&self, speech: LinkProtocol, streams: usize, connections: usize) -> Result<Net, Failure> {
-        let plan = Plan { speech, streams, batch: !self.common.no_batch, sources: self.common.sources };
+    fn net(&self, protocol: LinkProtocol, streams: usize, connections: usize) -> Result<Net, Failure> {
+        let plan = Plan { protocol, streams, batch: !self.common.no_batch, sources: self.common.sources };
         Net::new(&self.context.settings, plan, connections)
+    }
+
+    /// Names the certificate as a cause if nodes were denied their registration, which needs no token.
+    fn explain_denied_nodes(&self, failure: Failure) -> Failure {
+        if self.context.settings.tls.is_none() || !failure.to_string().ends_with(PERMISSION_DENIED) {
+            return failure;
+        }
+        let remedy = "the benchmark acts as nodes, which need a certificate from \"holdfast tls cert --client\"";
+        Failure::Other(format!("{PERMISSION_DENIED}: {remedy}"))
     }
 
     /// Returns the timeout for one reply.

@@ -22,12 +22,14 @@ const EVENTS: usize = 1024;
 const SWEEP: Duration = Duration::from_secs(1);
 /// Descriptors needed beside the connections.
 const OTHER_FILES: u64 = 64;
+/// Connections that a server accepts from one address unless its limit is raised.
+const DEFAULT_CONNS_PER_CLIENT: usize = 100;
 
 /// Options for new connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The protocol of each connection.
-    pub(crate) speech: LinkProtocol,
+    pub(crate) protocol: LinkProtocol,
     /// Number of channels on each connection.
     pub(crate) streams: usize,
     /// Whether the requests triggered by one read are written together.
@@ -230,8 +232,11 @@ impl Net {
                 self.drop_link(id);
                 Ok(())
             }
-            Err(Failure::Lost(cause)) => {
+            Err(Failure::Lost(mut cause)) => {
                 self.drop_link(id);
+                if self.links.len() > DEFAULT_CONNS_PER_CLIENT * usize::from(self.plan.sources) * self.targets.len() {
+                    cause += "; for so many connections, raise limits.rpc_max_conns_per_client or use --sources";
+                }
                 load.lost(&cause)
             }
             Err(other) => Err(other),

@@ -191,7 +191,8 @@ fn make_nodes(bench: &Bench<'_>, nodes: &[BenchNode]) -> Result<Vec<u64>, Failur
     closed_loop::connect(&mut net, PREPARING.connections, bench.reply_timeout())?;
     let to_the_end = bench.to_the_end();
     let mut source = Registrations::new(nodes, region);
-    closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)?;
+    closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)
+        .map_err(|failure| bench.explain_denied_nodes(failure))?;
     let mut source = StatusChanges::new(nodes, region, "down");
     closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)?;
     Ok(source.indexes)
@@ -407,5 +408,5 @@ fn wake_rows(ask: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report)
     }
     let woken = (wakes * ask.woken()) as f64;
     let each = times.server.map(|server| server.as_secs_f64() * 1e6 / woken);
-    report.row_if("wake_server_cpu_us", "server CPU a wake", each, "us");
+    report.row_if("wake_server_cpu_us", "server CPU per wake", each, "us");
 }

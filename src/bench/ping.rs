@@ -29,13 +29,13 @@ pub(crate) fn run_raw(bench: &Bench<'_>, connections: usize, span: &Span) -> Res
 
 fn ping(
     bench: &Bench<'_>,
-    speech: LinkProtocol,
+    protocol: LinkProtocol,
     shape: Shape,
     span: &Span,
     mut report: Report,
 ) -> Result<Report, Failure> {
     span_parameters(&mut report, span);
-    let mut net = bench.net(speech, shape.streams, shape.connections)?;
+    let mut net = bench.net(protocol, shape.streams, shape.connections)?;
     closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
     let mut source = Repeat { method: PING, body: bench.ping_body() };
     let outcome = closed_loop::run(&mut net, shape.streams, &mut source, &bench.stretch(span), &bench.meter)?;

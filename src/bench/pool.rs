@@ -43,7 +43,7 @@ pub(crate) fn run(bench: &Bench<'_>, connections: usize, plain: bool, span: &Spa
     let speech = if plain { Speech::Plain } else { Speech::Multiplexed };
     let mut report = bench.report("pool");
     report.parameter("connections", connections);
-    report.parameter("speech", if plain { "plain" } else { "yamux" });
+    report.parameter_as("speech", "protocol", if plain { "plain" } else { "yamux" });
     span_parameters(&mut report, span);
     let client = |check| {
         let pool = PoolLimits { check, ..PoolLimits::default() };

@@ -76,7 +76,8 @@ pub(crate) struct Report {
     bench: &'static str,
     address: String,
     tls: bool,
-    parameters: Vec<(&'static str, String)>,
+    /// The JSON key, the label and the value of each parameter.
+    parameters: Vec<(&'static str, &'static str, String)>,
     rows: Vec<Row>,
     notes: Vec<String>,
     generator_cores: f64,
@@ -100,7 +101,12 @@ impl Report {
 
     /// Adds a parameter of the run.
     pub(crate) fn parameter(&mut self, name: &'static str, value: impl ToString) {
-        self.parameters.push((name, value.to_string()));
+        self.parameter_as(name, name, value);
+    }
+
+    /// Adds a parameter whose label differs from its JSON key.
+    pub(crate) fn parameter_as(&mut self, key: &'static str, label: &'static str, value: impl ToString) {
+        self.parameters.push((key, label, value.to_string()));
     }
 
     /// Adds a figure. `key` ends in its unit.
@@ -129,7 +135,7 @@ impl Report {
         self.row(&key("rate_per_s"), &words("rate"), rate, "/s");
         self.quantiles(&key("latency"), &words("latency"), latencies);
         let each = usage.server_micros_each(count);
-        self.row_if(&key("server_cpu_us"), &format!("server CPU a {thing}"), each, "us");
+        self.row_if(&key("server_cpu_us"), &format!("server CPU per {thing}"), each, "us");
         for (nth, micros) in usage.each_servers_micros(count).into_iter().enumerate() {
             let (nth, words) = (nth + 1, format!("  of server {}", nth + 1));
             self.row(&key(&format!("server_{nth}_cpu_us")), &words, micros, "us");
@@ -163,7 +169,8 @@ impl Report {
     }
 
     fn print_text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let parameters: Vec<String> = self.parameters.iter().map(|(name, value)| format!("{name} {value}")).collect();
+        let parameters: Vec<String> =
+            self.parameters.iter().map(|(_, label, value)| format!("{label} {value}")).collect();
         let tls = if self.tls { " with TLS" } else { "" };
         writeln!(out, "bench {} of {}{tls}: {}", self.bench, self.address, parameters.join(", "))?;
         writeln!(out, "machine: {} cores; the generator used {:.2} of one", cores(), self.generator_cores)?;
@@ -186,7 +193,7 @@ impl Report {
 
     fn to_json(&self) -> Value {
         let parameters: Map<String, Value> =
-            self.parameters.iter().map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
+            self.parameters.iter().map(|(key, _, value)| ((*key).to_owned(), json!(value))).collect();
         let figures: Map<String, Value> = self.rows.iter().map(|row| (row.key.clone(), json!(row.value))).collect();
         json!({
             "bench": self.bench,
@@ -241,7 +248,7 @@ mod tests {
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("connections 8"), "{text}");
         assert!(text.contains("rate                 500 /s"), "{text}");
-        assert!(text.contains("server CPU a call     10 us"), "{text}");
+        assert!(text.contains("server CPU per call     10 us"), "{text}");
         assert!(!text.contains("bottleneck"), "{text}");
         let mut out = Vec::new();
         report.print(&mut out, true).unwrap();

@@ -74,7 +74,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     report.quantiles("write_latency", "writer's own answer", &writes_took);
     report.quantiles("last_told", "last subscriber told", &last_told);
     let each = usage.server_micros_each((writes * subscribers) as u64);
-    report.row_if("event_server_cpu_us", "server CPU an event and subscriber, the write's share with it", each, "us");
+    report.row_if("event_server_cpu_us", "server CPU per event and subscriber, with the write", each, "us");
     if let Err(failure) = vars.remove(bench) {
         report.note(format!("the variables could not be removed: {failure}"));
     }

@@ -79,6 +79,20 @@ fn a_rejected_certificate_is_explained_and_leaves_no_doubt_about_a_write() {
 }
 
 #[test]
+fn a_benchmark_names_the_limit_or_the_certificate_that_stops_it() {
+    let said = Daemon::start("").holdfast(&words("bench idle --count 300")).failed(3);
+    assert!(said.contains("raise limits.rpc_max_conns_per_client"), "{said}");
+
+    let (server, cli, authority) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Authority::new());
+    let files = Files::write(server.path(), &authority, &authority.issue("server.global.nomad", 1));
+    Files::write(cli.path(), &authority, &authority.issue("cli.global.nomad", 2));
+    let (daemon, cli) = (Daemon::start(&files.table("")), cli.path().display());
+    let options = format!("--ca-file {cli}/ca.pem --cert-file {cli}/server.pem --key-file {cli}/server-key.pem");
+    let said = daemon.holdfast(&words(&format!("{options} bench heartbeat --nodes 2 --duration 10ms"))).failed(1);
+    assert!(said.contains("tls cert --client"), "{said}");
+}
+
+#[test]
 fn without_a_leader_every_command_ends_alike_and_names_the_awaited_server() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let awaited = silent.local_addr().unwrap();

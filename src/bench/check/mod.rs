@@ -80,7 +80,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), 
     // A server that was killed meanwhile has no figures.
     if let Some(usage) = &loaded.usage {
         report.generator(usage);
-        report.row_if("server_cpu_us", "server CPU a call", usage.server_micros_each(judgement.calls), "us");
+        report.row_if("server_cpu_us", "server CPU per call", usage.server_micros_each(judgement.calls), "us");
         report.row_if("server_cores", "server CPU", usage.server_cores(), "cores");
     }
     if ask.exec_fault.is_some() {
@@ -131,7 +131,7 @@ fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Resu
         let what = if *outcome == Outcome::Unknown { "unknown" } else { "failed" };
         report.row(&format!("{what}_{}", class.replace('-', "_")), &format!("  {what}: {class}"), *count as f64, "");
     }
-    report.row("unknown_applied", "of unknown outcome and there", judgement.unknown_applied as f64, "");
+    report.row("unknown_applied", "of unknown outcome and applied", judgement.unknown_applied as f64, "");
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! Source: Nomad `helper/snapshot`; POSIX.1-1988 (ustar); RFC 1952 (gzip).
 
 mod nomad_rows;
+mod tar;
 
 use std::fmt;
 use std::io::{Read, Write};
@@ -18,6 +19,8 @@ use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
+
+use self::tar::{BLOCK, checksum, header, header_at, octal, padding};
 
 /// The `Format` value in `meta.json`.
 pub const FORMAT: &str = "holdfast-2";
@@ -42,10 +45,6 @@ const MAX_SHOWN_BYTES: usize = 256 * 1024 * 1024;
 const MAX_SMALL_BYTES: u64 = 1024 * 1024;
 /// Maximum length of a file name in a tar header, in bytes.
 const NAME_BYTES_MAX: usize = 100;
-/// The greatest number in eleven octal digits; no state is that long.
-const OCTAL_MAX: u64 = (1 << 33) - 1;
-/// Bytes of a tar block.
-const BLOCK: usize = 512;
 /// Maximum zero padding after the end of a tar, in bytes. Some writers pad to a record of 10 KiB.
 const MAX_END_BYTES: u64 = 64 * 1024;
 /// Approximate size of each piece of a written archive, in bytes.
@@ -278,42 +277,6 @@ fn bytes_of(sum: Context) -> [u8; 32] {
     bytes
 }
 
-/// Returns the tar header of a regular file with mode 0600 and modification time 0.
-fn header(name: &str, size: u64) -> [u8; BLOCK] {
-    header_at(name, size, 0)
-}
-
-/// Like [`header`], with a modification time.
-fn header_at(name: &str, size: u64, unix_seconds: u64) -> [u8; BLOCK] {
-    let mut block = [0; BLOCK];
-    let mut put = |at: usize, text: &str| block[at..at + text.len()].copy_from_slice(text.as_bytes());
-    put(0, name);
-    put(100, "0000600\0");
-    put(108, "0000000\0");
-    put(116, "0000000\0");
-    put(124, &format!("{:011o}\0", size.min(OCTAL_MAX)));
-    put(136, &format!("{:011o}\0", unix_seconds.min(OCTAL_MAX)));
-    put(148, "        ");
-    put(156, "0");
-    put(257, "ustar\x0000");
-    let sum = checksum(&block);
-    block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-    block
-}
-
-/// Returns the sum of a header's bytes, counting the checksum field as spaces.
-fn checksum(block: &[u8; BLOCK]) -> u64 {
-    let byte = |(at, byte): (usize, &u8)| u64::from(if (148..156).contains(&at) { b' ' } else { *byte });
-    block.iter().enumerate().map(byte).sum()
-}
-
-/// Zeros up to the next block.
-fn padding(size: u64) -> &'static [u8] {
-    const ZEROS: [u8; BLOCK] = [0; BLOCK];
-    let over = usize::try_from(size % BLOCK as u64).unwrap_or(0);
-    if over == 0 { &[] } else { &ZEROS[over..] }
-}
-
 // Reading.
 
 /// Reads an archive, verifies every checksum, and returns the metadata and the state.
@@ -485,16 +448,6 @@ fn read_error(error: &std::io::Error) -> ArchiveError {
         std::io::ErrorKind::UnexpectedEof => "unexpected EOF".to_owned(),
         _ => format!("gzip: {error}"),
     })
-}
-
-/// A number of a tar header: octal digits, then a space or a NUL.
-fn octal(field: &[u8]) -> Option<u64> {
-    let end = field.iter().position(|byte| matches!(byte, 0 | b' ')).unwrap_or(field.len());
-    let digits = std::str::from_utf8(&field[..end]).ok().filter(|text| !text.is_empty())?;
-    if !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return None;
-    }
-    u64::from_str_radix(digits, 8).ok()
 }
 
 #[cfg(test)]

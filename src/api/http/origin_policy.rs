@@ -36,6 +36,7 @@ impl OriginPolicy {
         }
         // HTTP/1.0 may leave it out, and no browser speaks that.
         let host = request.header("host");
+        // Most calls over loopback use one of these two hosts, and need not pay for parsing it.
         let is_usual = |host: &str| host.starts_with("127.0.0.1:") || host.starts_with("localhost:");
         if origin.is_none() && (!is_loopback || host.is_some_and(is_usual)) {
             return Ok(false);

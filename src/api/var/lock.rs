@@ -16,7 +16,7 @@ use crate::wire::body::var::{
 };
 use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
-use crate::wire::msgpack::{Encoder, Msg};
+use crate::wire::msgpack::Msg;
 
 use super::check::errors;
 use super::read::{
@@ -62,12 +62,12 @@ pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Redact
     if !same_secret(&lock_id.0, &lock.id) {
         return Err(coded(409, "attempting to modify locked variable"));
     }
-    let mut e = Encoder::new();
-    e.raw(b"\x82\xa7VarMeta");
-    push_metadata(&mut e, var, LockView::Whole);
-    e.raw(b"\xa5Index");
-    e.u64(var.modify_index);
-    Ok(reply(e))
+    Ok(reply(|e| {
+        e.raw(b"\x82\xa7VarMeta");
+        push_metadata(e, var, LockView::Whole);
+        e.raw(b"\xa5Index");
+        e.u64(var.modify_index);
+    }))
 }
 
 /// Returns the public description of a variable's lock, or `None` if it never had one.

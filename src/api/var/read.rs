@@ -75,7 +75,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let keys = || vec![WatchKey::var(namespace, path)];
     blocking_on_part(request, ctx, &args.query, changes_of(state, (namespace, path), var), keys, |meta| {
         let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
-        Ok(reply_of(|e| {
+        Ok(reply(|e| {
             e.raw(b"\x85\xa4Data");
             match var {
                 Some(var) => push_var(e, var, LockView::of_reads(&access.acl), &items),
@@ -100,7 +100,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let (vars, next) = page_of(state, query, namespace, acl, filter.as_ref())?;
         meta.next_token = next;
         let lock = LockView::of_reads(acl);
-        Ok(reply_of(|e| {
+        Ok(reply(|e| {
             e.map(1 + QueryMeta::COUNT);
             if vars.len() <= JSON_ROWS_MAX && has_field(request.body, LIST_AS_JSON) {
                 e.str(LIST_AS_JSON);
@@ -285,11 +285,6 @@ pub fn lacks_a_key(error: &str) -> bool {
 }
 
 /// Returns a reply with the body that `write` encodes.
-fn reply_of(write: impl FnOnce(&mut Encoder)) -> Outcome {
+pub(super) fn reply(write: impl FnOnce(&mut Encoder)) -> Outcome {
     Outcome::Reply(Reply { result: ReplyResult::Body(shared(write)), effects: Vec::new() })
-}
-
-/// Wraps an already encoded body in a reply.
-pub(in crate::api) fn reply(e: Encoder) -> Outcome {
-    Outcome::Reply(Reply { result: ReplyResult::Body(Arc::from(e.out)), effects: Vec::new() })
 }

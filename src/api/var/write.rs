@@ -13,7 +13,7 @@ use crate::state::{ApplyResult, State};
 use crate::wire::body::var::{TxnRequest, Variable, VariableLock, VariablesApplyRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
-use crate::wire::msgpack::{Encoder, Msg, owned, shared};
+use crate::wire::msgpack::{Msg, owned};
 
 use super::check::{MAX_OWNER_BYTES, check, or_default};
 use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, open, push_metadata, push_var, reply};
@@ -21,7 +21,7 @@ use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, argumen
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
-use crate::api::outcome::{Finish, Outcome, Queue, Reply, ReplyResult, Resolved, VarFinish};
+use crate::api::outcome::{Finish, Outcome, Queue, Resolved, VarFinish};
 use crate::api::{Ctx, Request};
 
 /// The longest wait for one's turn at a lock.
@@ -225,7 +225,7 @@ pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, stat
     };
     let fence = written.map_or(0, |var| var.fence);
     let (result, conflict) = conflict(outcome, finish, ctx);
-    let body = shared(|e| {
+    Ok(reply(|e| {
         e.map(if fence > 0 { 8 } else { 7 });
         e.raw(b"\xa2Op");
         e.str(finish.kind.as_word());
@@ -256,8 +256,7 @@ pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, stat
             e.raw(b"\xa5Fence");
             e.u64(fence);
         }
-    });
-    Ok(Outcome::Reply(Reply { result: ReplyResult::Body(body), effects: Vec::new() }))
+    }))
 }
 
 /// Returns the state's result for each write.
@@ -370,26 +369,26 @@ pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ct
         }
     }
     let done = outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_)));
-    let mut e = Encoder::new();
-    e.map(3);
-    e.str("Result");
-    e.str(if done { OK } else { CONFLICT });
-    e.str("Results");
-    e.array(finishes.len());
-    for (finish, outcome) in finishes.iter().zip(outcomes) {
-        let (result, conflict) = conflict(outcome, finish, ctx);
+    Ok(reply(|e| {
         e.map(3);
         e.str("Result");
-        e.str(result);
-        e.str("Conflict");
-        e.raw(conflict.as_deref().unwrap_or(NIL));
-        e.str("Output");
-        match outcome {
-            VarOutcome::Ok(Some(var)) => push_metadata(&mut e, var, output_lock(finish, var)),
-            _ => e.nil(),
+        e.str(if done { OK } else { CONFLICT });
+        e.str("Results");
+        e.array(finishes.len());
+        for (finish, outcome) in finishes.iter().zip(outcomes) {
+            let (result, conflict) = conflict(outcome, finish, ctx);
+            e.map(3);
+            e.str("Result");
+            e.str(result);
+            e.str("Conflict");
+            e.raw(conflict.as_deref().unwrap_or(NIL));
+            e.str("Output");
+            match outcome {
+                VarOutcome::Ok(Some(var)) => push_metadata(e, var, output_lock(finish, var)),
+                _ => e.nil(),
+            }
         }
-    }
-    e.str("Index");
-    e.u64(resolved.index.0);
-    Ok(reply(e))
+        e.str("Index");
+        e.u64(resolved.index.0);
+    }))
 }

@@ -23,8 +23,8 @@ static GROUPS: [[u8; 4]; THOUSAND as usize] = {
     groups
 };
 
-/// Room of a [`Digits`]: two numbers of 20 characters, three field names, and one word that is written past the end.
-const DIGITS_BYTES: usize = 96;
+/// Size of a [`ReservedSpace`]: two numbers of 20 characters, three field names, and one word that is written past the end.
+const RESERVED_BYTES: usize = 96;
 
 /// JSON that is being written. Its methods append only valid UTF-8.
 pub(crate) struct JsonBuffer(Vec<u8>);
@@ -68,12 +68,12 @@ impl JsonBuffer {
     #[inline]
     pub(crate) fn numbers(
         &mut self,
-        write: impl for<'a, 'b> FnOnce(&'a mut Digits<'b>) -> &'a mut Digits<'b>,
+        write: impl for<'a, 'b> FnOnce(&'a mut ReservedSpace<'b>) -> &'a mut ReservedSpace<'b>,
     ) -> &mut JsonBuffer {
         let start = self.0.len();
-        self.0.extend_from_slice(&[0; DIGITS_BYTES]);
+        self.0.extend_from_slice(&[0; RESERVED_BYTES]);
         let room = self.0.last_chunk_mut().expect("the room was just appended");
-        let len = write(&mut Digits { room, len: 0 }).len;
+        let len = write(&mut ReservedSpace { room, len: 0 }).len;
         self.0.truncate(start + len);
         self
     }
@@ -108,14 +108,14 @@ impl JsonBuffer {
     }
 }
 
-/// The room that [`JsonBuffer::numbers`] has reserved. The methods are always inlined, so that the length stays in a
+/// The space that [`JsonBuffer::numbers`] has reserved. The methods are always inlined, so that the length stays in a
 /// register.
-pub(crate) struct Digits<'a> {
-    room: &'a mut [u8; DIGITS_BYTES],
+pub(crate) struct ReservedSpace<'a> {
+    room: &'a mut [u8; RESERVED_BYTES],
     len: usize,
 }
 
-impl Digits<'_> {
+impl ReservedSpace<'_> {
     /// Appends JSON as it is.
     #[inline(always)]
     pub(crate) fn raw(&mut self, json: &str) -> &mut Self {

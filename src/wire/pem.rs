@@ -136,7 +136,7 @@ pub fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
     for (at, certificate) in found.iter().enumerate() {
         if let Some(kind) = der::unusable_public_key(certificate) {
             let cause = format!("certificate {} has a key of a kind that cannot be verified: {kind}", at + 1);
-            return Err(PemError::new(cause, format!("use an authority with a key of {KEYS_WE_USE}")));
+            return Err(PemError::new(cause, format!("use a CA with a key of {KEYS_WE_USE}")));
         }
     }
     Ok(found)

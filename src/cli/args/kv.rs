@@ -11,7 +11,7 @@ pub enum KvCommand {
     /// Print the value of a key
     #[command(after_help = "Example: holdfast kv get --detailed service/db/leader")]
     Get {
-        /// Also show the flags, the indexes and the session that holds the key
+        /// Also show the flags, the indexes and the Consul session that holds the key
         #[arg(long)]
         detailed: bool,
         /// The key

@@ -7,11 +7,11 @@ use clap::Subcommand;
 /// The subcommands of `holdfast session`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SessionCommand {
-    /// List open sessions
+    /// List open client sessions
     #[command(after_help = "Example: holdfast session ls --json | jq '.[].name'")]
     #[command(visible_alias = "list")]
     Ls,
-    /// End a session, whoever opened it
+    /// End a client session, whoever opened it
     #[command(after_help = "Example: holdfast session close 4711")]
     Close {
         /// ID of the session

@@ -26,7 +26,7 @@ Examples:
     Crl(CrlArgs),
 }
 
-/// An authority that is to be made.
+/// The options of a new CA.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct CaArgs {
     /// How many days the certificate is valid
@@ -43,7 +43,7 @@ pub struct CaArgs {
     pub force: bool,
 }
 
-/// The files of the authority that signs.
+/// The files of the CA that signs.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Signer {
     /// Certificate of the CA, PEM [default: ca.pem in --dir]

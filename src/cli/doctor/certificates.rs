@@ -78,7 +78,7 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
         return Finding::ok("chain", "the certificate that the relay presents to servers chains to tls.ca_file");
     }
     if !tls.rpc {
-        return Finding::ok("chain", "HTTP clients check it against their own authorities");
+        return Finding::ok("chain", "HTTP clients check it against their own CAs");
     }
     let strict = TlsConfig { verify_server_hostname: true, ..tls.clone() };
     let is_for_name = tls::load::load(&strict, region, now).is_ok_and(|material| material.faults.is_empty());

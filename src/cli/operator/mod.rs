@@ -48,7 +48,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
                 context,
                 out,
                 json!({ "drains": true }),
-                "Draining: the process finishes the requests in progress and exits.",
+                "Shutting down: the process finishes the requests in progress and exits.",
             )
         }
         OperatorCommand::Reload => reload(context, out),

@@ -92,7 +92,7 @@ pub(super) struct Revocations {
 /// Fails if the name is not valid in a certificate, or if the random number generator fails.
 pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Issued, String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        return Err(format!("{name:?} cannot be the name of an authority: write 1 to {NAME_BYTES_MAX} bytes of text"));
+        return Err(format!("{name:?} cannot be the name of a CA: write 1 to {NAME_BYTES_MAX} bytes of text"));
     }
     let ends = now.unix_seconds() + i64::from(days) * DAY_SECONDS;
     let mut params = params(name, now, ends)?;
@@ -123,12 +123,12 @@ impl Authority {
         let wrong = |why: &str| AuthorityError::Certificate(why.to_owned());
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| wrong("the certificate cannot be read"))?;
         if !parsed.is_ca() {
-            return Err(wrong("it is not the certificate of an authority: it cannot sign others"));
+            return Err(wrong("it is not the certificate of a CA: it cannot sign others"));
         }
         let key = pem::private_key(key).map_err(AuthorityError::KeyFile)?;
         let key = pem::pkcs8(&key, parsed.public_key().raw).and_then(|key| KeyPair::try_from(key).ok());
         let Some(key) = key.filter(|key| parsed.public_key().raw == key.subject_public_key_info()) else {
-            return Err(AuthorityError::Key("the key does not match the authority's certificate".to_owned()));
+            return Err(AuthorityError::Key("the key does not match the CA's certificate".to_owned()));
         };
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| wrong(&error.to_string()))?;
         Ok(Authority { issuer, certificate: der })
@@ -142,7 +142,7 @@ impl Authority {
         let (_, authority) = X509Certificate::from_der(&self.certificate).map_err(|error| error.to_string())?;
         let authority_ends = authority.validity().not_after.timestamp();
         if authority_ends <= now.unix_seconds() {
-            return Err("the authority's certificate has expired: make a new one with \"holdfast tls ca\"".to_owned());
+            return Err("the CA's certificate has expired: make a new one with \"holdfast tls ca\"".to_owned());
         }
         let name = format!("{}.{}.nomad", wanted.role.word(), wanted.region);
         if DnsName::try_from(name.as_str()).is_err() {
@@ -186,7 +186,7 @@ impl Authority {
             let (_, parsed) =
                 X509Certificate::from_der(&der).map_err(|_| format!("{file}: the certificate cannot be read"))?;
             if parsed.verify_signature(Some(authority.public_key())).is_err() {
-                return Err(format!("{file}: another authority signed it: {}", parsed.issuer()));
+                return Err(format!("{file}: another CA signed it: {}", parsed.issuer()));
             }
             if !revoked.iter().any(|(serial, _)| serial == parsed.raw_serial()) {
                 revoked.push((parsed.raw_serial().to_vec(), now.unix_seconds()));
@@ -244,7 +244,7 @@ fn known(file: &Path, text: &[u8], authority: &X509Certificate<'_>) -> Result<Ve
     let (_, list) =
         CertificateRevocationList::from_der(der).map_err(|_| format!("{file}: the revocation list cannot be read"))?;
     if list.verify_signature(authority.public_key()).is_err() {
-        return Err(format!("{file}: it is the list of another authority: {}", list.issuer()));
+        return Err(format!("{file}: it is the list of another CA: {}", list.issuer()));
     }
     let each = list.iter_revoked_certificates();
     Ok(each.map(|one| (one.raw_serial().to_vec(), one.revocation_date.timestamp())).collect())

@@ -47,7 +47,7 @@ fn ca(context: &Context, out: &mut dyn Write, args: &CaArgs) -> Result<Exit, Fai
     if context.json {
         return files.tell_json(out, &made);
     }
-    writeln!(out, "{}  the authority: on every server and client, tls.ca_file; until {}", files.cert(), until(&made))?;
+    writeln!(out, "{}  the CA: on every server and client, tls.ca_file; until {}", files.cert(), until(&made))?;
     writeln!(out, "{}  its key: keep it off the servers; anyone who has it can make certificates", files.key())?;
     Ok(Exit::Done)
 }
@@ -190,7 +190,7 @@ fn signer(signer: &Signer, dir: &Path) -> Result<(Authority, PathBuf), Failure> 
     let ca_key = signer.ca_key.clone().unwrap_or_else(|| ca.with_file_name("ca-key.pem"));
     let with_hint = |failure| match failure {
         Failure::Usage(text) if !is_there(&ca) => {
-            Failure::Usage(format!("{text}; make an authority with \"holdfast tls ca\", or name it with --ca"))
+            Failure::Usage(format!("{text}; make a CA with \"holdfast tls ca\", or name it with --ca"))
         }
         failure => failure,
     };

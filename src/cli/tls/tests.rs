@@ -162,8 +162,8 @@ fn what_no_certificate_can_be_made_of_is_refused() {
         (&["cert", "--cli", "--dns", "not a name"], "is not a name"),
         (&["cert", "--cli", "--region", "a b"], "--region"),
         (&["cert", "--cli", "--name", "../x"], "--dir"),
-        (&["cert", "--cli", "--ca-key", foreign_key], "does not match the authority"),
-        (&["cert", "--cli", "--ca", server], "not the certificate of an authority"),
+        (&["cert", "--cli", "--ca-key", foreign_key], "does not match the CA"),
+        (&["cert", "--cli", "--ca", server], "not the certificate of a CA"),
         (&["cert", "--cli", "--ca-key", server], "no private key"),
         (&["cert", "--cli", "--server"], "cannot be used with"),
         (&["cert"], "required"),
@@ -202,8 +202,8 @@ fn a_revoked_certificate_is_refused_and_the_list_forgets_nobody() {
     tls(foreign.path(), &["ca"]);
     let dir = foreign.path().to_str().unwrap();
     for (line, said) in [
-        (&["--revoke", &path("one.pem"), "--out", "/nowhere"][..], "another authority"),
-        (&["--out", &crl], "list of another authority"),
+        (&["--revoke", &path("one.pem"), "--out", "/nowhere"][..], "another CA"),
+        (&["--out", &crl], "list of another CA"),
     ] {
         let words = [&["tls", "crl", "--dir", dir], line].concat();
         let (exit, _, err) = holdfast(&words);

@@ -40,7 +40,7 @@ pub(super) fn unsupported(lists: &[List]) -> Option<(String, &'static str)> {
         } else if list.next_update().is_none() {
             ("does not say when the next one is due", "have it written with a next update")
         } else if list.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR) {
-            ("is a delta list, which holds only recent changes", "use the authority's complete list")
+            ("is a delta list, which holds only recent changes", "use the CA's complete list")
         } else {
             return None;
         };

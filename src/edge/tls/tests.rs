@@ -359,13 +359,13 @@ fn what_others_would_refuse_is_a_fault_and_no_error() {
             && faults(&folder, 2036).contains("has expired: it ended 2035-06-01")
     );
     // The authority's end is the end of all that it signed.
-    assert!(faults(&folder, 2041).contains("the authority that signed tls.cert_file has expired"));
+    assert!(faults(&folder, 2041).contains("the CA that signed tls.cert_file has expired"));
     folder.write("ca.pem", &format!("{}{}", other.pem, ca.pem));
     assert_eq!(faults(&folder, 2030), "");
     // Each fault is said, also beside another one.
     folder.write("ca.pem", &other.pem);
     let both = faults(&folder, 2036);
-    assert!(both.lines().count() == 2 && both.contains("no authority of tls.ca_file"), "{both}");
+    assert!(both.lines().count() == 2 && both.contains("no CA of tls.ca_file"), "{both}");
     folder.write("ca.pem", &ca.pem);
     folder.config.crl_file = Some(folder.write("crl.pem", &ca.revoke(1)));
     assert!(faults(&folder, 2030).contains("revokes this very certificate"));

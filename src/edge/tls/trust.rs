@@ -61,7 +61,7 @@ impl<'a> Trust<'a> {
         let mut roots = RootCertStore::empty();
         for (at, authority) in authorities.iter().enumerate() {
             roots.add(authority.clone()).map_err(|error| {
-                let cause = format!("certificate {} cannot be an authority's: {error}", at + 1);
+                let cause = format!("certificate {} cannot be a CA certificate: {error}", at + 1);
                 Fault::new("tls.ca_file", ca_file, cause, "take it out of the file, or copy it again")
             })?;
         }

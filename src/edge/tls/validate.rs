@@ -137,8 +137,8 @@ impl PresentedChain<'_> {
     /// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
     pub(super) fn check_authority(&self, trust: &Trust<'_>, now: WallTime) -> Option<Fault> {
         self.path.authority.as_ref().filter(|authority| authority.ends() <= now.unix_seconds())?;
-        let cause = format!("the authority that signed {} has expired", self.key);
-        let remedy = "make a new authority and certificates by it: see holdfast-tls(1)";
+        let cause = format!("the CA that signed {} has expired", self.key);
+        let remedy = "make a new CA, and sign new certificates with it: see holdfast-tls(1)";
         Some(Fault::new("tls.ca_file", trust.ca_file, cause, remedy).of_kind(FaultKind::Dates))
     }
 
@@ -220,7 +220,7 @@ impl PresentedChain<'_> {
         let (ca, crl) = (secret::path(trust.ca_file), trust.crl_file.map(secret::path).unwrap_or_default());
         if self.path.chain.first().is_some_and(|own| own.certificate.is_ca()) {
             return self.fault(
-                "the certificate is an authority's (it has CA:TRUE), and such a one cannot identify a server",
+                "the certificate is a CA certificate (it has CA:TRUE), which cannot identify a server",
                 "name it in tls.ca_file, and have it sign a certificate with CA:FALSE: \"holdfast tls cert\" does",
             );
         }
@@ -244,8 +244,8 @@ impl PresentedChain<'_> {
                 "have it signed with SHA-256 or better",
             ),
             _ if self.path.authority.is_none() => self.fault(
-                format!("no authority of tls.ca_file = {ca} has signed the certificate"),
-                "add its authority to that file, and to cert_file what is between them",
+                format!("no CA of tls.ca_file = {ca} has signed the certificate"),
+                "add its CA to that file, and any intermediate certificates to cert_file",
             ),
             _ => self.lacks_list(trust).unwrap_or_else(|| self.fault(error.to_string(), self.make_new())),
         }
@@ -259,8 +259,7 @@ impl PresentedChain<'_> {
             0 => ("the certificate", "add its list: \"holdfast tls crl\" makes one"),
             _ => ("an intermediate certificate", "add its list, or add the intermediate certificate to tls.ca_file"),
         };
-        let cause =
-            format!("tls.crl_file = {crl} has no list of the authority that signed {signed}, {}", named(issuer));
+        let cause = format!("tls.crl_file = {crl} has no list of the CA that signed {signed}, {}", named(issuer));
         Some(self.fault(cause, remedy))
     }
 }
@@ -271,7 +270,7 @@ pub(super) fn check_lists(trust: &Trust<'_>, authorities: &[Link<'_>], now: Wall
     let fault = |cause: String, remedy| Fault::new("tls.crl_file", crl_file, cause, remedy).of_kind(FaultKind::Lists);
     if trust.ignores_lists {
         let cause = "too many lists have the same issuer name, so only the first of each name is used";
-        return Some(fault(cause.to_owned(), "keep only the newest list of each authority"));
+        return Some(fault(cause.to_owned(), "keep only the newest list of each CA"));
     }
     let known = lists::parse(&trust.revoked);
     // Chains end at the first trusted CA, so a root needs no list if its intermediate is trusted too.
@@ -280,7 +279,7 @@ pub(super) fn check_lists(trust: &Trust<'_>, authorities: &[Link<'_>], now: Wall
     let mut in_use = authorities.iter().filter(|one| one.ends() > now.unix_seconds());
     let uncovered = in_use.find(|one| !lists::cover(&known, one) && !is_above_another(one))?;
     let cause = format!(
-        "there is no list of authority {} of tls.ca_file, {}, so every certificate that it signed is refused",
+        "there is no list of CA {} of tls.ca_file, {}, so every certificate that it signed is refused",
         uncovered.position + 1,
         named(uncovered)
     );

@@ -269,7 +269,7 @@ impl PeerMachine {
             }
             Some(BootstrapStep::BootstrapGroup(voters)) => {
                 let (cluster, count) = (self.bootstrap.cluster_id().to_owned(), voters.len());
-                self.log(Level::Info, format!("cluster founded: cluster_id={cluster} servers={count}"));
+                self.log(Level::Info, format!("cluster bootstrapped: cluster_id={cluster} servers={count}"));
                 self.actions.push_back(PeerAction::BootstrapGroup(voters));
             }
             None => self.remember(),

@@ -250,7 +250,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     run(&folder, "holdfast tls cert --cli --name stolen --dir new");
     run(&folder, "holdfast tls crl --dir new --out new/crl.pem --revoke new/stolen.pem; cp old/crl.pem crl.pem");
     let (status, text) = cluster.hosts[0].ask("PUT", "/v1/agent/reload", "");
-    assert!(status == 400 && text.contains("no list of authority 2"), "{status}: {text}");
+    assert!(status == 400 && text.contains("no list of CA 2"), "{status}: {text}");
     run(&folder, trust_both.lines().last().unwrap());
     let bench = cluster.start_bench(&cluster.health_option());
     reload_all(&cluster);

@@ -138,10 +138,10 @@ fn an_authority_without_a_list_is_a_fault() {
         folder.write("ca.pem", &[&*old.pem, &new.pem].concat());
         folder.use_lists(&[&old.revoke(7)]);
         let faults = folder.faults_in(2030);
-        assert!(faults.starts_with("tls.crl_file: ") && faults.contains("no list of authority 2"), "{faults}");
+        assert!(faults.starts_with("tls.crl_file: ") && faults.contains("no list of CA 2"), "{faults}");
         folder.use_lists(&[&new.revoke(7)]);
         let faults = folder.faults_in(2030);
-        assert!(faults.contains("has no list of the authority that signed the certificate"), "{faults}");
+        assert!(faults.contains("has no list of the CA that signed the certificate"), "{faults}");
         assert_eq!(faults.lines().count(), 1, "{faults}");
     }
 }

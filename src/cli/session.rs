@@ -117,19 +117,20 @@ mod tests {
     // R2.12: what became of a write can be asked from a shell; the list shows no key.
     #[test]
     fn sessions_and_outcomes_are_shown() {
-        use crate::client::tests::fake::{reply, serve};
+        use crate::client::tests::fake::{FakeAction, reply, serve};
         let address = serve(None, |method, body| match method {
             "Session.List" => {
                 let name = "billing".to_owned();
                 let session = SessionStub { id: 7, name, ttl: 60_000_000_000, replies: 2, ..SessionStub::default() };
                 reply(&SessionListReply { sessions: vec![session], ..SessionListReply::default() })
             }
-            _ => {
+            "Session.Outcome" => {
                 let request = SessionOutcomeRequest::from_bytes(body).unwrap();
                 assert_eq!((request.id, request.sequence, request.key.0.len()), (7, 3, 16));
                 let outcome = "applied".to_owned();
                 reply(&SessionOutcomeReply { outcome, write_index: 41, ..SessionOutcomeReply::default() })
             }
+            _ => FakeAction::Refuse("rpc: can't find method"),
         });
         let folder = tempfile::tempdir().unwrap();
         let key = folder.path().join("key");

@@ -10,7 +10,7 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::cluster_rig::clock::YEAR;
 use crate::cluster_rig::load::Work;
@@ -157,7 +157,12 @@ fn upgrade_spoiled(mut cluster: SecuredCluster) {
     cluster.fake_clocks();
     cluster.bootstrap();
     cluster.set_clocks_ahead(YEAR);
-    let spoiled = until("a write", || cluster.hosts[0].put("calendar/spoiled"));
+    // The first writes may still get the right date.
+    let spoiled = until("a write under the wrong clock", || {
+        let var = cluster.hosts[0].put("calendar/spoiled")?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().cast_signed();
+        require(var["ModifyTime"].as_i64().unwrap() / 1_000_000_000 > now + YEAR / 2, &var).map(|()| var)
+    });
     cluster.set_clocks_ahead(0);
     // The spoiled time stands still whenever no leader runs, so it is only roughly a year ahead.
     let assert_spoiled = |host: &Host| {

@@ -107,13 +107,20 @@ func TestConsulTheLimitOnConnectionsAndAShutdownAreRetryable(t *testing.T) {
 	c := startConsul(t, fmt.Sprintf("[limits]\nconsul_max_conns_per_client = %d\n", limit))
 	options := (&consul.QueryOptions{WaitIndex: c.put("k", "v").ModifyIndex}).WithContext(t.Context())
 	answers := make(chan error, limit+1)
-	for range cap(answers) {
-		go func() {
-			_, _, err := c.KV().Get("k", options)
-			answers <- err
-		}()
+	read := func() {
+		_, _, err := c.KV().Get("k", options)
+		answers <- err
 	}
-	c.refused(consulAwait(t, "the read beyond the limit", answers), 500, "connections")
+	for range cap(answers) {
+		go read()
+	}
+	// The server refuses a connection before it reads from it. Go drops a response that arrives before its request is sent.
+	beyond := consulAwait(t, "the read beyond the limit", answers)
+	for tries := 0; tries < 20 && beyond != nil && !strings.Contains(beyond.Error(), "response code"); tries++ {
+		go read()
+		beyond = consulAwait(t, "another read beyond the limit", answers)
+	}
+	c.refused(beyond, 500, "connections")
 	c.check(c.daemon.stop(syscall.SIGTERM))
 	for range limit {
 		// A read may also end with the unchanged key, or with a broken connection.

@@ -11,12 +11,16 @@ use crate::wire::rpc;
 use crate::wire::rpc::ReplyHead;
 
 use super::message::Input;
+use super::message::Malformed;
 use super::message::MessageScan;
 use super::message::Output;
 use super::report::Cause;
 use super::stream::Context;
 use super::stream::Disposition;
 use super::{Event, Refusal};
+
+/// Error text for a call whose reply exceeds the size limit. The other side has carried the call out.
+pub(crate) const REPLY_TOO_LARGE: &str = "the reply is too large to forward: it exceeds rpc.max_message";
 
 /// Error text for a stream that received bytes beyond its answer.
 pub(super) const STRAY: &str = "data on a stream without a call";
@@ -125,11 +129,12 @@ impl RpcClient {
                     return self.answered(cx, head, bytes, end);
                 }
                 Ok(None) => {}
-                Err(_) => return self.broken(cx),
+                Err(malformed) => return self.rejected(cx, &malformed),
             }
         }
+        let is_too_large = self.input.len() + bytes.len() > cx.limits.max_message_bytes;
         if self.input.hold(cx, bytes).is_err() {
-            return self.broken(cx);
+            return if is_too_large { self.rejected(cx, &Malformed::TooLarge) } else { self.broken(cx) };
         }
         self.input.consume_all(cx);
         match self.scan.scan(self.input.bytes(), cx.limits.max_message_bytes, 0) {
@@ -142,7 +147,7 @@ impl RpcClient {
                 fate
             }
             Ok(None) => Disposition::Open,
-            Err(_) => self.broken(cx),
+            Err(malformed) => self.rejected(cx, &malformed),
         }
     }
 
@@ -240,6 +245,17 @@ impl RpcClient {
     /// Returns the buffered bytes of the answer and of the call.
     pub(super) fn held(&self) -> (usize, usize) {
         (self.input.len(), self.output.as_ref().map_or(0, Output::len))
+    }
+
+    /// Fails the call and resets the stream after an answer that cannot be taken. One that is only too large is not
+    /// reported as lost, because the call would be repeated with the same result.
+    fn rejected(&mut self, cx: &mut Context<'_>, malformed: &Malformed) -> Disposition {
+        if *malformed != Malformed::TooLarge || self.scan.take().is_none_or(|(head, _)| head.seq != self.seq) {
+            return self.broken(cx);
+        }
+        let refusal = Refusal { class: Class::OutcomeUnknown, text: REPLY_TOO_LARGE.to_owned() };
+        cx.event(Event::Answer { stream: cx.stream, result: Err(refusal) });
+        Disposition::Reset
     }
 
     /// Fails the call and resets the stream after input that is not a valid answer to it.

@@ -51,6 +51,22 @@ fn until_conditions(relay: &Daemon, wanted: &[&str]) {
 }
 
 #[test]
+fn a_list_that_is_too_large_to_forward_names_the_limit_and_can_be_paged() {
+    let server = Daemon::start("");
+    let relay = relay_to(&server, "rpc.max_message = \"64KiB\"").start();
+    for nth in 0..400 {
+        let var = json!({ "Path": format!("{nth:0120}"), "Items": { "k": "v" } });
+        call(&server, "", "Variables.Apply", json!({ "Op": "set", "Var": var })).ok();
+    }
+    for query in ["", "?stale", "?consistent"] {
+        let (status, head, body) = relay.http(&format!("GET /v1/vars{query}"));
+        assert!(status == 500 && body.contains("rpc.max_message") && body.contains("per_page"), "{status} {body}");
+        assert!(!head.contains("Retry-After"), "{head}");
+    }
+    assert_eq!(relay.http("GET /v1/vars?per_page=100").0, 200);
+}
+
+#[test]
 fn the_servers_judge_the_token_of_a_command() {
     let server = Daemon::start(ACLS);
     let root = bootstrap(&server);

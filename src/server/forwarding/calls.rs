@@ -9,6 +9,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
+use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::{self, OutboundRequest, Ticket};
 use crate::forward::patch::Patch;
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
@@ -25,6 +26,7 @@ use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
 use super::Forwarding;
 use super::Purpose;
 use super::callers::{Note, early_effects, effects_of, for_client, node_of, token_for};
+use super::errors::{no_path_to_region, reply_too_large};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
 use super::trust::NOT_A_MAP;
@@ -167,6 +169,10 @@ impl Forwarding {
             }
             outbound::OutboundResult::Answered(Err(refusal)) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "error");
+                if refusal.text == REPLY_TOO_LARGE {
+                    self.cancel_forward(cx, id);
+                    return reply_too_large(cx, id);
+                }
                 self.on_forward_failed(cx, id, ForwardFailure::Error(&refusal.text, refusal.class))
             }
             outbound::OutboundResult::Lost | outbound::OutboundResult::Opened(..) => {
@@ -409,15 +415,6 @@ impl Forwarding {
         });
         calls.collect()
     }
-}
-
-/// Logs and fails a call for a region of which no server is known.
-pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {
-    let Some(active) = cx.calls.active(id) else { return Next::Wait };
-    let (asked, method) = (active.fields.region.clone(), active.query.method.name);
-    let text = format!("{}: region={asked:?} method={method}", Cause::Region.text());
-    cx.outputs.log_limited(cx.now, Cause::Region, Cause::Region.level(), text);
-    Next::fail("No path to region")
 }
 
 impl ActiveCall {

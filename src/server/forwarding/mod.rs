@@ -3,6 +3,7 @@
 
 mod callers;
 mod calls;
+mod errors;
 mod node_calls;
 pub(super) mod node_proof;
 mod node_search;

@@ -15,7 +15,7 @@ use crate::server::waiting::holding;
 use crate::wire::class::HEARTBEAT_NOT_RESET;
 
 use super::Forwarding;
-use super::calls::no_path_to_region;
+use super::errors::no_path_to_region;
 use super::trust::DENIED;
 
 /// The alternative to returning an error that only means that this server cannot answer yet.

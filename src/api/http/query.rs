@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use crate::base::ascii::{percent_decoded, split_at_byte};
+use crate::base::suggest::edit_distance;
 use crate::base::time::parse_duration;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::http::HttpRequest;
@@ -113,16 +114,17 @@ impl<'a> Query<'a> {
         self.get(name).map(read).transpose()
     }
 
-    /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is spelled with
-    /// other letter case or punctuation, or is not supported on this path.
+    /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is misspelled, or
+    /// is not supported on this path.
     pub(super) fn check_write(&self, path: &str) -> Result<(), Refusal> {
         if self.0.is_empty() {
             return Ok(());
         }
         let wrong = |text: String| Err(refusal(400, &text));
         for (held, _) in &self.0 {
-            let meant = WRITE_PARAMETERS.iter().find(|name| letters(name).eq(letters(held)));
-            if let Some(meant) = meant.filter(|meant| **meant != *held) {
+            if !WRITE_PARAMETERS.contains(&&**held)
+                && let Some(meant) = WRITE_PARAMETERS.iter().find(|name| resembles(held, name))
+            {
                 return wrong(format!("{held} is not known: write {meant}"));
             }
         }
@@ -211,9 +213,13 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Returns the letters and digits of a parameter's name, in lower case.
-fn letters(name: &str) -> impl Iterator<Item = char> {
-    name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase())
+/// Whether a parameter's name is `known`, apart from case, punctuation and, unless that name is short, one letter.
+fn resembles(name: &str, known: &str) -> bool {
+    let letters = |name: &str| -> String {
+        name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
+    };
+    let (name, known) = (letters(name), letters(known));
+    name == known || (known.len() > 3 && name.len().abs_diff(known.len()) <= 1 && edit_distance(&name, &known) == 1)
 }
 
 /// The namespace of a request that names none.

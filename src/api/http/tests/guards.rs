@@ -71,10 +71,15 @@ fn what_says_where_is_written_is_there_once_and_known() {
 }
 
 #[test]
-fn a_parameter_with_other_punctuation_is_refused() {
-    for (query, meant) in
-        [("lock-acquire&keep_items", "keep-items"), ("lock_acquire", "lock-acquire"), ("lockRelease", "lock-release")]
-    {
+fn a_misspelled_parameter_is_refused() {
+    for (query, meant) in [
+        ("lock-acquire&keep_items", "keep-items"),
+        ("lock_acquire", "lock-acquire"),
+        ("lockRelease", "lock-release"),
+        ("lock-acquire&keep-item", "keep-items"),
+        ("namspace=prod", "namespace"),
+        ("fense=5", "fence"),
+    ] {
         check(&format!("PUT /v1/var/a?{query}"), ITEMS, &format!("write {meant}"));
     }
 }

@@ -8,9 +8,10 @@ use std::borrow::Cow;
 /// Start of an encoded token. The rest is the token in hexadecimal.
 const ENCODED: &str = "hex:";
 
-/// Returns the value of `X-Nomad-NextToken`, which is the token itself if that is printable ASCII without blanks.
+/// Returns the value of `X-Nomad-NextToken`, which is the token itself if that is printable ASCII, trimmed.
 pub(super) fn encode(token: &str) -> String {
-    let is_plain = token.bytes().all(|byte| byte.is_ascii_graphic()) && !token.starts_with(ENCODED);
+    let is_plain =
+        token.bytes().all(|byte| matches!(byte, b' '..=b'~')) && token.trim() == token && !token.starts_with(ENCODED);
     if is_plain { token.to_owned() } else { format!("{ENCODED}{}", hex::encode(token)) }
 }
 

@@ -42,7 +42,7 @@ impl Load for Idlers {
 
     fn lost(&mut self, cause: &str) -> Result<(), Failure> {
         if !self.holding {
-            return Err(Failure::Lost(format!("connection {} was lost: {cause}", self.arrived + 1)));
+            return Err(Failure::Lost(format!("connection lost: {cause}")));
         }
         self.lost += 1;
         self.first_loss.get_or_insert_with(|| cause.to_owned());

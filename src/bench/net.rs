@@ -234,7 +234,7 @@ impl Net {
             }
             Err(Failure::Lost(mut cause)) => {
                 self.drop_link(id);
-                if self.links.len() > DEFAULT_CONNS_PER_CLIENT * usize::from(self.plan.sources) * self.targets.len() {
+                if id >= DEFAULT_CONNS_PER_CLIENT * usize::from(self.plan.sources) * self.targets.len() {
                     cause += "; for so many connections, raise limits.rpc_max_conns_per_client or use --sources";
                 }
                 load.lost(&cause)

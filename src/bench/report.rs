@@ -247,7 +247,7 @@ mod tests {
         report.print(&mut out, false).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("connections 8"), "{text}");
-        assert!(text.contains("rate                 500 /s"), "{text}");
+        assert!(text.contains("rate                   500 /s"), "{text}");
         assert!(text.contains("server CPU per call     10 us"), "{text}");
         assert!(!text.contains("bottleneck"), "{text}");
         let mut out = Vec::new();

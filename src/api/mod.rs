@@ -301,7 +301,15 @@ pub struct ServerEntry {
     pub may_be_foreign: bool,
 }
 
+/// Name of the health condition of a server whose database does not answer.
+pub(crate) const DATABASE_UNREACHABLE: &str = "database_unreachable";
+
 impl ServerEntry {
+    /// Whether this other server last reported that its database does not answer.
+    pub(crate) fn lacks_database(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.name == DATABASE_UNREACHABLE)
+    }
+
     /// Returns the reason why this server must not lead, if any, as a sentence that names the server.
     pub fn gives_way(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.lax.clone())
@@ -378,6 +386,8 @@ pub struct Ctx {
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
     pub conditions: Arc<[HealthCondition]>,
+    /// API index minus log index at the last entry notified. A lower index predates the last restore or promotion.
+    pub index_offset: u64,
 }
 
 impl Ctx {
@@ -410,6 +420,7 @@ impl Ctx {
             node_heard: None,
             connections: None,
             conditions: Arc::new([]),
+            index_offset: 0,
         }
     }
 }

@@ -107,8 +107,6 @@ pub struct Server {
     http: HttpState,
     /// Log index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
-    /// API index minus log index at that entry.
-    index_offset: u64,
     // Streams.
     sources: ServedStreams,
     stalls: StallDetector,
@@ -144,6 +142,8 @@ impl Server {
         let (index, index_offset) = (root.load().index().0, root.load().index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = root.load().events_index().0;
+        let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index);
+        events.skip_indexes(events_index, index_offset);
         let times = HeartbeatSettings {
             min_ttl: settings.heartbeat_min_ttl,
             grace: settings.heartbeat_grace,
@@ -161,7 +161,7 @@ impl Server {
         let peers = Peers::new(&settings, &root.load(), now, wall);
         Server {
             current_state: root,
-            ctx: calls::handlers::initial_ctx(&settings, wall),
+            ctx: Ctx { index_offset, ..calls::handlers::initial_ctx(&settings, wall) },
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),
             conns: Connections::new(&settings),
@@ -173,8 +173,7 @@ impl Server {
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,
-            index_offset,
-            sources: ServedStreams::new(EventBuffer::new(settings.events_buffer_bytes, events_index)),
+            sources: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::default(),
             tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),

@@ -19,7 +19,11 @@ struct Pair {
 
 impl Pair {
     fn start() -> Pair {
-        let database = Postgres::start();
+        Pair::start_at(Postgres::start(), "holdfast")
+    }
+
+    /// Starts a pair whose second server connects to the database as `role`.
+    fn start_at(database: Postgres, role: &str) -> Pair {
         let first = Setup::new(&(database.tables("") + LISTEN)).start();
         let data = first.setup.data_dir();
         let shown = eventually("the secret is on disk", || {
@@ -29,7 +33,9 @@ impl Pair {
         let setup = Setup::new("");
         let secret = setup.folder().join("secret");
         std::fs::write(&secret, shown).unwrap();
-        let second = setup.config(&(database.tables(&format!("secret_file = {secret:?}")) + LISTEN)).start();
+        let tables =
+            database.tables(&format!("secret_file = {secret:?}")).replace("//holdfast@", &format!("//{role}@"));
+        let second = setup.config(&(tables + LISTEN)).start();
         eventually("both are members", || {
             (database.sql("SELECT count(*) FROM holdfast.log WHERE kind = 1") == "2").then_some(())
         });
@@ -137,6 +143,30 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     pair.database.halt();
     pair.servers[0].log.until("health condition began: name=database_unreachable");
     assert_eq!(pair.servers[0].http("GET /readyz").0, 503);
+}
+
+#[test]
+fn a_relay_leaves_a_follower_that_has_lost_its_database() {
+    let database = Postgres::start();
+    database.sql("CREATE ROLE follower LOGIN IN ROLE holdfast");
+    let pair = Pair::start_at(database, "follower");
+    let follower = &pair.servers[1];
+    let relay = Setup::new(&format!("role = \"relay\"\nrelay.servers = [\"{}\"]\n", pair.servers[0].rpc)).start();
+    let until_alive = |wanted: &str| {
+        eventually("the follower's row at the relay", || {
+            let table = relay.holdfast(&["operator", "relay"]).ok();
+            let row = table.lines().find(|row| row.starts_with(&follower.rpc.to_string()))?;
+            (row.split_whitespace().nth(2) == Some(wanted)).then_some(())
+        });
+    };
+    until_alive("yes");
+    pair.database.sql("ALTER ROLE follower NOLOGIN");
+    pair.database.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'follower'");
+    until_alive("no");
+    write(&relay, "after");
+    assert_eq!(relay.http("GET /v1/var/after?consistent").0, 200);
+    pair.database.sql("ALTER ROLE follower LOGIN");
+    until_alive("yes");
 }
 
 // A database makes a leader of a server that nobody can give a key.

@@ -6,8 +6,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::rig::http::request;
 use crate::rig::postgres::Postgres;
 use crate::rig::talk::call_once;
 use crate::rig::{Daemon, Setup, Value, Web, eventually, json, quiet_for};
@@ -172,6 +173,45 @@ fn running_servers_wait_for_a_restored_dump_and_continue_above_their_fences() {
     let second = second.setup.start();
     assert!(fence(&second) > lost);
     assert_eq!([status(&second, "kept"), status(&second, "lost")], [200, 404]);
+}
+
+#[test]
+fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
+    let database = Postgres::start();
+    let mut server = on(&Setup::new(""), &database.url()).start();
+    let read = |server: &Daemon, target: &str| {
+        let answer = Web::dial(server.http).get(target);
+        (answer.header("x-nomad-index").unwrap().parse::<u64>().unwrap(), answer.text())
+    };
+    write(&server, "kept");
+    let kept = read(&server, "/v1/var/kept").0;
+    let dump = server.setup.folder().join("dump");
+    run_tool(&database, "pg_dump", &["-Fc", "-f"], &dump);
+    for _ in 0..10 {
+        assert_eq!(put(&server, "kept", "undone"), 200);
+    }
+    let lost = read(&server, "/v1/var/kept").0;
+    database.sql("DROP SCHEMA holdfast CASCADE");
+    run_tool(&database, "pg_restore", &[], &dump);
+    assert_eq!(server.exit().code(), Some(3));
+    // The first start raises the index, and the second one finds it raised.
+    for _ in 0..2 {
+        let mut server = server.setup.start();
+        write(&server, "other");
+        for target in ["/v1/var/kept?", "/v1/vars?prefix=kept&"] {
+            let (index, text) = read(&server, &format!("{target}index={lost}&wait=5m"));
+            assert!(index > lost && text.contains(&format!("\"ModifyIndex\":{kept}")), "{index} {text}");
+            let began = Instant::now();
+            read(&server, &format!("{target}index={index}&wait=200ms"));
+            assert!(began.elapsed() >= Duration::from_millis(200), "the next query waits");
+        }
+        let mut stream = Web::dial(server.http);
+        stream.peer.write(&request("GET", &format!("/v1/event/stream?topic=Variable&index={}", lost + 1), &[], b""));
+        assert_eq!(stream.head().status, 200);
+        let first = std::iter::from_fn(|| stream.line()).find(|line| line.trim() != "{}").unwrap();
+        assert!(first.contains("Gap"), "{first}");
+        server.stop();
+    }
 }
 
 #[test]

@@ -144,6 +144,10 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
+    // The state of a follower without its database stands still, although its links work. While nobody leads, that is
+    // true of every server, and stale reads are the best that callers can get.
+    let leader = &*ctx.leader_rpc_addr;
+    let is_cut_off = |server: &ServerEntry| server.lacks_database() && !leader.is_empty() && server.rpc_addr != leader;
     let mut reply = ServersResponse {
         mark: 0,
         term: ctx.raft.last_term,
@@ -154,7 +158,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Ha
                 id: server.id.clone(),
                 name: server.name.clone(),
                 address: server.rpc_addr.clone(),
-                alive: server.status == ServerStatus::Alive,
+                alive: server.status == ServerStatus::Alive && !is_cut_off(server),
             })
             .collect(),
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use log::Level;
 
-use crate::api::ServerInfo;
+use crate::api::{ServerEntry, ServerInfo};
 use crate::base::time::Instant;
 use crate::consensus::lease::history::DatabaseStatus;
 use crate::consensus::{self, Leadership, lease};
@@ -62,6 +62,10 @@ impl Server {
         let mut entries = self.peers.entries(context!(self, now));
         let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
         self.note_own_rules(now, lax, is_barred);
+        if !entries.iter().map(ServerEntry::lacks_database).eq(self.ctx.servers.iter().map(ServerEntry::lacks_database))
+        {
+            self.parking.wake_relays();
+        }
         self.ctx.servers = entries.into();
         self.refresh_neighbours(now);
         let passes = self.peers.machine.passes();

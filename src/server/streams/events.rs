@@ -25,6 +25,8 @@ pub struct Batch {
     pub events: Events,
     /// Cached message with all of the events, encoded when the first subscriber needs it.
     whole: Option<Arc<[u8]>>,
+    /// Set in a batch without events that marks a jump of the index: the first index that no entry has.
+    skipped_from: Option<u64>,
 }
 
 /// A bounded buffer of the most recent event batches.
@@ -79,7 +81,7 @@ impl EventBuffer {
         }
         self.events += events.len();
         self.bytes += events.iter().map(event_bytes).sum::<usize>();
-        self.batches.push_back(Batch { index, events, whole: None });
+        self.batches.push_back(Batch { index, events, whole: None, skipped_from: None });
         let mut dropped = 0;
         while self.is_over() {
             let Some(old) = self.batches.pop_front() else { break };
@@ -93,6 +95,18 @@ impl EventBuffer {
             dropped += old.events.len();
         }
         dropped
+    }
+
+    /// Notes that no entry has an index above `last` and up to `to`. A subscriber that has seen one gets a gap.
+    pub(crate) fn skip_indexes(&mut self, last: u64, to: u64) {
+        if to > last.max(self.gone_up_to) {
+            self.batches.push_back(Batch {
+                index: to,
+                events: Events::new(),
+                whole: None,
+                skipped_from: Some(last + 1),
+            });
+        }
     }
 
     /// Discards all events, because the entry at `index` replaced the state that they describe.
@@ -153,8 +167,13 @@ impl EventBuffer {
             if i64::try_from(batch.index).is_ok_and(|index| index < filter.index) {
                 continue;
             }
-            let wanted = batch.events.iter().filter(|event| filter.matches(event)).count();
             let after = self.first + at as u64 + 1;
+            if let (Some(skipped), Ok(from)) = (batch.skipped_from, u64::try_from(filter.index))
+                && from > skipped
+            {
+                return Next::Gap { from, to: batch.index, position: after };
+            }
+            let wanted = batch.events.iter().filter(|event| filter.matches(event)).count();
             if wanted == 0 {
                 continue;
             }
@@ -298,6 +317,18 @@ mod tests {
         assert_eq!(buffer.len(), 1);
         assert!(matches!(buffer.next(0, 7, &wants(5)), Next::Message(_, 1)));
         assert_eq!(buffer.index_before(1), Some(8));
+    }
+
+    #[test]
+    fn only_a_subscriber_that_has_seen_a_skipped_index_gets_a_gap() {
+        let mut buffer = EventBuffer::new(1 << 20, 0);
+        buffer.skip_indexes(10, 1000);
+        buffer.push(1012, event());
+        let mut first = |index| buffer.next(buffer.begin(index).0, 0, &wants(index));
+        assert_eq!(first(12), Next::Gap { from: 12, to: 1000, position: 1 });
+        for index in [0, 5, 11, 1001] {
+            assert!(matches!(first(index), Next::Message(_, 2)), "{index}");
+        }
     }
 
     // R1.103: only indexes from the one asked for, also when that one is yet to come.

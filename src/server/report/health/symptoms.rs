@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use crate::api::ServerStatus;
 use crate::api::quotas::used_in;
+use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
 use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::time::{Instant, WallTime};
 use crate::server::context::ServerContext;
@@ -318,7 +318,7 @@ impl Observations {
     }
 
     fn database(&self, cx: &ServerContext<'_>) -> Option<Symptom> {
-        let name = "database_unreachable";
+        let name = DATABASE_UNREACHABLE;
         let condition = || {
             let remedy = "check the database and the connection to it; the log has the error";
             let severity = if cx.leader.is_another() { Severity::Degraded } else { Severity::Unavailable };

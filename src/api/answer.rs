@@ -134,14 +134,13 @@ pub(super) fn blocking_on_part(
     answer: impl FnOnce(QueryMeta) -> HandlerResult,
 ) -> HandlerResult {
     let (index, seen) = (index.0.max(1), query.min_query_index);
-    // Some clients start with index 1, although they have seen no reply.
-    let is_unchanged = seen >= index || (seen > 1 && !has_changed(Index(seen)));
-    // The caller may have seen a write that the database has lost since. The reply needs a higher index than the
-    // caller's, or clients would discard it.
-    if is_unchanged && seen != index && seen < ctx.index_offset {
-        return answer(query_meta(ctx, index.max(ctx.index_offset)));
+    // The caller has seen a write that the database has lost. The reply needs a higher index than the caller's, or
+    // clients would discard it.
+    if let Some(skipped) = ctx.skipped_indexes.iter().find(|skipped| skipped.contains(&seen)) {
+        return answer(query_meta(ctx, index.max(skipped.end)));
     }
-    if is_unchanged && !request.last_run {
+    // Some clients start with index 1, although they have seen no reply.
+    if !request.last_run && (seen >= index || (seen > 1 && !has_changed(Index(seen)))) {
         let wait = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
         return Ok(Outcome::Park(Park { keys: keys(), max_query_time: wait, effects: Vec::new() }));
     }

@@ -386,8 +386,8 @@ pub struct Ctx {
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
     pub conditions: Arc<[HealthCondition]>,
-    /// API index minus log index at the last entry notified. A lower index predates the last restore or promotion.
-    pub index_offset: u64,
+    /// The latest ranges of indexes that were skipped after the database may have lost writes.
+    pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
 
 impl Ctx {
@@ -420,7 +420,7 @@ impl Ctx {
             node_heard: None,
             connections: None,
             conditions: Arc::new([]),
-            index_offset: 0,
+            skipped_indexes: Arc::new([]),
         }
     }
 }

@@ -202,6 +202,8 @@ pub enum Notice {
     },
     /// The API index exceeds the log index by this much, from the next [`Notice::Applied`] or [`Notice::Installed`] on.
     IndexOffset(u64),
+    /// The [`Command::IndexRaise`] that was just applied skipped these API indexes. Lost entries may have had them.
+    SkippedIndexes(std::ops::Range<u64>),
     /// A [`Command::DigestMark`] was applied. Holds the state at that entry, for comparison with other replicas.
     Marked {
         /// Index of the mark.

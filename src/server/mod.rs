@@ -107,6 +107,8 @@ pub struct Server {
     http: HttpState,
     /// Log index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
+    /// API index minus log index at that entry.
+    index_offset: u64,
     // Streams.
     sources: ServedStreams,
     stalls: StallDetector,
@@ -143,7 +145,8 @@ impl Server {
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = root.load().events_index().0;
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index);
-        events.skip_indexes(events_index, index_offset);
+        // A raise of the index that follows the last event may hide lost writes.
+        events.skip_indexes(events_index + 1..index_offset);
         let times = HeartbeatSettings {
             min_ttl: settings.heartbeat_min_ttl,
             grace: settings.heartbeat_grace,
@@ -161,7 +164,7 @@ impl Server {
         let peers = Peers::new(&settings, &root.load(), now, wall);
         Server {
             current_state: root,
-            ctx: Ctx { index_offset, ..calls::handlers::initial_ctx(&settings, wall) },
+            ctx: calls::handlers::initial_ctx(&settings, wall),
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),
             conns: Connections::new(&settings),
@@ -173,6 +176,7 @@ impl Server {
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,
+            index_offset,
             sources: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::default(),

@@ -51,7 +51,7 @@ fn until_conditions(relay: &Daemon, wanted: &[&str]) {
 }
 
 #[test]
-fn a_list_that_is_too_large_to_forward_names_the_limit_and_can_be_paged() {
+fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
     let server = Daemon::start("");
     let relay = relay_to(&server, "rpc.max_message = \"64KiB\"").start();
     for nth in 0..400 {
@@ -64,6 +64,11 @@ fn a_list_that_is_too_large_to_forward_names_the_limit_and_can_be_paged() {
         assert!(!head.contains("Retry-After"), "{head}");
     }
     assert_eq!(relay.http("GET /v1/vars?per_page=100").0, 200);
+
+    let body = json!({ "Items": { "k": "v".repeat(65_500) } }).to_string();
+    let answer = Web::dial(relay.http).ask("PUT", "/v1/var/large", &[], body.as_bytes());
+    assert!(answer.status == 413 && answer.text().contains("rpc.max_message"), "{} {}", answer.status, answer.text());
+    assert_eq!(relay.http("GET /v1/var/large").0, 404);
 }
 
 #[test]

@@ -69,7 +69,7 @@ macro_rules! context {
             shutdown: &$owner.shutdown,
             space: &$owner.space,
             notified_index: $owner.notified_index,
-            notified_api_index: $owner.notified_index + $owner.ctx.index_offset,
+            notified_api_index: $owner.notified_index + $owner.index_offset,
             calls: &mut $owner.calls,
             conns: &mut $owner.conns,
             dials: &mut $owner.dials,

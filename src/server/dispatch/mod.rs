@@ -172,7 +172,7 @@ impl Server {
                 Notice::Applied { index, touched, events } => {
                     self.on_touched(now, index, &touched);
                     if !events.is_empty() {
-                        let api_index = Index(index.0 + self.ctx.index_offset);
+                        let api_index = Index(index.0 + self.index_offset);
                         for id in rechecks::replaced_nodes(&self.current_state, api_index, &events) {
                             self.recheck_node(now, index, id);
                         }
@@ -182,7 +182,9 @@ impl Server {
                         self.outputs.metrics.add(Id::EventsDropped, dropped as u64);
                     }
                 }
-                Notice::IndexOffset(offset) => self.on_index_offset(offset),
+                // A starting process is notified again of entries that it has already applied.
+                Notice::IndexOffset(offset) => self.index_offset = self.index_offset.max(offset),
+                Notice::SkippedIndexes(skipped) => self.on_skipped_indexes(skipped),
                 Notice::Marked { index, state } => {
                     if self.peers.on_marked(index) {
                         self.run_own(Work::Digest { index: index.0, state }, JobPurpose::Digest);

@@ -92,17 +92,14 @@ impl Server {
         }
     }
 
-    /// Notes that the next entry raises the API index. Queries and subscribers that wait at a skipped index have seen
-    /// writes that are lost, and are told.
-    pub(super) fn on_index_offset(&mut self, offset: u64) {
-        // A starting process is notified again of entries that it has already applied.
-        if offset <= self.ctx.index_offset {
-            return;
-        }
-        self.sources.events.skip_indexes(self.notified_index + self.ctx.index_offset, offset);
+    /// Tells the queries and subscribers that wait at a skipped index. They have seen writes that are lost.
+    pub(super) fn on_skipped_indexes(&mut self, skipped: std::ops::Range<u64>) {
+        const RANGES_KEPT: usize = 16;
+        self.sources.events.skip_indexes(skipped.clone());
         self.sources.notify_subscribers();
-        self.ctx.index_offset = offset;
-        self.parking.touch(&Touched { everything: true, ..Touched::default() }, Index(self.notified_index + 1));
+        let earlier = self.ctx.skipped_indexes.iter().cloned();
+        self.ctx.skipped_indexes = std::iter::once(skipped).chain(earlier).take(RANGES_KEPT).collect();
+        self.parking.touch(&Touched { everything: true, ..Touched::default() }, Index(self.notified_index));
     }
 
     /// Wakes the queries, lock queues and permission checks that the entry at `index` affects.
@@ -111,7 +108,7 @@ impl Server {
         self.parking.touch(touched, index);
         self.with_lock_queue(now, |lines, cx| lines.step_lines(cx, &touched.vars, touched.everything));
         if touched.everything {
-            let api_index = index.0 + self.ctx.index_offset;
+            let api_index = index.0 + self.index_offset;
             self.sources.events.begin_anew(api_index);
             self.with_streams(now, |sources, cx| sources.close_subscribers(cx, api_index));
             self.tasks.expiry.grace_again();

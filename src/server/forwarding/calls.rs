@@ -26,7 +26,7 @@ use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
 use super::Forwarding;
 use super::Purpose;
 use super::callers::{Note, early_effects, effects_of, for_client, node_of, token_for};
-use super::errors::{no_path_to_region, reply_too_large};
+use super::errors::{no_path_to_region, reply_too_large, request_too_large};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
 use super::trust::NOT_A_MAP;
@@ -97,7 +97,7 @@ impl Forwarding {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
             return if cx.settings.is_relay() { Next::fail(NOT_A_MAP) } else { Next::Run };
         };
-        let hold = cx.settings.hold_timeout;
+        let (hold, bytes) = (cx.settings.hold_timeout, body.len());
         let deadline = match toward {
             Destination::Leader => active.retries.wait(now) + hold,
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
@@ -106,6 +106,9 @@ impl Forwarding {
             newer_than: active.retries.newer_than(),
             ..OutboundRequest::call(active.query.method.name, body)
         };
+        if let Some(failure) = request_too_large(cx, bytes) {
+            return failure;
+        }
         let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
         cx.calls
             .enter(id, Step::Forwarded(Box::new(Forwarded { ticket, since: now, to, destination: toward, deadline })));

@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/stream`. Rules: R1.103, R8.6.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::api::outcome::EventFilter;
@@ -97,15 +98,12 @@ impl EventBuffer {
         dropped
     }
 
-    /// Notes that no entry has an index above `last` and up to `to`. A subscriber that has seen one gets a gap.
-    pub(crate) fn skip_indexes(&mut self, last: u64, to: u64) {
-        if to > last.max(self.gone_up_to) {
-            self.batches.push_back(Batch {
-                index: to,
-                events: Events::new(),
-                whole: None,
-                skipped_from: Some(last + 1),
-            });
+    /// Notes that no entry has any of these indexes. A subscriber that has seen one gets a gap.
+    pub(crate) fn skip_indexes(&mut self, skipped: Range<u64>) {
+        let last = self.batches.back().map_or(self.gone_up_to, |batch| batch.index);
+        if !skipped.is_empty() && skipped.end > last {
+            let skipped_from = Some(skipped.start);
+            self.batches.push_back(Batch { index: skipped.end, events: Events::new(), whole: None, skipped_from });
         }
     }
 
@@ -169,7 +167,7 @@ impl EventBuffer {
             }
             let after = self.first + at as u64 + 1;
             if let (Some(skipped), Ok(from)) = (batch.skipped_from, u64::try_from(filter.index))
-                && from > skipped
+                && from > skipped.max(seen)
             {
                 return Next::Gap { from, to: batch.index, position: after };
             }
@@ -322,7 +320,7 @@ mod tests {
     #[test]
     fn only_a_subscriber_that_has_seen_a_skipped_index_gets_a_gap() {
         let mut buffer = EventBuffer::new(1 << 20, 0);
-        buffer.skip_indexes(10, 1000);
+        buffer.skip_indexes(11..1000);
         buffer.push(1012, event());
         let mut first = |index| buffer.next(buffer.begin(index).0, 0, &wants(index));
         assert_eq!(first(12), Next::Gap { from: 12, to: 1000, position: 1 });

@@ -134,6 +134,29 @@ fn the_lead_is_handed_over_by_command() {
     assert_eq!(cluster.until_leader(), next);
 }
 
+#[test]
+fn a_recovery_continues_above_the_indexes_of_lost_writes_and_tells_their_watchers() {
+    let mut cluster = Cluster::three();
+    let leader = cluster.until_leader();
+    let survivor = cluster.running_but(leader)[0];
+    eventually("the survivor's record", || (cluster.peers(survivor).len() == 3).then_some(()));
+    cluster.put(leader, "value", 1).unwrap();
+    cluster.until_held(survivor, "value", 1);
+    cluster.kill(survivor);
+    let lost = (2..30).map(|number| cluster.put(leader, "value", number).unwrap()).max().unwrap();
+    (0..3).filter(|at| *at != survivor).for_each(|at| cluster.kill(at));
+    let data = cluster.servers[survivor].setup.data_dir();
+    let recovered = rig::cli::program().args(["operator", "recover", "--yes"]).arg(&data).output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    // The first start applies the raise, and the second one finds it committed.
+    for number in [1, 2] {
+        cluster.run(survivor);
+        assert!(eventually("a write", || cluster.put(survivor, "other", number).ok()) > lost);
+        assert_eq!(cluster.get(survivor, "value", &format!("?index={lost}&wait=5m")), Ok(Some(1)));
+        cluster.kill(survivor);
+    }
+}
+
 // R8.20: two of three are gone for good.
 #[test]
 fn a_lost_quorum_is_given_up_by_command_and_the_dead_stay_out() {

@@ -6,7 +6,7 @@
 //!
 //! **What is kept.** All log entries, including those not known to be committed: a server learns of a commit only with
 //! the next entry, so its newest entries have usually been acknowledged. Entries that only the lost servers had are
-//! lost.
+//! lost, so the new cluster's first entry raises the API index above the indexes and fences that they had.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,11 +14,13 @@ use std::path::{Path, PathBuf};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::Instant;
-use crate::consensus::raft::{Log, RaftReplica};
-use crate::consensus::{Limits, Recovered, Replica, SnapshotMeta};
+use crate::consensus::raft::{Log, Persist, RaftReplica};
+use crate::consensus::{Limits, LogEntry, Recovered, Replica, SnapshotMeta};
 use crate::server::io::ClusterFile;
+use crate::server::tasks::restore::plan::first_index;
 use crate::state::State;
-use crate::wire::entry::{Command, Entry};
+use crate::wire::entry::server::split_build;
+use crate::wire::entry::{Command, CommandTag, Entry};
 
 use crate::edge::daemon;
 use crate::edge::storage::data_dir::DataDir;
@@ -26,7 +28,7 @@ use crate::edge::storage::files::{DataFolder, unusable};
 use crate::edge::storage::members::Members;
 use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::storage::{cluster_file, log_store};
-use crate::edge::sys::entropy;
+use crate::edge::sys::{clock, entropy};
 
 /// A planned recovery of a data directory.
 pub struct Plan {
@@ -124,6 +126,9 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
         warnings.push("this server has no vote in the group as its log knows it: another may know more".to_owned());
     }
     let dropped = dropped(&members, replica, &state);
+    if !dropped.is_empty() && !can_raise_index(&state, replica) {
+        warnings.push("this server is not known to support a raise of the index: fences may repeat".to_owned());
+    }
     let cluster_id = cluster.cluster_id;
     let data_dir = data_dir.to_owned();
     Ok(Plan {
@@ -164,6 +169,12 @@ fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result
     Ok(state)
 }
 
+/// Whether the server is recorded as supporting [`Command::IndexRaise`]. It may be older than this program.
+fn can_raise_index(state: &State, own: ReplicaId) -> bool {
+    let record = state.servers().find(|record| record.replica == own.0);
+    record.is_some_and(|record| split_build(&record.build).1 >= CommandTag::IndexRaise as u64)
+}
+
 fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
     let all = members.voters.iter().map(|id| (*id, true)).chain(members.learners.iter().map(|id| (*id, false)));
     let others = all.filter(|(id, _)| *id != own);
@@ -200,6 +211,14 @@ pub fn perform(plan: Plan) -> Result<Recovery, String> {
     let meta = SnapshotMeta { index, term: last_term, voters: vec![replica], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &state)?;
     dir.log.compact(index)?;
+    if can_raise_index(&state, replica) {
+        // The raise is a log entry, so that the server applies it and tells the clients that wait at a lost index.
+        let min_index = first_index(state.api_index().0, state.date_unix_nanos(), clock::wall());
+        let command = Command::IndexRaise { min_index };
+        let data = Entry { time_unix_nanos: state.time_unix_nanos(), session: None, command }.encode();
+        let entries = vec![LogEntry { index: Index(index.0 + 1), term: last_term, kind: 0, data }];
+        dir.log.persist(&Persist { ticket: 0, entries, hard_state: None }).map_err(|error| error.to_string())?;
+    }
     Ok(Recovery { cluster_id, index })
 }
 

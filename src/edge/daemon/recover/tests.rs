@@ -110,7 +110,7 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
     let names: BTreeSet<(u64, bool, &str)> =
         found.dropped.iter().map(|one| (one.replica.0, one.voter, one.rpc_addr.as_str())).collect();
     assert_eq!(names, BTreeSet::from([(2, true, "b:4647"), (3, true, "")]));
-    assert!(found.warnings.is_empty());
+    assert!(matches!(&found.warnings[..], [only] if only.ends_with("fences may repeat")), "its record has no version");
     // A plan changes nothing, and keeps others out.
     assert!(plan(path).unwrap_err().contains("in use by process"));
     drop(found);
@@ -164,5 +164,6 @@ fn a_server_without_a_vote_is_warned_of() {
     let (folder, _) = folder(&[2]);
     fs::write(folder.path().join("server-id"), "00000000-0000-4000-8000-000000000000\n").unwrap();
     let found = plan(folder.path()).unwrap();
-    assert_eq!((found.warnings.len(), found.dropped.len()), (1, 2));
+    assert!(found.warnings[0].contains("has no vote"), "{:?}", found.warnings);
+    assert_eq!(found.dropped.len(), 2);
 }

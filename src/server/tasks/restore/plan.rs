@@ -137,7 +137,7 @@ fn is_postdated(saved_at: i64, wall: WallTime) -> bool {
 ///
 /// The index must exceed all that a lost cluster gave out, even if that was itself restored from this or a later
 /// snapshot. No fixed gap does that, but the time in microseconds does, since no cluster writes that fast.
-fn first_index(saved: u64, saved_at: i64, wall: WallTime) -> u64 {
+pub(crate) fn first_index(saved: u64, saved_at: i64, wall: WallTime) -> u64 {
     let micros_since = |from: i64| u64::try_from(wall.unix_nanos().saturating_sub(from) / 1_000).unwrap_or(0);
     let by_clock = micros_since(EPOCH).max(saved.saturating_add(micros_since(saved_at)));
     let is_blind = is_postdated(saved_at, wall) || by_clock > MAX_CLOCK_INDEX;

@@ -106,7 +106,8 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
 
     report.row("connections", "connections", count as f64, "");
     report.row("alive", "alive after the hold", alive.len() as f64, "");
-    if let Some(cause) = &idlers.first_loss {
+    if let Some(cause) = idlers.first_loss.take() {
+        let cause = net.close_and_explain(cause);
         report.note(format!("{} connections were lost while idle, the first: {cause}", idlers.lost));
     }
     memory_rows(&mut report, empty, full, count, "connection");

@@ -103,6 +103,8 @@ pub(crate) struct Link {
     pub(crate) since: Instant,
     pub(crate) pipe: Pipe,
     pub(crate) is_up: bool,
+    /// Whether the server has sent anything, apart from a TLS handshake.
+    pub(crate) has_received: bool,
     protocol: LinkProtocol,
     mux: Option<Box<Mux>>,
     channels: Vec<Channel>,
@@ -117,7 +119,8 @@ impl Link {
             let session = MuxSession::new(Side::Client, limits, now);
             Box::new(Mux { session, by_stream: Vec::new(), to_open: VecDeque::new() })
         });
-        Link { id, since: now, pipe, is_up: false, protocol: plan.protocol, mux, channels, batch: plan.batch }
+        let Plan { protocol, batch, .. } = *plan;
+        Link { id, since: now, pipe, is_up: false, has_received: false, protocol, mux, channels, batch }
     }
 
     /// Sends the protocol byte, once the connection is established.
@@ -273,6 +276,7 @@ impl Link {
                 Transfer::Nothing => return Ok(ConnAction::Keep),
                 Transfer::End => return Err(Failure::Lost("closed by the server".to_owned())),
             };
+            self.has_received = true;
             let bytes = buffer.get(..len).unwrap_or_default();
             if self.take(bytes, clock(), load)? == ConnAction::Close {
                 return Ok(ConnAction::Close);

@@ -8,11 +8,14 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::base::time::Instant;
+use crate::bench::PING;
 use crate::bench::link::{ConnAction, Link, LinkProtocol, Load, broken};
 use crate::bench::pipe::Pipe;
-use crate::client::Settings;
+use crate::client::{self, Client, Settings};
 use crate::console::Failure;
 use crate::mux::session::Limits;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::msgpack::Raw;
 
 /// Bytes read from a socket at a time.
 const READ_BYTES: usize = 256 * 1024;
@@ -22,8 +25,10 @@ const EVENTS: usize = 1024;
 const SWEEP: Duration = Duration::from_secs(1);
 /// Descriptors needed beside the connections.
 const OTHER_FILES: u64 = 64;
-/// Connections that a server accepts from one address unless its limit is raised.
-const DEFAULT_CONNS_PER_CLIENT: usize = 100;
+/// Pings that may fail while a server notices that the load generator's connections are closed.
+const DIAGNOSIS_PINGS: usize = 5;
+/// The remedy for connections that the server refused.
+const LIMIT_REMEDY: &str = "; for so many connections, raise limits.rpc_max_conns_per_client or use --sources";
 
 /// Options for new connections.
 #[derive(Clone, Debug)]
@@ -51,6 +56,8 @@ pub(crate) struct Net {
     links: Vec<Option<Link>>,
     free: Vec<usize>,
     opened: usize,
+    /// A server that closed a connection without sending anything, while others were open.
+    refused_by: Option<SocketAddr>,
     next_sweep: Instant,
     buffer: Vec<u8>,
 }
@@ -84,6 +91,7 @@ impl Net {
             links: Vec::new(),
             free: Vec::new(),
             opened: 0,
+            refused_by: None,
             next_sweep: Instant::ZERO + SWEEP,
             buffer: vec![0; READ_BYTES],
         })
@@ -194,6 +202,9 @@ impl Net {
             Ok(()) => events.iter().try_for_each(|event| self.ready(event, load)),
         };
         self.events = Some(events);
+        if let Err(Failure::Lost(cause)) = outcome {
+            return Err(Failure::Lost(self.close_and_explain(cause)));
+        }
         outcome?;
         if self.now() >= self.next_sweep {
             self.sweep(load)?;
@@ -232,15 +243,35 @@ impl Net {
                 self.drop_link(id);
                 Ok(())
             }
-            Err(Failure::Lost(mut cause)) => {
+            Err(Failure::Lost(cause)) => {
+                let silent_server = (!link.has_received).then_some(link.pipe.peer);
                 self.drop_link(id);
-                if id >= DEFAULT_CONNS_PER_CLIENT * usize::from(self.plan.sources) * self.targets.len() {
-                    cause += "; for so many connections, raise limits.rpc_max_conns_per_client or use --sources";
+                if self.free.len() < self.links.len() {
+                    self.refused_by = self.refused_by.or(silent_server);
                 }
                 load.lost(&cause)
             }
             Err(other) => Err(other),
         }
+    }
+
+    /// Closes all connections, and adds a remedy to `cause` if the server's connection limit caused a loss.
+    ///
+    /// A server refuses a connection by closing it without a word, as a dying server or another program might. Only a
+    /// server at its limit answers a ping once the other connections are gone.
+    pub(crate) fn close_and_explain(&mut self, cause: String) -> String {
+        (0..self.links.len()).for_each(|id| self.drop_link(id));
+        let Some(server) = self.refused_by.take() else { return cause };
+        let client =
+            Client::new(Settings { address: server.to_string(), waits_for_leader: false, ..self.settings.clone() });
+        for _ in 0..DIAGNOSIS_PINGS {
+            match client.call::<_, Raw>(PING, &GenericRequest::default()) {
+                Ok(_) | Err(client::Error::Answered { .. }) => return cause + LIMIT_REMEDY,
+                Err(client::Error::Deadline { .. }) => break,
+                Err(_) => {}
+            }
+        }
+        cause
     }
 
     fn drop_link(&mut self, id: usize) {

@@ -25,6 +25,8 @@ pub(crate) enum Transfer {
 /// The load generator has one call at a time on each stream, which bounds what waits.
 pub(crate) struct Pipe {
     pub(crate) socket: TcpStream,
+    /// The server's address.
+    pub(crate) peer: SocketAddr,
     tls: Option<Box<rustls::ClientConnection>>,
     out: Vec<u8>,
     sent: usize,
@@ -40,7 +42,7 @@ impl Pipe {
             None => TcpStream::connect(to)?,
             Some(source) => connect_from(to, source)?,
         };
-        let mut pipe = Pipe { socket, tls: None, out: Vec::new(), sent: 0 };
+        let mut pipe = Pipe { socket, peer: to, tls: None, out: Vec::new(), sent: 0 };
         if let Some(tls) = tls {
             let mut session = tls.connection().map_err(io::Error::other)?;
             session.set_buffer_limit(None);

@@ -82,7 +82,10 @@ fn a_rejected_certificate_is_explained_and_leaves_no_doubt_about_a_write() {
 fn a_benchmark_names_the_limit_or_the_certificate_that_stops_it() {
     let said = Daemon::start("").holdfast(&words("bench idle --count 300")).failed(3);
     assert!(said.contains("raise limits.rpc_max_conns_per_client"), "{said}");
-    let daemon = Daemon::start("");
+    // The remedy does not depend on which connection is refused, or on the default of the limit.
+    let daemon = Daemon::start("[limits]\nrpc_max_conns_per_client = 26");
+    let said = daemon.holdfast(&words("bench idle --count 30")).failed(3);
+    assert!(said.contains("raise limits.rpc_max_conns_per_client"), "{said}");
     let said = daemon.holdfast(&words(&format!("bench idle --count 300 --address {}", daemon.http))).failed(3);
     assert!(!said.contains("limits."), "{said}");
 

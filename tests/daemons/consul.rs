@@ -203,6 +203,18 @@ fn the_connection_limit_answers_500_and_is_reloaded() {
 }
 
 #[test]
+fn the_connection_limit_answers_500_inside_tls() {
+    let (setup, authority) = (Setup::new(""), Authority::new());
+    let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
+    let config = format!("{LISTEN}[limits]\nconsul_max_conns_per_client = 26\n{}", files.table("http = true"));
+    let daemon = setup.config(&config).start();
+    let (address, client) = (Consul::of(&daemon).address, authority.client(None));
+    let dial = || Web::over(Peer::dial(address).shake_hands(&client, "server.global.nomad").unwrap());
+    let mut open: Vec<Web> = (0..27).map(|_| dial()).collect();
+    assert_eq!((open[26].get("/v1/kv/a").status, open[25].get("/v1/kv/a").status), (500, 404));
+}
+
+#[test]
 fn the_listener_has_the_tls_of_the_http_port() {
     let (setup, authority) = (Setup::new(""), Authority::new());
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));

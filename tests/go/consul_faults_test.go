@@ -114,13 +114,7 @@ func TestConsulTheLimitOnConnectionsAndAShutdownAreRetryable(t *testing.T) {
 	for range cap(answers) {
 		go read()
 	}
-	// The server refuses a connection before it reads from it. Go drops a response that arrives before its request is sent.
-	beyond := consulAwait(t, "the read beyond the limit", answers)
-	for tries := 0; tries < 20 && beyond != nil && !strings.Contains(beyond.Error(), "response code"); tries++ {
-		go read()
-		beyond = consulAwait(t, "another read beyond the limit", answers)
-	}
-	c.refused(beyond, 500, "connections")
+	c.refused(consulAwait(t, "the read beyond the limit", answers), 500, "connections")
 	c.check(c.daemon.stop(syscall.SIGTERM))
 	for range limit {
 		// A read may also end with the unchanged key, or with a broken connection.

@@ -77,6 +77,7 @@ impl<M: Machine> EventLoop<M> {
         let conn = self.connections.insert(stream);
         if let Some(socket) = self.connections.get_mut(conn) {
             socket.listener = u16::try_from(number).unwrap_or(u16::MAX);
+            socket.awaits_first_bytes = true;
         }
         self.feed(Input::Accepted { conn, listener, peer });
         if let Some(uid) = owner {

@@ -16,7 +16,11 @@ use crate::base::time::Instant;
 pub(super) const LINGER_WRITE_MAX: Duration = Duration::from_secs(20);
 /// Time that a closed connection waits for the peer's FIN, so that a reset does not destroy the last bytes written.
 pub(super) const LINGER_DRAIN_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of bytes read and discarded during that wait. A peer that sends more is cut off.
+/// Time that a refusal waits for the client's first bytes. Go's HTTP client drops a response that precedes its request.
+const LINGER_FIRST_BYTES_MAX: Duration = Duration::from_secs(1);
+/// Maximum size of the last bytes that count as a refusal.
+const REFUSAL_BYTES_MAX: usize = 4096;
+/// Maximum number of bytes read and discarded during a lingering close. A peer that sends more is cut off.
 const LINGER_DRAIN_BYTES_MAX: usize = 1024 * 1024;
 
 /// The result of one read.
@@ -73,6 +77,8 @@ pub(in crate::edge) struct Socket {
     pub(in crate::edge) reading: bool,
     /// Whether the end of the stream was read.
     pub(super) eof: bool,
+    /// Whether the socket was accepted, and nothing has been read from it or written to it.
+    pub(in crate::edge) awaits_first_bytes: bool,
     /// Whether the socket is in the read queue.
     pub(in crate::edge) queued: bool,
     /// Whether the socket is in the write queue.
@@ -95,6 +101,7 @@ impl Socket {
             peer_ended: false,
             reading: true,
             eof: false,
+            awaits_first_bytes: false,
             queued: false,
             dirty: false,
             listener: 0,
@@ -113,6 +120,7 @@ impl Socket {
                     ReadStep::Eof
                 }
                 Ok(count) => {
+                    self.awaits_first_bytes = false;
                     // A short read emptied the socket, and the next byte brings a new event (epoll(7), question 9);
                     // it saves the read that would only say so.
                     if count < buffer.len() && !self.peer_ended {
@@ -132,6 +140,7 @@ impl Socket {
 
     /// Writes once.
     pub(in crate::edge) fn write(&mut self, bytes: &[u8]) -> WriteStep {
+        self.awaits_first_bytes = false;
         loop {
             return match self.stream.write(bytes) {
                 Ok(count) => WriteStep::Took(count),
@@ -152,14 +161,17 @@ impl Socket {
     }
 
     /// Starts a lingering close: the socket only writes `tail`, then waits for the peer's FIN.
+    ///
+    /// A client that has sent nothing yet gets a refusal once it does, or after [`LINGER_FIRST_BYTES_MAX`].
     pub(in crate::edge) fn start_lingering(&mut self, now: Instant, tail: Vec<u8>) {
         self.reading = false;
+        self.awaits_first_bytes &= (1..=REFUSAL_BYTES_MAX).contains(&tail.len());
         self.lingering = Some(LingeringClose {
             tail,
             written: 0,
             ended: false,
             drain_left: LINGER_DRAIN_BYTES_MAX,
-            deadline: now + LINGER_WRITE_MAX,
+            deadline: now + if self.awaits_first_bytes { LINGER_FIRST_BYTES_MAX } else { LINGER_WRITE_MAX },
         });
     }
 
@@ -175,6 +187,14 @@ impl Socket {
 
     /// Advances a lingering close. Returns `true` when the socket should be closed.
     pub(in crate::edge) fn continue_lingering(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
+        let Some(lingering) = self.lingering.as_mut() else { return false };
+        if self.awaits_first_bytes {
+            if !self.readable && now < lingering.deadline {
+                return false;
+            }
+            self.awaits_first_bytes = false;
+            lingering.deadline = now + LINGER_WRITE_MAX;
+        }
         let Some(mut lingering) = self.lingering.take() else { return false };
         // The kernel reports a socket as writable only once a third of its buffer is free, so a slow reader's progress
         // may show only in a write.
@@ -235,14 +255,19 @@ mod tests {
 
     const TAIL_BYTES: usize = 64 * 1024 * 1024;
 
-    /// Returns a socket in a lingering close with more bytes than the kernel buffers, and its peer.
-    fn lingering() -> (Socket, std::net::TcpStream) {
+    /// Returns a connected socket and its peer.
+    fn connected() -> (Socket, std::net::TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         peer.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let (stream, _) = listener.accept().unwrap();
         stream.set_nonblocking(true).unwrap();
-        let mut socket = Socket::new(TcpStream::from_std(stream));
+        (Socket::new(TcpStream::from_std(stream)), peer)
+    }
+
+    /// Returns a socket in a lingering close with more bytes than the kernel buffers, and its peer.
+    fn lingering() -> (Socket, std::net::TcpStream) {
+        let (mut socket, peer) = connected();
         socket.start_lingering(Instant::ZERO, vec![0; TAIL_BYTES]);
         assert!(!socket.continue_lingering(Instant::ZERO, &mut [0; 64]));
         (socket, peer)
@@ -260,5 +285,23 @@ mod tests {
         }
         assert!((0..100).any(|_| socket.continue_lingering(socket.linger_deadline().unwrap(), &mut [0; 64])));
         assert!(socket.has_tail());
+    }
+
+    #[test]
+    fn a_refusal_waits_for_the_request_or_for_its_deadline() {
+        for sends_request in [true, false] {
+            let (mut socket, mut peer) = connected();
+            socket.awaits_first_bytes = true;
+            socket.start_lingering(Instant::ZERO, b"refused".to_vec());
+            assert!(!socket.continue_lingering(Instant::ZERO, &mut [0; 64]));
+            assert_eq!(socket.lingering.as_ref().unwrap().written, 0);
+            let mut now = Instant::ZERO + LINGER_FIRST_BYTES_MAX;
+            if sends_request {
+                peer.write_all(b"request").unwrap();
+                (socket.readable, now) = (true, Instant::ZERO);
+            }
+            assert!(!socket.continue_lingering(now, &mut [0; 64]));
+            assert_eq!(io::read_to_string(peer).unwrap(), "refused");
+        }
     }
 }

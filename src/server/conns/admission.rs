@@ -16,7 +16,7 @@ use crate::conn::Conn;
 use crate::conn::report::Cause;
 use crate::conn::tls::PeerCertificate;
 use crate::server::conns::http_cache::bare_reply;
-use crate::server::conns::limits::{ClientKey, ConnCounts};
+use crate::server::conns::limits::{ClientKey, ConnCounts, OverLimitConns};
 use crate::server::io::{Listener, Settings};
 use crate::server::outputs::Outputs;
 use crate::wire::http::HttpRequest;
@@ -53,6 +53,15 @@ impl Connections {
             Listener::Rpc | Listener::Local => &mut self.rpc_counts,
             Listener::Http => &mut self.http_counts,
             Listener::Consul => &mut self.consul_counts,
+        }
+    }
+
+    /// Returns the listener's connections beyond the limit. Only listeners that speak HTTP keep any.
+    fn over_limit(&mut self, listener: Listener) -> Option<&mut OverLimitConns> {
+        match listener {
+            Listener::Rpc | Listener::Local => None,
+            Listener::Http => Some(&mut self.http_over_limit),
+            Listener::Consul => Some(&mut self.consul_over_limit),
         }
     }
 
@@ -155,7 +164,7 @@ impl Connections {
     }
 
     /// Counts a connection under another key. If that key is at its limit, rejects the connection and returns `false`,
-    /// unless it can stay for health checks.
+    /// unless it can stay until its request arrives.
     fn count_under(
         &mut self,
         now: Instant,
@@ -190,8 +199,9 @@ impl Connections {
         });
     }
 
-    /// Admits an HTTP connection beyond its client's limit, for health checks only. If necessary, evicts the client's
-    /// oldest idle connection of that kind.
+    /// Keeps an HTTP connection beyond its client's limit until its request arrives. That may be a health check, and a
+    /// client understands a refusal only as the reply to a request. If necessary, evicts the client's oldest idle
+    /// connection of that kind.
     fn admit_over_limit(
         &mut self,
         now: Instant,
@@ -200,17 +210,14 @@ impl Connections {
         listener: Listener,
         place: &mut ClientKey,
     ) -> bool {
-        let (Listener::Http, ClientKey::Address(address) | ClientKey::Certificate(address, _)) = (listener, &*place)
-        else {
-            return false;
-        };
-        let address = *address;
-        if !self.over_limit.enter(address, id) {
-            let waiting = self.over_limit.of(address).to_vec();
+        let (ClientKey::Address(address) | ClientKey::Certificate(address, _)) = *place else { return false };
+        let Some(over_limit) = self.over_limit(listener) else { return false };
+        if !over_limit.enter(address, id) {
+            let waiting = over_limit.of(address).to_vec();
             let Some(silent) = waiting.into_iter().find(|other| !self.is_busy(*other)) else { return false };
             self.turn_away(now, outputs, silent, listener, place);
-            self.over_limit.leave(address, silent);
-            if !self.over_limit.enter(address, id) {
+            self.release_count(silent, listener, &ClientKey::Crowded(address), false);
+            if !self.over_limit(listener).is_some_and(|over_limit| over_limit.enter(address, id)) {
                 return false;
             }
         }
@@ -225,7 +232,7 @@ impl Connections {
     /// Returns whether to serve an HTTP request.
     ///
     /// On an over-limit connection, the request is served if the client is within its limit again or if it is a health
-    /// check. Otherwise the connection is rejected.
+    /// check at the HTTP port. Otherwise the connection is rejected.
     pub(in crate::server) fn admit_request(
         &mut self,
         now: Instant,
@@ -237,23 +244,24 @@ impl Connections {
             return true;
         }
         let Some((conn, facts)) = self.table.get(id) else { return false };
+        let ConnOrigin::Accepted(listener) = facts.via else { return false };
         let (address, certificate) = (facts.peer.ip(), conn.certificate());
         let place = match certificate.and_then(|certificate| certificate.counted_name.clone()) {
             Some(name) => ClientKey::Certificate(address, name),
             None => ClientKey::Address(address),
         };
-        if self.http_counts.enter(&place) {
-            self.over_limit.leave(address, id);
+        if self.counts(listener).enter(&place) {
+            self.release_count(id, listener, &ClientKey::Crowded(address), false);
             if let Some(facts) = self.info_mut(id) {
                 facts.client_key = Some(place);
             }
             self.unread.forget(&ClientKey::Crowded(address), id);
             return true;
         }
-        if is_health_check(request) {
+        if listener == Listener::Http && is_health_check(request) {
             return true;
         }
-        self.turn_away(now, outputs, id, Listener::Http, &place);
+        self.turn_away(now, outputs, id, listener, &place);
         false
     }
 
@@ -267,8 +275,8 @@ impl Connections {
     }
 
     fn release_count(&mut self, id: ConnId, listener: Listener, place: &ClientKey, streaming: bool) {
-        match place {
-            ClientKey::Crowded(address) => self.over_limit.leave(*address, id),
+        match (place, self.over_limit(listener)) {
+            (ClientKey::Crowded(address), Some(over_limit)) => over_limit.leave(*address, id),
             _ => self.counts(listener).leave(place, streaming),
         }
     }

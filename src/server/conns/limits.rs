@@ -22,7 +22,7 @@ const UNNAMED_MAX: usize = 4096;
 /// Number of clients that the programs on a relay's own machine count as, since they all have one address.
 const LOCAL_CLIENTS: usize = 40;
 
-/// Number of connections that each client may have beyond its limit, for health checks.
+/// Number of connections that each client may have beyond its limit, until their requests are refused.
 const OVER_LIMIT_PER_CLIENT_MAX: usize = 4;
 
 /// Maximum number of over-limit connections of all clients together.
@@ -142,8 +142,8 @@ impl ConnCounts {
     }
 }
 
-/// Connections of clients that have reached their limit. They may only make health checks, so that monitoring still
-/// works from a host that has opened too many connections.
+/// Connections of clients that have reached their limit. Their requests are refused, except for health checks, so
+/// that monitoring still works from a host that has opened too many connections.
 ///
 /// Each client gets a few. They are kept in arrival order, because an idle one is evicted to admit the next.
 #[derive(Clone, Debug, Default)]

@@ -137,7 +137,8 @@ pub(super) struct Connections {
     rpc_counts: ConnCounts,
     http_counts: ConnCounts,
     consul_counts: ConnCounts,
-    over_limit: OverLimitConns,
+    http_over_limit: OverLimitConns,
+    consul_over_limit: OverLimitConns,
     unread: Unread,
 }
 
@@ -151,7 +152,8 @@ impl Connections {
             rpc_counts: ConnCounts::for_role(settings.rpc_max_conns_per_client, settings.is_relay()),
             http_counts: ConnCounts::for_role(settings.http_max_conns_per_client, settings.is_relay()),
             consul_counts: ConnCounts::for_role(settings.consul_max_conns_per_client, settings.is_relay()),
-            over_limit: OverLimitConns::default(),
+            http_over_limit: OverLimitConns::default(),
+            consul_over_limit: OverLimitConns::default(),
             unread: Unread::default(),
         }
     }

@@ -33,11 +33,6 @@ fn a_new_server_does_not_fill_its_disk_with_the_log() {
     }
 }
 
-#[test]
-fn one_seed_shows_what_happened() {
-    CLUSTER.show_one();
-}
-
 // R7.3
 #[test]
 fn the_same_seed_gives_the_same_trace() {

@@ -21,11 +21,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_shows_what_happened() {
-    CONSUL.show_one();
-}
-
-#[test]
 fn each_checker_catches_its_mutant() {
     for (mutant, finding) in [
         (Mutant::KvLoseWrite, "not linearizable"),

@@ -9,7 +9,7 @@ use holdfast::base::time::Instant;
 use holdfast::sim::ground::{Event, Nemesis};
 use holdfast::sim::{Mutant, Options, Report, World};
 
-use crate::rig::{number, seeds, show, try_all};
+use crate::rig::{number, seeds, try_all};
 
 /// Seeds within which a thousand power cuts must have happened.
 const SEEDS_MAX: u64 = 1000;
@@ -41,24 +41,18 @@ fn world(seed: u64) -> Options {
 #[test]
 fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged() {
     let (cuts, failed) = (Cell::new(0), Cell::new(0));
-    let has_count = number("HOLDFAST_SIM_SEEDS").is_some();
+    let has_count = number("HOLDFAST_SIM_SEEDS").or(number("HOLDFAST_SIM_SEED")).is_some();
     let seeds = seeds(SEEDS_MAX).take_while(|_| has_count || cuts.get() < 1000);
     let add = |report: Report| {
         let count = |kind| report.injected.get(kind).copied().unwrap_or(0);
         cuts.set(cuts.get() + count("power cuts"));
         failed.set(failed.get() + count("failed syncs"));
     };
-    try_all(seeds, |seed| live_with_failing_syncs(world(seed)), add);
+    try_all(seeds, world, live_with_failing_syncs, add);
     let (cuts, failed) = (cuts.get(), failed.get());
     println!("{cuts} power cuts, {failed} failed syncs, lost 0");
     assert!(has_count || cuts >= 1000, "only {cuts} power cuts");
     assert!(cuts < 100 || failed > cuts / 4, "only {failed} syncs failed");
-}
-
-#[test]
-fn one_seed_shows_what_happened() {
-    let seed = number("HOLDFAST_SIM_SEED").unwrap_or(0);
-    show(seed, &live_with_failing_syncs(Options { keep_log: true, ..world(seed) }));
 }
 
 // R7.2, R7.4: `sim_planted_faults` has the same for a server that is alone.

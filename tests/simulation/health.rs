@@ -25,11 +25,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_shows_what_happened() {
-    OUTAGES.show_one();
-}
-
-#[test]
 fn conditions_that_are_not_reported() {
     OUTAGES.catch(Mutant::HideConditions);
 }

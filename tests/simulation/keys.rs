@@ -30,11 +30,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_shows_what_happened() {
-    KEYS.show_one();
-}
-
-#[test]
 fn a_removed_key_that_followers_keep() {
     catch(Mutant::KeepRemovedKey, "still has the removed key");
 }

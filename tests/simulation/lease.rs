@@ -18,11 +18,6 @@ fn all_is_well_in_odd_seeds() {
     LEASE.try_seeds(1);
 }
 
-#[test]
-fn one_seed_shows_what_happened() {
-    LEASE.show_one();
-}
-
 faults! {
     LEASE, all of Mutant::OF_DATABASE;
     // R5.30
@@ -60,11 +55,6 @@ fn fences_never_repeat_in_even_seeds() {
 #[test]
 fn fences_never_repeat_in_odd_seeds() {
     LOSSY.try_seeds(1);
-}
-
-#[test]
-fn one_lossy_seed_shows_what_happened() {
-    LOSSY.show_one();
 }
 
 #[test]

@@ -29,11 +29,6 @@ fn all_is_well_in_odd_seeds() {
     ONE.try_seeds(1);
 }
 
-#[test]
-fn one_seed_shows_what_happened() {
-    ONE.show_one();
-}
-
 // R7.3
 #[test]
 fn the_same_seed_gives_the_same_trace() {

@@ -21,11 +21,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_of_operations_shows_what_happened() {
-    OPERATIONS.show_one();
-}
-
-#[test]
 fn a_vote_after_a_loss_of_entries() {
     OPERATIONS.catch(Mutant::IgnoreLoss);
 }

@@ -22,11 +22,6 @@ fn the_same_seed_gives_the_same_trace_behind_a_relay() {
     RELAYED.replay(2);
 }
 
-#[test]
-fn one_seed_of_a_relay_shows_what_happened() {
-    RELAYED.show_one();
-}
-
 // Where only servers come to harm, no write of a client is of unknown outcome.
 #[test]
 fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {

@@ -21,11 +21,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_shows_what_happened() {
-    RESTORES.show_one();
-}
-
-#[test]
 fn restores_succeed_on_both_engines_and_through_a_relay() {
     for seed in 0..3 {
         let report = World::new(Options { nemeses: 0, drill: None, ..Options::with_restores(seed) }).run();

@@ -1,8 +1,8 @@
-//! What the tests of the simulation share: many seeds, one seed that shows what happened, the same seed twice, and
-//! mistakes that must be caught. [`Worlds`] says which worlds.
+//! What the tests of the simulation share: many seeds, the same seed twice, and mistakes that must be caught.
+//! [`Worlds`] says which worlds.
 //!
 //! `HOLDFAST_SIM_SEEDS=N` tries N seeds, from `HOLDFAST_SIM_FROM` on when that is set. Every seed that fails is printed;
-//! `HOLDFAST_SIM_SEED=N` runs that one again and prints its log. `tests/seeds` tries fresh seeds of every kind of world.
+//! `HOLDFAST_SIM_SEED=N` runs only that one and prints its log. `tests/seeds` tries fresh seeds of every kind of world.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{RefUnwindSafe, catch_unwind};
@@ -125,21 +125,29 @@ pub fn number(name: &str) -> Option<u64> {
 
 /// Returns the seeds that the environment asks for; by default, the first `default_count`.
 pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    if let Some(seed) = number("HOLDFAST_SIM_SEED") {
+        return seed..seed + 1;
+    }
     let from = number("HOLDFAST_SIM_FROM").unwrap_or(0);
     from..from + number("HOLDFAST_SIM_SEEDS").unwrap_or(default_count)
 }
 
-/// Runs every seed and hands on the reports of those that pass. Fails at the end if any has failed or panicked.
+/// Runs the world of every seed, and hands on the reports of those that pass. Fails at the end if any has failed or
+/// panicked.
 /// `tests/seeds` reads the lines that this prints.
 pub fn try_all(
     seeds: impl Iterator<Item = u64>,
-    run: impl Fn(u64) -> Report + RefUnwindSafe,
+    of: impl Fn(u64) -> Options + RefUnwindSafe,
+    run: fn(Options) -> Report,
     mut passed: impl FnMut(Report),
 ) {
     let (mut tried, mut failed) = (0, Vec::new());
+    let keep_log = number("HOLDFAST_SIM_SEED").is_some();
     for seed in seeds {
         tried += 1;
-        let wrongs = match catch_unwind(|| run(seed)) {
+        let outcome = catch_unwind(|| run(Options { keep_log, ..of(seed) }));
+        outcome.iter().flat_map(|report| &report.log).for_each(|line| println!("{line}"));
+        let wrongs = match outcome {
             Ok(report) if report.wrongs.is_empty() => {
                 passed(report);
                 continue;
@@ -154,22 +162,17 @@ pub fn try_all(
     assert!(failed.is_empty(), "these seeds failed (HOLDFAST_SIM_SEED=N shows one again): {failed:?}");
 }
 
-/// Prints the log of a world, and fails if the world did.
-pub fn show(seed: u64, report: &Report) {
-    println!("{}", report.log.join("\n"));
-    assert!(report.wrongs.is_empty(), "seed {seed}:\n{}", report.wrongs.join("\n"));
+/// Runs a world to its end.
+pub fn run(options: Options) -> Report {
+    World::new(options).run()
 }
 
 impl Worlds {
-    fn run(&self, seed: u64) -> Report {
-        World::new((self.of)(seed)).run()
-    }
-
     /// Every second seed, so that two tests share the work.
     pub fn try_seeds(&self, odd: u64) {
         let mut sum = Sum::default();
         let seeds = seeds(self.seeds).filter(|seed| seed % 2 == odd);
-        try_all(seeds, |seed| self.run(seed), |report| sum.add(&report.into()));
+        try_all(seeds, self.of, run, |report| sum.add(&report.into()));
         sum.print("here");
         // The worlds are not empty. A few of them may be, by chance.
         let is_busy = sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.lives > 10 && sum.reigns > 3;
@@ -179,22 +182,15 @@ impl Worlds {
         so_far.print("so far");
     }
 
-    /// Runs the seed in `HOLDFAST_SIM_SEED`, or seed 0, and prints its log.
-    pub fn show_one(&self) {
-        let seed = number("HOLDFAST_SIM_SEED").unwrap_or(0);
-        show(seed, &World::new(Options { keep_log: true, ..(self.of)(seed) }).run());
-    }
-
     /// The same seed gives the same trace, and each seed another. (R7.3)
     pub fn replay(&self, seeds: u64) {
         let mut hashes = BTreeSet::new();
         for seed in 0..seeds {
-            let (first, second) = (self.run(seed), self.run(seed));
+            let first = run((self.of)(seed));
+            // The log that is kept for people changes nothing.
+            let second = run(Options { keep_log: true, ..(self.of)(seed) });
             let key = |report: &Report| (report.hash, report.steps, report.entries);
             assert_eq!(key(&first), key(&second), "seed {seed}");
-            // What is kept for people changes nothing.
-            let shown = World::new(Options { keep_log: true, ..(self.of)(seed) }).run();
-            assert_eq!(shown.hash, first.hash, "seed {seed}");
             hashes.insert(first.hash);
         }
         assert_eq!(hashes.len() as u64, seeds);

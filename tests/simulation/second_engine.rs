@@ -21,8 +21,3 @@ fn all_is_well_in_even_seeds() {
 fn all_is_well_in_odd_seeds() {
     SECOND.try_seeds(1);
 }
-
-#[test]
-fn one_seed_shows_what_happened() {
-    SECOND.show_one();
-}

@@ -23,11 +23,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn one_seed_shows_what_happened() {
-    SERVICES.show_one();
-}
-
-#[test]
 fn a_seed_replays() {
     SERVICES.replay(1);
 }

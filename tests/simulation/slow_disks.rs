@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast::sim::Options;
 use holdfast::sim::drills::Scenario;
-use holdfast::sim::{Options, World};
 
-use crate::rig::{seeds, try_all};
+use crate::rig::{run, seeds, try_all};
 
 /// Three servers without faults, with these delays of their syncs and a round trip of about 50 ms.
 fn calm(seed: u64, delays_ms: [u64; 3]) -> Options {
@@ -18,10 +18,10 @@ fn calm(seed: u64, delays_ms: [u64; 3]) -> Options {
 fn reads_never_go_back_when_one_disk_is_slower() {
     // Leadership moves, so that the slow disk is the leader's at times.
     let of = |seed| Options { drill: Some(Scenario::Calendars), ..calm(seed, [400, 0, 0]) };
-    try_all(seeds(6), |seed| World::new(of(seed)).run(), |report| assert!(report.reigns > 1));
+    try_all(seeds(6), of, run, |report| assert!(report.reigns > 1));
 }
 
 #[test]
 fn one_election_is_enough_when_all_disks_are_slow() {
-    try_all(seeds(4), |seed| World::new(calm(seed, [400; 3])).run(), |report| assert_eq!(report.reigns, 1));
+    try_all(seeds(4), |seed| calm(seed, [400; 3]), run, |report| assert_eq!(report.reigns, 1));
 }

@@ -1,9 +1,9 @@
 //! Servers on disks of limited size, which another program fills from time to time (R8.17). A quarter of the seeds in
 //! `one_server.rs` and `cluster.rs` have such disks too.
 
-use holdfast::sim::{Mutant, Options, Report, World};
+use holdfast::sim::{Mutant, Options, Report};
 
-use crate::rig::{Worlds, seeds, try_all};
+use crate::rig::{Worlds, run, seeds, try_all};
 
 /// A single server for two seeds, then a cluster for the next two.
 fn small(seed: u64) -> Options {
@@ -19,13 +19,8 @@ const SMALL: Worlds =
 fn full_disks_refuse_writes_and_nothing_is_wrong() {
     let (seeds, mut refusals) = (seeds(16), 0);
     let count = |report: Report| refusals += report.injected.get("writes refused for space").copied().unwrap_or(0);
-    try_all(seeds.clone(), |seed| World::new(small(seed)).run(), count);
+    try_all(seeds.clone(), small, run, count);
     assert!(refusals > 20 || seeds.count() < 16, "{refusals}");
-}
-
-#[test]
-fn one_seed_shows_what_happened() {
-    SMALL.show_one();
 }
 
 // R7.2

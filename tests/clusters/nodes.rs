@@ -133,10 +133,16 @@ fn a_fleet_outlives_a_leader(heartbeat: &str, count: u64, quiet: Duration) {
     fleet.end();
 }
 
+// `tests/bench/cluster_fleet` sets the variables, for a large fleet with longer TTLs.
 #[test]
 fn a_change_of_leader_marks_no_node_down() {
-    let heartbeat = "[heartbeat]\nmin_ttl = \"1s\"\ngrace = \"2s\"\nfailover_ttl = \"5s\"\nmax_per_second = 1000.0\n";
-    a_fleet_outlives_a_leader(heartbeat, 60, Duration::from_secs(9));
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let (agents, times) = match number("HOLDFAST_FLEET_AGENTS") {
+        Some(agents) => (agents, "min_ttl = \"10s\"\ngrace = \"10s\"\nfailover_ttl = \"45s\""),
+        None => (60, "min_ttl = \"1s\"\ngrace = \"2s\"\nfailover_ttl = \"5s\""),
+    };
+    let quiet = Duration::from_secs(number("HOLDFAST_FLEET_SECONDS").unwrap_or(9));
+    a_fleet_outlives_a_leader(&format!("[heartbeat]\n{times}\nmax_per_second = 1000.0\n"), agents, quiet);
 }
 
 /// Times that a stop of [`STANDSTILL`] outlasts.
@@ -182,14 +188,4 @@ fn servers_of_a_cluster_that_stood_still_mark_no_node_down() {
     fleet.until_more(AGENTS);
     none_is_lost(&cluster, SEEN_BY_THEN);
     fleet.end();
-}
-
-#[test]
-#[ignore = "measures rather than checks: run it by tests/bench/cluster_fleet"]
-fn ten_thousand_agents_register_at_once_and_outlive_a_leader() {
-    let heartbeat =
-        "[heartbeat]\nmin_ttl = \"10s\"\ngrace = \"10s\"\nfailover_ttl = \"45s\"\nmax_per_second = 1000.0\n";
-    let number = |name: &str, or: u64| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(or);
-    let quiet = Duration::from_secs(number("HOLDFAST_FLEET_SECONDS", 150));
-    a_fleet_outlives_a_leader(heartbeat, number("HOLDFAST_FLEET_AGENTS", 10_000), quiet);
 }

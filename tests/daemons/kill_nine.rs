@@ -216,11 +216,7 @@ fn acknowledged_writes_survive_kill_9_around_a_snapshot() {
 // R7.4: a snapshot each 25 entries, so that kills fall into their writing, renaming and the cuts of the log.
 #[test]
 fn acknowledged_writes_survive_kill_9_among_snapshots() {
+    // The parent runs this same test in its child processes.
+    small_log::run_if_child();
     small_log::parent(number_from_env("HOLDFAST_KILLS", 15), seed("kill -9 among snapshots"));
-}
-
-#[test]
-#[ignore = "a process of its own, started by acknowledged_writes_survive_kill_9_among_snapshots"]
-fn small_log_child() {
-    small_log::child();
 }

@@ -76,7 +76,12 @@ type Have = BTreeMap<u64, (u64, u64)>;
 /// What a child had when it began, and what it then said was written.
 fn run_child(folder: &Path, rng: &mut Rng) -> (Have, Vec<(u64, u64, u64)>) {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "kill_nine::small_log_child", "--ignored", "--nocapture", "--test-threads=1"])
+        .args([
+            "--exact",
+            "kill_nine::acknowledged_writes_survive_kill_9_among_snapshots",
+            "--nocapture",
+            "--test-threads=1",
+        ])
         .env(FOLDER, folder)
         .stdout(Stdio::piped())
         .stderr(Stdio::inherit())
@@ -107,8 +112,8 @@ fn run_child(folder: &Path, rng: &mut Rng) -> (Have, Vec<(u64, u64, u64)>) {
     (have, acks)
 }
 
-/// Opens what is there, tells it, then writes until it is killed.
-pub fn child() {
+/// In a child process: opens the data directory, prints what it holds, then writes until it is killed.
+pub fn run_if_child() {
     let Ok(folder) = std::env::var(FOLDER) else { return };
     let dir = DataDir::open(Path::new(&folder)).unwrap_or_else(|why| panic!("{why}"));
     assert!(dir.warnings.is_empty(), "{:?}", dir.warnings);

@@ -41,7 +41,7 @@ pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     let accessor_id = if args.server_id.is_empty() {
         let access = access(&args.write.auth_token, request, state, ctx)?;
         access.require(!matches!(access.identity, Identity::Anonymous))?;
-        let owner = if ctx.server.acl_enabled { access.accessor() } else { address_of(request) };
+        let owner = if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) };
         if state.sessions_of(&owner) >= MAX_SESSIONS_OF_ONE {
             let text = format_args!("{owner} has {MAX_SESSIONS_OF_ONE} sessions open, which is the limit: close some");
             return Err(coded(429, text));

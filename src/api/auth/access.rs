@@ -14,6 +14,7 @@ use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
 
 use super::identity::{Identity as SignedIdentity, Verification};
+use super::owner::Owner;
 use crate::api::answer::{HandlerError, PERMISSION_DENIED};
 use crate::api::{Ctx, Request};
 
@@ -58,20 +59,22 @@ pub(in crate::api) struct Authorization {
 }
 
 impl Authorization {
-    /// Returns the caller's name for LastDrain, locks and the audit log: an accessor, never a secret.
-    pub(in crate::api) fn accessor(&self) -> String {
+    /// Returns the caller as the owner of a session or a lock. It contains no secret.
+    pub(in crate::api) fn owner(&self) -> Owner<'_> {
         match &self.identity {
-            Identity::AclsOff => DISABLED_ACCESSOR.to_owned(),
-            Identity::Anonymous => ANONYMOUS.to_owned(),
-            Identity::Token(token) => token.body.accessor_id.clone(),
-            Identity::Node(id) => id.to_string(),
+            Identity::AclsOff => Owner::Token(DISABLED_ACCESSOR),
+            Identity::Anonymous => Owner::Token(ANONYMOUS),
+            Identity::Token(token) => Owner::Token(&token.body.accessor_id),
+            Identity::Node(id) => Owner::Node(id),
         }
     }
 
-    /// Returns the accessor prefixed with its kind, as in LastDrain.AccessorID: `token:<accessor>`, `client:<node id>`.
+    /// Returns the caller prefixed with its kind, as in LastDrain.AccessorID: `token:<accessor>`, `client:<node id>`.
     pub(in crate::api) fn subject(&self) -> String {
-        let kind = if matches!(self.identity, Identity::Node(_)) { "client" } else { "token" };
-        format!("{kind}:{}", self.accessor())
+        match self.owner() {
+            Owner::Token(accessor) => format!("token:{accessor}"),
+            node @ Owner::Node(_) => node.to_string(),
+        }
     }
 
     /// Returns the calling node, or `None` if the caller is not a node.

@@ -5,6 +5,7 @@ mod cache;
 pub(crate) mod certificates;
 pub(crate) mod identity;
 pub(crate) mod node;
+pub(crate) mod owner;
 pub(crate) mod secrets;
 mod token_id;
 

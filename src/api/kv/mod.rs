@@ -14,6 +14,7 @@ use crate::wire::body::kv::MAX_KEY_BYTES;
 
 use super::answer::HandlerError;
 use super::auth::access::{Authorization, access};
+use super::auth::owner::Owner;
 use super::var::read::NO_KEY_RING;
 use super::{Ctx, Request};
 
@@ -35,7 +36,7 @@ impl<'a> Rights<'a> {
 
     /// Whether the caller may use, renew and destroy a session. Its ID is no secret, since readers of its keys see it.
     fn may_use(&self, session: &KvSession, state: &State) -> bool {
-        if self.access.acl.management || self.access.accessor() == *session.spec.owner {
+        if self.access.acl.management || self.access.owner() == Owner::parse(&session.spec.owner) {
             return true;
         }
         let mut held = state.kv_held_by(&session.spec.id).peekable();

@@ -82,7 +82,7 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         lifetime: nanos(ttl * TTLS_PER_LIFETIME),
         lock_delay: args.lock_delay,
         deletes,
-        owner: if ctx.server.acl_enabled { access.accessor() } else { address_of(request) }.into(),
+        owner: if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) }.into(),
     };
     Ok(Outcome::Propose { command: Command::KvSessionCreate(spec), finish: Finish::KvSessionCreated(id) })
 }

@@ -18,7 +18,7 @@ fn callers_are_told_apart() {
     let known = who(&world, &token).unwrap();
     assert_eq!(known.policy_names(&world.state), ["gone", "of-role", "own"]);
     assert!(known.acl.node_read() && known.acl.agent_read() && !known.acl.node_write() && !known.acl.management);
-    assert_eq!((known.accessor(), known.subject()), (accessor(1), format!("token:{}", accessor(1))));
+    assert_eq!((known.owner().to_string(), known.subject()), (accessor(1), format!("token:{}", accessor(1))));
     assert!(known.holds_role("r1") && !known.holds_role("r2"));
     let root = who(&world, ROOT).unwrap();
     assert!(root.acl.management && root.node(&world.state).is_none());

@@ -290,3 +290,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_node_whose_id_is_an_accessor_does_not_own_that_tokens_sessions() {
+    let mut world = World::with_acls();
+    let token = world.token_with(1, &acl_world::all_rules_but("node"));
+    let session = world.session_as(&token, "", 0);
+    world.register(&acl_world::accessor(1), OTHER_SECRET).body::<Raw>();
+    for method in ["Holdfast.KVSessionRenew", "Holdfast.KVSessionDestroy"] {
+        assert_eq!(world.call_as(OTHER_SECRET, method, &[("ID", text(&session))]).error(), DENIED, "{method}");
+    }
+    assert!(
+        world.call_as(OTHER_SECRET, "Holdfast.KVSessionList", &[]).body::<KvSessionsResponse>().sessions.is_empty()
+    );
+    // Nor does it use up the token's client sessions.
+    world.call_as(OTHER_SECRET, "Session.Open", &[]).body::<Raw>();
+    assert_eq!((world.state.session_count(), world.state.sessions_of(&acl_world::accessor(1))), (1, 0));
+}

@@ -151,7 +151,7 @@ fn prepare(
 /// Returns the label of a lock's holder: the requested one, or the caller's accessor.
 fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> {
     if asked.is_empty() {
-        return Ok(access.accessor());
+        return Ok(access.owner().to_string());
     }
     if asked.len() > MAX_OWNER_BYTES {
         return Err(coded(400, format_args!("lock owner is limited to {MAX_OWNER_BYTES} bytes")));

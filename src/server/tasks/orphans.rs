@@ -1,5 +1,6 @@
 //! The leader task that closes sessions whose owner is gone: a deleted or expired token, or a removed node.
 
+use crate::api::auth::owner::Owner;
 use crate::state::State;
 use crate::wire::entry::Command;
 
@@ -47,8 +48,7 @@ impl OrphanedSessions {
 
 /// Returns up to [`AT_ONCE`] sessions whose owner no longer exists.
 fn without_owner(state: &State) -> Vec<u64> {
-    let is_gone = |owner: &str| state.token(owner).is_none() && state.node(owner).is_none();
-    let gone: Vec<&str> = state.session_owners().filter(|owner| is_gone(owner)).collect();
+    let gone: Vec<&str> = state.session_owners().filter(|owner| !Owner::parse(owner).exists(state)).collect();
     if gone.is_empty() {
         return Vec::new();
     }

@@ -351,7 +351,7 @@ pub struct Ctx {
     pub heartbeat_ttl: Duration,
     /// Random seed for the IDs that this request generates.
     pub seed: u64,
-    /// Session ID and sequence number of the current write. Its generated IDs derive from them, so a retry gets the
+    /// Session ID and sequence number of the current write. A generated lock ID derives from them, so a retry gets the
     /// same.
     pub stamp: Option<Arc<WriteStamp>>,
     /// The cluster's ID, disclosed only to servers; empty until the cluster is bootstrapped.

@@ -2,7 +2,7 @@
 //! and the reply is built again from both (R2.24).
 //!
 //! Only data that the request does not contain is stored. A variable write is prepared again from the request, which
-//! carries the items; the IDs that the server generates for it come out the same ([`super::auth::secrets`]).
+//! carries the items; a lock ID that the server generates for it comes out the same ([`super::auth::secrets`]).
 
 use std::sync::Arc;
 

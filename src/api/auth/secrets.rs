@@ -19,13 +19,12 @@ impl fmt::Debug for Entropy {
     }
 }
 
-/// Returns this request's `nth` unguessable value. A session's write gets the same value on any server that runs it
-/// again: the value then derives from the session's key, which is just as secret.
+/// Returns this request's `nth` unguessable value. Nothing that is stored determines it.
 pub(in crate::api) fn secret_bits(ctx: &Ctx, nth: u64) -> u128 {
-    let (secret, seed) = match &ctx.stamp {
-        Some(stamp) => (stamp.key.0.as_slice(), stamp.sequence),
-        None => (ctx.server.entropy.0.as_slice(), ctx.seed),
-    };
+    mac(&ctx.server.entropy.0, ctx.seed, nth)
+}
+
+fn mac(secret: &[u8], seed: u64, nth: u64) -> u128 {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
     let mut context = hmac::Context::with_key(&key);
     context.update(&seed.to_be_bytes());
@@ -36,7 +35,19 @@ pub(in crate::api) fn secret_bits(ctx: &Ctx, nth: u64) -> u128 {
 
 /// Returns this request's `nth` unguessable UUID.
 pub(in crate::api) fn secret_uuid(ctx: &Ctx, nth: u64) -> String {
-    let mut bits = secret_bits(ctx, nth);
+    uuid_of(secret_bits(ctx, nth))
+}
+
+/// Returns this request's `nth` lock ID. In a session it derives from the session's key, because the reply to a retried
+/// acquire is built from the request, on any server and by any release.
+pub(in crate::api) fn lock_id(ctx: &Ctx, nth: u64) -> String {
+    match &ctx.stamp {
+        Some(stamp) => uuid_of(mac(&stamp.key.0, stamp.sequence, nth)),
+        None => secret_uuid(ctx, nth),
+    }
+}
+
+fn uuid_of(mut bits: u128) -> String {
     // Version 4, variant 1 (RFC 9562 section 5.4).
     bits = bits & !(0xf << 76) | 4 << 76;
     bits = bits & !(3 << 62) | 2 << 62;
@@ -46,8 +57,11 @@ pub(in crate::api) fn secret_uuid(ctx: &Ctx, nth: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::api::tests::World;
+    use crate::wire::body::session::{SessionKey, WriteStamp};
 
     #[test]
     fn each_request_and_each_number_has_its_own() {
@@ -59,5 +73,16 @@ mod tests {
         ctx.seed += 1;
         assert_ne!(secret_uuid(&ctx, 0), first);
         assert_eq!(format!("{:?}", Entropy([7; 32])), "Entropy");
+    }
+
+    #[test]
+    fn a_sessions_key_determines_lock_ids_and_no_other_secret() {
+        let mut ctx = World::new().ctx;
+        ctx.stamp =
+            Some(Arc::new(WriteStamp { id: 1, key: SessionKey(vec![1; 16]), sequence: 1, acknowledged_below: 1 }));
+        let (secret, lock) = (secret_uuid(&ctx, 0), lock_id(&ctx, 0));
+        Arc::make_mut(&mut ctx.server).entropy = Entropy([8; 32]);
+        assert_ne!(secret_uuid(&ctx, 0), secret);
+        assert_eq!(lock_id(&ctx, 0), lock);
     }
 }

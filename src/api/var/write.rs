@@ -20,7 +20,7 @@ use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, open, push_metadata, pus
 use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, coded, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
-use crate::api::auth::secrets::secret_uuid;
+use crate::api::auth::secrets::lock_id;
 use crate::api::outcome::{Finish, Outcome, Queue, Resolved, VarFinish};
 use crate::api::{Ctx, Request};
 
@@ -105,7 +105,7 @@ fn prepare(
     let may_read = allows(VarCapability::Read);
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
     let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
-    fill_lock(kind, &mut var, || secret_uuid(ctx, asked.nth));
+    fill_lock(kind, &mut var, || lock_id(ctx, asked.nth));
 
     let given = var.items.as_ref().filter(|items| !items.is_empty());
     let items: Arc<[u8]> = given.map_or_else(Arc::default, Msg::to_shared);

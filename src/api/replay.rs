@@ -3,14 +3,19 @@
 //!
 //! Only data that the request does not contain is stored. A variable write is prepared again from the request, which
 //! carries the items; a lock ID that the server generates for it comes out the same ([`super::auth::secrets`]).
+//!
+//! The request that asks for a replay is not trusted to be the original one, and its caller may have lost permissions
+//! since. A reply that shows more than an index is therefore built only for a request that may see it now.
 
 use std::sync::Arc;
 
-use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
+use crate::state::session::{SequenceStatus, another_write};
+use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::class::{OUTCOME_UNKNOWN, PERMISSION_DENIED};
+use crate::wire::entry::{Command, CommandTag};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 use super::answer::into_outcome;
@@ -206,14 +211,82 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, s
             unchanged @ Outcome::Reply(_) => unchanged,
             _ => lost(answered),
         },
-        Ok(Some(kept)) => finish(&kept, &resolved, state, ctx),
+        Ok(Some(kept)) if !is_result_of(method, &kept, answered) => refuse_as_another(ctx),
+        Ok(Some(kept)) if may_see(&kept, answered, state, run_again) => finish(&kept, &resolved, state, ctx),
         Ok(None) => match run_again() {
-            Outcome::Propose { finish: how, .. } => finish(&how, &resolved, state, ctx),
+            Outcome::Propose { command, finish: how } if is_same_write(&command, answered) => {
+                finish(&how, &resolved, state, ctx)
+            }
+            Outcome::Propose { .. } => refuse_as_another(ctx),
             refused @ Outcome::Reply(_) => refused,
             _ => lost(answered),
         },
-        Err(_) => lost(answered),
+        Ok(Some(_)) | Err(_) => lost(answered),
     }
+}
+
+/// Whether a stored continuation can stem from a call of `method`.
+fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool {
+    let origins: &[&str] = match kept {
+        Finish::NodeRegister { .. } => &["Node.Register"],
+        Finish::NodeUpdateStatus { .. } => &["Node.UpdateStatus"],
+        Finish::LockRenew { .. } => &["Variables.RenewLock"],
+        Finish::AclTokens(_) if answered.tag == CommandTag::AclBootstrap as u64 => &["ACL.Bootstrap"],
+        Finish::AclTokens(_) => &["ACL.UpsertTokens"],
+        Finish::AclRoles(_) => &["ACL.UpsertRoles", "Holdfast.RoleCas"],
+        Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
+        Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
+        Finish::KvWrite => &["Holdfast.KVApply", "Holdfast.KVTxn"],
+        Finish::KvSessionCreated(_) => &["Holdfast.KVSessionCreate"],
+        Finish::Decided(_) => return true,
+        // A write of variables stores no continuation, so it cannot be the origin of this one.
+        _ => return !matches!(method.name, "Variables.Apply" | "Holdfast.VariablesTxn"),
+    };
+    origins.contains(&method.name)
+}
+
+/// Whether the caller may see the reply that a stored continuation builds from the current state. `run_again` runs the
+/// request's handler, which checks its permissions.
+fn may_see(kept: &Finish, answered: &StoredResult, state: &State, run_again: impl FnOnce() -> Outcome) -> bool {
+    // An object that was created after the write is another one, although it has the same ID.
+    let is_original = |create_index: u64| create_index <= answered.index.0;
+    match kept {
+        Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. } => {
+            state.node(node_id).is_none_or(|node| is_original(node.create_index))
+        }
+        // The exchange has used up its only credential.
+        Finish::Exchanged(accessor) => state.token(accessor).is_none_or(|token| is_original(token.body.create_index)),
+        Finish::OneTimeToken(_) | Finish::LockRenew { .. } => {
+            matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept)
+        }
+        // These handlers check the permission first. Any later error may be a consequence of the write itself.
+        Finish::AclTokens(_) | Finish::AclRoles(_) => match run_again() {
+            Outcome::Reply(reply) => matches!(reply.result, ReplyResult::Error(text) if text != PERMISSION_DENIED),
+            _ => true,
+        },
+        _ => true,
+    }
+}
+
+/// Whether a command writes the variables that a stored result shows. The reply shows them with the permissions that
+/// the caller has on the command's variables.
+fn is_same_write(command: &Command, answered: &StoredResult) -> bool {
+    let (Command::VarApply(apply), ApplyResult::Vars(outcomes)) = (command, &answered.result) else {
+        return command.tag() == answered.tag;
+    };
+    apply.ops.len() == outcomes.len()
+        && apply.ops.iter().zip(outcomes).all(|(op, outcome)| match outcome {
+            VarOutcome::Ok(Some(var)) | VarOutcome::Conflict(Some(var)) => {
+                var.namespace == op.namespace && var.path == op.path
+            }
+            _ => true,
+        })
+}
+
+/// Returns the error for a write whose sequence number another write has used.
+fn refuse_as_another(ctx: &Ctx) -> Outcome {
+    let (session, sequence) = ctx.stamp.as_ref().map_or((0, 0), |stamp| (stamp.id, stamp.sequence));
+    into_outcome(Err(another_write(session, sequence).into()))
 }
 
 /// Returns the error for a write that was applied but whose reply cannot be rebuilt.

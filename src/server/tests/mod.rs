@@ -15,6 +15,7 @@ mod operators;
 mod rechecks;
 mod relay;
 mod relay_commands;
+mod replays;
 mod restores;
 pub(super) mod rig;
 mod routes;

@@ -42,7 +42,7 @@ fn set(path: &str, value: &str) -> Vec<u8> {
     VariablesApplyRequest { op: "set".to_owned(), var: Some(var), write: write(), ..Default::default() }.to_bytes()
 }
 
-fn stamped(session: &SessionReply, sequence: u64, body: &[u8]) -> Raw {
+pub(super) fn stamped(session: &SessionReply, sequence: u64, body: &[u8]) -> Raw {
     let stamp = WriteStamp { id: session.id, key: session.key.clone(), sequence, acknowledged_below: sequence.min(1) };
     Raw(patched(body, &Patch { stamp: Some(&stamp), ..Patch::default() }).unwrap().into())
 }
@@ -373,7 +373,7 @@ fn thousands_of_sessions_end_together_in_a_few_entries() {
 }
 
 /// A token that may do everything, and its accessor.
-fn manager(rig: &mut Rig) -> (String, String) {
+pub(super) fn manager(rig: &mut Rig) -> (String, String) {
     let accessor = "00000000-aaaa-bbbb-cccc-000000000001".to_owned();
     let secret = "00000000-aaaa-bbbb-cccc-00000000000f".to_owned();
     let (accessor_id, secret_id, kind) = (accessor.clone(), secret.clone(), "management".to_owned());

@@ -131,7 +131,7 @@ impl Session {
         match self.answer(sequence) {
             None => SequenceStatus::Free,
             Some(answered) if tag.is_some_and(|tag| tag != answered.tag) => {
-                SequenceStatus::Refused(format!("write {sequence} of session {id} was another one"))
+                SequenceStatus::Refused(another_write(id, sequence))
             }
             Some(answered) => SequenceStatus::Answered(Arc::new(answered)),
         }
@@ -145,6 +145,11 @@ impl Session {
             self.answers.remove(&first);
         }
     }
+}
+
+/// Returns the error text for a write whose sequence number another write has used.
+pub(crate) fn another_write(session: u64, sequence: u64) -> String {
+    format!("write {sequence} of session {session} was another one")
 }
 
 fn size_of(answer: &[u8]) -> usize {

@@ -49,7 +49,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
-    let index = prefix_index(state, &query.prefix, if returns_all { usize::MAX } else { INDEXED_KEYS_MAX });
+    let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
+    let index = prefix_index(state, &query.prefix, most, sees_any.then(|| visibility(&args, &rights)));
     // The list omits what the caller may not see, so it changes with the permissions too.
     let index = index.max(rights.access.changed_at(state));
     let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
@@ -62,13 +63,21 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     })
 }
 
-/// Returns the index of a prefix: that of its newest key or of the table's last deletion. If it has more than `most`
-/// keys, returns the index of the table.
-fn prefix_index(state: &State, prefix: &str, most: usize) -> Index {
+/// Returns a test of whether the caller may see a key in this list.
+fn visibility<'a>(args: &KvListRequest, rights: &'a Rights<'_>) -> impl Fn(&str) -> bool + 'a {
+    let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
+    let for_all = rights.access.acl.allows_variables_under(rights.namespace, &args.query.prefix, capability);
+    move |key| for_all.unwrap_or_else(|| rights.allow(key, capability))
+}
+
+/// Returns the index of a prefix: that of its newest visible key or of the table's last deletion. If it has more than
+/// `most` such keys, returns the index of the table. Hidden keys do not count, or the index would reveal them.
+fn prefix_index(state: &State, prefix: &str, most: usize, is_visible: Option<impl Fn(&str) -> bool>) -> Index {
     if prefix.is_empty() {
         return state.kv_index();
     }
-    let mut rows = state.kv_under(prefix, "");
+    let Some(is_visible) = is_visible else { return state.kv_deleted_index() };
+    let mut rows = state.kv_under(prefix, "").filter(|row| is_visible(&row.key));
     let newest = rows.by_ref().take(most).map(|row| Index(row.modify_index)).max().unwrap_or_default();
     if rows.next().is_some() { state.kv_index() } else { newest.max(state.kv_deleted_index()) }
 }
@@ -82,11 +91,10 @@ fn fill(
     ctx: &Ctx,
 ) -> Result<(), HandlerError> {
     let prefix = args.query.prefix.as_str();
-    let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
-    let for_all = rights.access.acl.allows_variables_under(rights.namespace, prefix, capability);
-    while let Some(row) = rows.find(|row| for_all.unwrap_or_else(|| rights.allow(&row.key, capability))) {
+    let is_visible = visibility(args, rights);
+    while let Some(row) = rows.find(|row| is_visible(&row.key)) {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();
             break;

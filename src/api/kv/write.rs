@@ -53,6 +53,11 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
             let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&asked.key));
             rights.access.require(written.all(|op| rights.allow(&op.key, VarCapability::Destroy)))?;
         }
+        // A write of an equal value keeps the key's index, so a later condition on that index compares the values.
+        let compares_index = matches!(verb, KvVerb::Cas | KvVerb::DeleteCas);
+        if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *asked.key) {
+            rights.access.require(rights.allow(&asked.key, VarCapability::Read))?;
+        }
         ops.push(prepare(verb, asked, &rights, state, ctx)?);
     }
     check_quota(&ops, state, ctx)?;

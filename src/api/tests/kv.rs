@@ -307,3 +307,39 @@ fn a_node_whose_id_is_an_accessor_does_not_own_that_tokens_sessions() {
     world.call_as(OTHER_SECRET, "Session.Open", &[]).body::<Raw>();
     assert_eq!((world.state.session_count(), world.state.sessions_of(&acl_world::accessor(1))), (1, 0));
 }
+
+/// Returns a world with the key `hidden/a`, and a token with these capabilities on it.
+fn world_with_hidden_key(capabilities: &str) -> (World, String) {
+    let mut world = World::with_acls();
+    use_keys(&mut world, &["k1"]);
+    let rules =
+        format!(r#"namespace "default" {{ variables {{ path "hidden/*" {{ capabilities = [{capabilities}] }} }} }}"#);
+    let token = world.token_with(1, &rules);
+    assert!(world.kv("set", "hidden/a", "right", ""));
+    (world, token)
+}
+
+#[test]
+fn a_refused_transaction_does_not_tell_a_writer_whether_it_guessed_the_value() {
+    let (mut world, token) = world_with_hidden_key(r#""write", "destroy""#);
+    let index = world.entry("hidden/a").unwrap().modify_index;
+    for verb in ["cas", "delete-cas"] {
+        let mut guess = |value| {
+            let probe = KvOperation { index, ..op(verb, "hidden/a", "", "") };
+            let failing = KvOperation { index: 1, ..op("cas", "hidden/none", "", "") };
+            world.kv_as(&token, "Holdfast.KVTxn", vec![op("set", "hidden/a", value, ""), probe, failing])
+        };
+        assert_eq!([guess("right").error(), guess("wrong").error()], [DENIED; 2], "{verb}");
+    }
+}
+
+#[test]
+fn the_index_of_a_list_does_not_reveal_hidden_keys() {
+    let (mut world, token) = world_with_hidden_key(r#""write""#);
+    for token in [token.as_str(), ""] {
+        let mut index_of = |prefix| {
+            world.call_as(token, "Holdfast.KVList", &[("Prefix", text(prefix))]).body::<KvReadResponse>().meta.index
+        };
+        assert_eq!(index_of("hidden/a"), index_of("hidden/b"));
+    }
+}

@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
-use crate::state::events::{Event, TOPIC_SERVICE, TOPIC_VARIABLE};
+use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
+use crate::state::var::Var;
 use crate::state::watch::WatchKey;
 use crate::wire::body::service::RefusedService;
 use crate::wire::body::session::SessionKey;
@@ -400,6 +401,20 @@ impl EventFilter {
             None => **key == *event.key || event.filter_keys.iter().any(|other| **key == **other),
         };
         self.topics.iter().any(|(topic, keys)| (topic == "*" || topic == event.topic) && keys.iter().any(is_event))
+    }
+
+    /// Returns a copy of a variable's event without its lock and fence, if the subscriber may not see those.
+    pub(crate) fn redacted(&self, event: &Event) -> Option<Event> {
+        let (Some(VariablePermissions(acl)), Payload::Variable(var, deleted)) = (&self.variables, &event.payload)
+        else {
+            return None;
+        };
+        let is_hidden = (var.lock.is_some() || var.fence != 0)
+            && !acl.allows_variable(&var.namespace, &var.path, VarCapability::LockRead);
+        is_hidden.then(|| {
+            let var = Var { lock: None, fence: 0, ..Var::clone(var) };
+            Event { payload: Payload::Variable(Arc::new(var), *deleted), ..event.clone() }
+        })
     }
 }
 

@@ -632,7 +632,7 @@ impl Conn {
         self.http_reply_dated(now, &reply, None);
     }
 
-    /// Like [`Conn::http_reply`], and adds a Date field if `date` is given.
+    /// Like [`Conn::http_reply`], and adds a Date field and a default for Cache-Control if `date` is given.
     pub(crate) fn http_reply_dated(&mut self, now: Instant, reply: &HttpReply, date: Option<&str>) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {

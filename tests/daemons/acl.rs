@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Talk, Value, json};
+use crate::rig::{self, Daemon, Talk, Value, Web, json};
 
 const NODE: &str = "a1b2c3d4-0001-0002-0003-00000000abcd";
 const SECRET: &str = "5ec7e700-0001-0002-0003-00000000abcd";
@@ -156,4 +156,39 @@ fn a_secret_given_in_place_of_an_accessor_is_neither_audited_nor_called_gone() {
     let lines =
         rig::eventually("the line", || fs::read_to_string(&audit).ok().filter(|all| all.contains("DeleteTokens")));
     assert!(!lines.contains(&leaked), "{lines}");
+}
+
+/// Creates a token with these capabilities on all variables, and returns its secret.
+fn variables_token(daemon: &Daemon, root: &str, capability: &str) -> String {
+    let rules = format!(r#"namespace "default" {{ variables {{ path "*" {{ capabilities = ["{capability}"] }} }} }}"#);
+    call(daemon, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": capability, "Rules": rules }] })).ok();
+    let token = json!({ "Tokens": [{ "Type": "client", "Policies": [capability] }] });
+    secret_of(&call(daemon, root, "ACL.UpsertTokens", token).ok()["Tokens"][0])
+}
+
+#[test]
+fn events_show_locks_only_to_tokens_that_may_read_them() {
+    let daemon = Daemon::start("[acl]\nenabled = true\n");
+    let root = secret_of(&bootstrap(&daemon));
+    call(&daemon, &root, "Variables.Apply", json!({ "Op": "lock-acquire", "Var": { "Path": "job" } })).ok();
+    for (capability, sees_lock) in [("read", true), ("list", false)] {
+        let header = format!("X-Nomad-Token: {}", variables_token(&daemon, &root, capability));
+        let mut stream = Web::dial(daemon.http);
+        stream.peer.write(&rig::http::request("GET", "/v1/event/stream?index=0&topic=Variable", &[&header], b""));
+        assert_eq!(stream.head().status, 200);
+        let shown = stream.document().unwrap()["Events"][0]["Payload"]["Metadata"].clone();
+        assert_eq!(shown["Path"], "job");
+        assert_eq!([&shown["Lock"], &shown["Fence"]].map(|field| !field.is_null()), [sees_lock; 2], "{shown}");
+    }
+}
+
+#[test]
+fn caches_are_told_not_to_store_secrets() {
+    let daemon = Daemon::start("").with_keys();
+    daemon.holdfast(&["var", "put", "app/db", "password=secret"]).ok();
+    let cache_control = |path| Web::dial(daemon.http).get(path).header("cache-control").map(str::to_owned).unwrap();
+    assert_eq!(
+        ["/v1/var/app/db", "/v1/operator/snapshot", "/ui/"].map(cache_control),
+        ["no-store", "no-store", "no-cache"]
+    );
 }

@@ -111,3 +111,12 @@ fn a_shell_reads_the_env_output_and_runs_none_of_it() {
     let refused = daemon.holdfast(&["var", "get", "--env", "app/env"]);
     assert!(refused.out.is_empty() && refused.failed(1).contains("cannot be in a .env file"));
 }
+
+#[test]
+fn an_env_file_with_a_name_that_runs_code_comes_with_a_warning() {
+    let daemon = Daemon::start("").with_keys();
+    daemon.holdfast(&["var", "put", "app/env", "LD_PRELOAD=/tmp/a.so", "USER=web"]).ok();
+    let ran = daemon.holdfast(&["var", "get", "--env", "app/env"]);
+    assert_eq!((ran.status, ran.out.as_str()), (Some(0), "LD_PRELOAD=/tmp/a.so\nUSER=web\n"));
+    assert!(ran.err.contains("warning: the item LD_PRELOAD") && !ran.err.contains("USER"), "{}", ran.err);
+}

@@ -96,7 +96,7 @@ struct Seed<'e> {
     shape: Shape,
     /// The field's name, if the value is a precondition ([`Shape::Guard`]).
     guard: Option<&'static str>,
-    /// Errors show no values.
+    /// Whether errors omit numbers and booleans too. They never quote a string, which may be a secret.
     quiet: bool,
     /// Nesting depth within values of no fixed shape.
     depth: usize,
@@ -111,7 +111,7 @@ impl Seed<'_> {
             Unexpected::Unsigned(_) | Unexpected::Signed(_) | Unexpected::Float(_) if self.quiet => {
                 Unexpected::Other("number")
             }
-            Unexpected::Str(_) if self.quiet => Unexpected::Other("string"),
+            Unexpected::Str(_) => Unexpected::Other("string"),
             other => other,
         };
         E::invalid_type(found, self)
@@ -262,7 +262,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
             Shape::Guard(inner) => (*inner, Some("an item's value")),
             other => (other, None),
         };
-        let (start, mut count, quiet) = (self.e.out.len(), 0, self.quiet);
+        // The values of such an object may be a variable's items.
+        let (start, mut count, quiet) = (self.e.out.len(), 0, true);
         while map.next_key_seed(Seed { shape: Shape::Text, guard: None, quiet, depth, e: self.e })?.is_some() {
             map.next_value_seed(Seed { shape: each, guard, quiet, depth, e: self.e })?;
             count += 1;

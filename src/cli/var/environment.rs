@@ -75,7 +75,8 @@ pub(super) fn is_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn is_reserved(name: &str) -> bool {
+/// Returns whether programs find or run code by this name.
+pub(super) fn is_reserved(name: &str) -> bool {
     RESERVED.split_whitespace().any(|pattern| match pattern.strip_suffix('*') {
         Some(start) => name.get(..start.len()).is_some_and(|head| head.eq_ignore_ascii_case(start)),
         None => name == pattern,

@@ -305,8 +305,11 @@ fn get(
             }
         }
         None if as_env => {
-            let lines = dotenv::write(&var.items.unwrap_or_default());
-            text = lines.map_err(|why| Failure::Other(format!("{path}: {why}")))?.into_bytes();
+            let items = var.items.unwrap_or_default();
+            text = dotenv::write(&items).map_err(|why| Failure::Other(format!("{path}: {why}")))?.into_bytes();
+            for name in items.keys().filter(|name| environment::is_reserved(name)) {
+                log_line(&format!("warning: the item {name} of {path} could make programs run other code"));
+            }
         }
         None if context.json => output::json(&mut text, &to_json(&var))?,
         None => print(&mut text, &var)?,

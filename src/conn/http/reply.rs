@@ -28,7 +28,7 @@ pub(super) enum Framing {
 }
 
 impl Http {
-    /// Sends a complete reply, with a Date field if `date` is given.
+    /// Sends a complete reply, with a Date field and a default for Cache-Control if `date` is given.
     pub(in crate::conn) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply, date: Option<&str>) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
@@ -154,6 +154,10 @@ impl Http {
             out.extend_from_slice(b"Date: ");
             out.extend_from_slice(date.as_bytes());
             out.extend_from_slice(b"\r\n");
+            // Many replies hold secrets, and caches do not know that X-Nomad-Token makes a reply private.
+            if !reply.headers.iter().any(|(name, _)| *name == "Cache-Control") {
+                out.extend_from_slice(b"Cache-Control: no-store\r\n");
+            }
         }
         out.extend_from_slice(b"Vary: Accept-Encoding\r\n");
         if has_body {

@@ -2,6 +2,7 @@
 //!
 //! Source: Nomad `nomad/stream`. Rules: R1.103, R8.6.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -175,12 +176,13 @@ impl EventBuffer {
             if wanted == 0 {
                 continue;
             }
-            if wanted < batch.events.len() {
-                let events: Vec<&Event> = batch.events.iter().filter(|event| filter.matches(event)).collect();
-                return Next::Message(event_message(batch.index, &events), after);
+            if wanted < batch.events.len() || batch.events.iter().any(|event| filter.redacted(event).is_some()) {
+                let events = batch.events.iter().filter(|event| filter.matches(event));
+                let events = events.map(|event| filter.redacted(event).map_or(Cow::Borrowed(event), Cow::Owned));
+                return Next::Message(event_message(batch.index, events), after);
             }
             if batch.whole.is_none() {
-                let whole = event_message(batch.index, &batch.events.iter().collect::<Vec<_>>());
+                let whole = event_message(batch.index, batch.events.iter().map(Cow::Borrowed));
                 self.bytes += whole.len();
                 batch.whole = Some(whole);
             }
@@ -238,9 +240,9 @@ pub fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
     resumable::gap_message(from, to)
 }
 
-fn event_message(index: u64, events: &[&Event]) -> Arc<[u8]> {
+fn event_message<'a>(index: u64, events: impl Iterator<Item = Cow<'a, Event>>) -> Arc<[u8]> {
     let mut json = format!("{{\"Index\":{index},\"Events\":[");
-    for (at, event) in events.iter().enumerate() {
+    for (at, event) in events.enumerate() {
         let text = |s: &str| serde_json::Value::from(s).to_string();
         let filter_keys = if event.filter_keys.is_empty() {
             "null".to_owned()

@@ -95,6 +95,8 @@ impl HttpStream {
             headers.push(("Cache-Control", "no-cache".to_owned()));
             // Otherwise nginx holds back the data until its buffer is full.
             headers.push(("X-Accel-Buffering", "no".to_owned()));
+        } else {
+            headers.push(("Cache-Control", "no-store".to_owned()));
         }
         Some(ResponseAction::Begin(headers))
     }
@@ -264,7 +266,7 @@ mod tests {
             (
                 SNAPSHOT,
                 [save.to_bytes(), b"\x1f\x8bwhatever".to_vec()].concat(),
-                vec!["Content-Type: application/x-gzip", "Digest: sha-256=x"],
+                vec!["Content-Type: application/x-gzip", "Cache-Control: no-store", "Digest: sha-256=x"],
                 "",
             ),
         ] {

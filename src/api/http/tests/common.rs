@@ -369,6 +369,8 @@ fn bodies_are_read_as_go_reads_them() {
             "invalid type: floating point `1.5`, expected an unsigned integer as ModifyIndex at line 1 column 18",
         ),
         (r#"{"Path":7}"#, "invalid type: integer `7`, expected a string at line 1 column 9"),
+        (r#"{"Items":"secret"}"#, "invalid type: string, expected an object at line 1 column 17"),
+        (r#"{"Items":{"pin":1234}}"#, "invalid type: number, expected a string at line 1 column 20"),
         (r#"{"Items":[]}"#, "invalid type: sequence, expected an object at line 1 column 9"),
         ("[]", "invalid type: sequence, expected an object at line 1 column 0"),
         ("7", "invalid type: integer `7`, expected an object at line 1 column 1"),

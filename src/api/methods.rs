@@ -45,6 +45,12 @@ impl Row {
     const fn new(name: &'static str, permission: &'static str, nomad: &'static str, audit: Audit) -> Row {
         Row { name, permission, nomad, audit, heartbeat: false, of_node: false, without_acls: false }
     }
+
+    /// Whether the handler refuses a token that is not valid. The others need none, or take other credentials.
+    pub(super) fn checks_token(&self) -> bool {
+        // A client session is proven by its key.
+        self.permission != "none" && !(self.permission == "own session" && self.name.starts_with("Session."))
+    }
 }
 
 /// Defines [`METHODS`] and [`ROWS`]. The flags, which are the booleans of [`Row`], and Nomad's permission are optional:

@@ -192,3 +192,39 @@ fn caches_are_told_not_to_store_secrets() {
         ["no-store", "no-store", "no-cache"]
     );
 }
+
+#[test]
+fn with_acls_other_origins_and_hosts_need_a_valid_token() {
+    const JUNK: &str = "99999999-aaaa-bbbb-cccc-000000000009";
+    let daemon = Daemon::start("[acl]\nenabled = true\n");
+    let ask = |line: &str, visitor: &str, token: &str| {
+        let head =
+            format!("{visitor}\r\nX-Nomad-Token: {token}\r\nAccess-Control-Request-Method: PUT\r\nContent-Length: 0");
+        let mut web = Web::dial(daemon.http);
+        web.peer.write(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
+        web.answer()
+    };
+    let (page, rebound) = ("Host: localhost\r\nOrigin: https://other.example", "Host: other.example");
+    for (visitor, token) in [(page, ""), (page, JUNK), (rebound, ""), (rebound, JUNK)] {
+        assert_eq!(ask("POST /v1/acl/bootstrap", visitor, token).status, 403, "{visitor} {token}");
+        assert_eq!(ask("GET /readyz", visitor, token).status, 200, "{visitor} {token}");
+    }
+    let root = secret_of(&bootstrap(&daemon));
+    assert_eq!(ask("POST /v1/acl/bootstrap", page, &root).status, 403);
+    let anonymous = json!({ "Policies": [{ "Name": "anonymous", "Rules": "namespace \"*\" { policy = \"write\" }" }] });
+    call(&daemon, &root, "ACL.UpsertPolicies", anonymous).ok();
+    for (line, visitor) in [
+        ("DELETE /v1/var/a", page),
+        ("GET /v1/vars", rebound),
+        ("GET /v1/metrics", rebound),
+        ("GET /v1/regions", rebound),
+    ] {
+        assert_eq!(["", JUNK].map(|token| ask(line, visitor, token).status), [403; 2], "{line}");
+        assert!(ask(line, visitor, &root).status < 300, "{line}");
+    }
+    let may_read = |line, token| ask(line, page, token).header("access-control-allow-origin").is_some();
+    assert_eq!(
+        [may_read("GET /v1/vars", ""), may_read("GET /v1/vars", &root), may_read("OPTIONS /v1/var/a", "")],
+        [false, true, true]
+    );
+}

@@ -180,7 +180,7 @@ fn hosts_and_origins_are_judged_as_at_the_servers() {
         web.answer().status
     };
     let open = "listen.http_origins = [\"https://tools.example.org\"]\n";
-    for (of_server, of_relay, expected) in [(ACLS, "", [405; 3]), (open, "acl.enabled = true", [403, 403, 405])] {
+    for (of_server, of_relay, expected) in [(ACLS, "", [403; 3]), (open, "acl.enabled = true", [403, 403, 405])] {
         let server = Daemon::start(of_server);
         let relay = relay_to(&server, of_relay).start();
         let requests = [

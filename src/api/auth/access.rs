@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::base::time::WallTime;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
@@ -201,6 +202,11 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
         signed_by_node(auth_token, state, ctx)?
     };
     Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
+}
+
+/// Whether `auth_token` is the secret of a token that has not expired.
+pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> bool {
+    state.token_by_secret(auth_token).is_some_and(|token| !token.is_expired(now.unix_nanos()))
 }
 
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would

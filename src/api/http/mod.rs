@@ -25,6 +25,7 @@ use crate::wire::http::{HttpReply, HttpRequest};
 
 pub(crate) use self::consul::ConsulAgent;
 pub use self::consul::ConsulRendering;
+pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
@@ -124,28 +125,40 @@ pub struct HttpInfo {
     pub fronts_nomad: bool,
     /// Whether the request came to the Consul listener, which has an API of its own.
     pub(crate) is_consul: bool,
+    /// Whether this server has verified the request's token; see [`token_to_verify`]. A relay cannot.
+    pub(crate) has_valid_token: bool,
     /// The names by which that API describes this process.
     pub(crate) agent: Arc<ConsulAgent>,
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
 pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
-    admitted(request, facts, None)
+    admitted(request, facts, None).0
 }
 
 /// Like [`plan`], but does not read the body. Also returns whether the route needs it. In that case the plan is a call
 /// of the right method whose arguments are only the region, namespace, token and the name in the path.
 pub(crate) fn plan_without_body(request: &HttpRequest, facts: &HttpInfo) -> (Plan, bool) {
-    let outline = OnceCell::new();
-    let plan = admitted(request, facts, Some(&outline));
-    outline.into_inner().map_or((plan, false), |outline| (outline, true))
+    admitted(request, facts, Some(OnceCell::new()))
 }
 
-fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<Plan>>) -> Plan {
-    let cors = match facts.visitors.admit(request, facts.is_loopback) {
-        Ok(is_permitted) => is_permitted && permits_origins(&request.path),
-        Err(reply) => return Plan::Reply(*reply),
+/// Plans a request under the origin policy. Also returns whether the plan is the `outline` of a call.
+fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<OnceCell<Plan>>) -> (Plan, bool) {
+    let verdict = match facts.visitors.admit(request, facts.is_loopback) {
+        Err(refusal) if !facts.visitors.acl_enabled => return (Plan::Reply(*refusal), false),
+        verdict => verdict,
     };
+    let has_origin_and_token = || request.header("origin").is_some() && origin_policy::may_have_token(request, facts);
+    let cors = permits_origins(&request.path) && (matches!(verdict, Ok(true)) || has_origin_and_token());
+    let plan = routed(request, facts, cors, outline.as_ref());
+    let (plan, is_outline) = outline.and_then(OnceCell::into_inner).map_or((plan, false), |outline| (outline, true));
+    match verdict {
+        Err(refusal) if !origin_policy::is_exempt(request, &plan, facts) => (Plan::Reply(*refusal), false),
+        _ => (plan, is_outline),
+    }
+}
+
+fn routed(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<&OnceCell<Plan>>) -> Plan {
     if facts.is_consul {
         return consul::plan(request, facts, outline).unwrap_or_else(|reply| Plan::Reply(*reply));
     }

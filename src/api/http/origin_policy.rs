@@ -1,14 +1,17 @@
 //! The origin policy: the web pages that may use the API, and the host names that it accepts over loopback.
 //!
-//! With ACLs a page needs a token, and may come from any origin. Without them, the browser of any user on the host
-//! would give every page access. So other origins get no CORS permission, and a name that an attacker has pointed at
-//! this host (DNS rebinding) is refused. Programs other than browsers send no Origin, and use the server's real name.
+//! The browser of any user on the host would give every page whatever needs no token: everything without ACLs, and with
+//! them the bootstrap and the anonymous policy. So other origins get no CORS permission, and a name that an attacker has
+//! pointed at this host (DNS rebinding) is refused, unless a token authorizes the request. Programs other than browsers
+//! send no Origin, and use the server's real name.
 //! Source: Fetch standard, section 3.2; RFC 6454.
 
+use crate::api::methods;
 use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
 
 use super::reply::{Refusal, refusal};
+use super::{HttpInfo, Plan, consul, query};
 
 /// Names for the local host in the hosts files of common systems.
 const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
@@ -16,7 +19,7 @@ const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-lo
 /// The origins and host names that the API accepts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OriginPolicy {
-    /// Whether callers need a token, in which case origins and host names are not checked.
+    /// Whether ACLs are on, in which case a token exempts its request from the checks of origin and host name.
     pub acl_enabled: bool,
     /// Names and addresses of the server.
     pub names: Vec<Host>,
@@ -25,15 +28,13 @@ pub struct OriginPolicy {
 }
 
 impl OriginPolicy {
-    /// Checks a request's Host and Origin. Returns whether its origin may read the response; false if it has no Origin.
+    /// Checks the Host and Origin of a request, as if it had no token. Returns whether its origin may read the
+    /// response; false if it has no Origin.
     ///
     /// # Errors
     /// The response for a rejected request.
     pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, Refusal> {
         let origin = request.header("origin");
-        if self.acl_enabled {
-            return Ok(origin.is_some());
-        }
         // HTTP/1.0 may leave it out, and no browser speaks that.
         let host = request.header("host");
         // Most calls over loopback use one of these two hosts, and need not pay for parsing it.
@@ -46,7 +47,7 @@ impl OriginPolicy {
             && is_loopback
             && !self.is_own_name(host)
         {
-            let text = "Host is not a name of this server; without ACLs, add other names to listen.http_origins";
+            let text = "Host is not a name of this server; send a token, or add the name to listen.http_origins";
             return Err(refusal(403, text));
         }
         let Some(origin) = origin else { return Ok(false) };
@@ -59,7 +60,8 @@ impl OriginPolicy {
         if is_own || matches!(&*request.method, "GET" | "HEAD") {
             return Ok(false);
         }
-        let text = "pages of other origins may not write here; without ACLs listen.http_origins lists those that may";
+        let text =
+            "pages of other origins may not write here without a token; listen.http_origins lists those that may";
         Err(refusal(403, text))
     }
 
@@ -72,6 +74,42 @@ impl OriginPolicy {
         };
         is_local || self.names.contains(host) || self.trusted.iter().any(|trusted| trusted.host() == host)
     }
+}
+
+/// Whether ACLs are on and the request has a token, or is the preflight of one that may have a token.
+pub(super) fn may_have_token(request: &HttpRequest, facts: &HttpInfo) -> bool {
+    facts.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, facts).is_empty())
+}
+
+/// Whether a request is served although [`OriginPolicy::admit`] has refused it.
+pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) -> bool {
+    if !may_have_token(request, facts) {
+        return facts.visitors.acl_enabled && is_health_check(request);
+    }
+    let checks_token = |method| methods::row(method).is_some_and(|row| row.checks_token());
+    let refuses_invalid_token = |method| checks_token(method) && !token_of(request, facts).is_empty();
+    match plan {
+        // No token authorizes a bootstrap.
+        Plan::Call { method, .. } if method.name == "ACL.Bootstrap" => false,
+        _ if facts.has_valid_token || is_health_check(request) => true,
+        Plan::Call { method, .. } => refuses_invalid_token(method.name),
+        Plan::Stream { method, .. } | Plan::Upload { method, .. } => refuses_invalid_token(method.name),
+        // Errors and the answers to preflights show no data.
+        Plan::Reply(reply) => reply.status != 200,
+        Plan::Metrics { .. } => false,
+    }
+}
+
+/// Returns the request's token if the request depends on it to pass the origin policy. The server then checks the token
+/// for [`HttpInfo::has_valid_token`].
+pub(crate) fn token_to_verify(request: &HttpRequest, facts: &HttpInfo) -> Option<String> {
+    let is_refused = facts.visitors.acl_enabled && facts.visitors.admit(request, facts.is_loopback).is_err();
+    is_refused.then(|| token_of(request, facts))
+}
+
+/// Returns the token that the request's call carries.
+fn token_of(request: &HttpRequest, facts: &HttpInfo) -> String {
+    if facts.is_consul { consul::token(request) } else { query::token(request).to_owned() }
 }
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use log::Level;
 
+use crate::api::auth::access::is_valid_token;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
@@ -17,6 +18,7 @@ use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::WallTime;
 use crate::forward::patch::{Patch, patched};
+use crate::state::State;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 use super::run::panic_text;
@@ -61,7 +63,7 @@ pub(in crate::server) enum HttpWork {
 
 impl StreamContext<'_> {
     /// Handles an HTTP request. Returns the work that it needs, or `None` if it has been answered or rejected.
-    pub(in crate::server) fn on_http(&mut self, conn: ConnId, request: HttpRequest) -> Option<HttpWork> {
+    pub(in crate::server) fn on_http(&mut self, conn: ConnId, request: HttpRequest, state: &State) -> Option<HttpWork> {
         self.outputs.metrics.count(Id::HttpRequest);
         if !self.conns.admit_request(self.now, self.outputs, conn, &request) {
             return None;
@@ -70,6 +72,8 @@ impl StreamContext<'_> {
             self.conns.note_request(self.now, conn, &request);
         }
         self.conns.fill_http_info(conn, &mut self.http.facts);
+        let token = paths::token_to_verify(&request, &self.http.facts);
+        self.http.facts.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
         let (plan, needs_body) = self.guarded(conn, |facts| match request.body.len() {
             ..=SMALL_BODY_BYTES => (paths::plan(&request, facts), false),
             _ => paths::plan_without_body(&request, facts),

@@ -39,6 +39,7 @@ impl HttpState {
                 ui,
                 fronts_nomad: false,
                 is_consul: false,
+                has_valid_token: false,
                 agent: Arc::new(agent),
             },
             packer: Compressor::default(),

@@ -80,7 +80,8 @@ impl Server {
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
     pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
         self.http.facts.fronts_nomad = self.forwarding.fronts_nomad();
-        match self.stream_context(now).1.on_http(conn, request) {
+        let state = self.current_state.load_full();
+        match self.stream_context(now).1.on_http(conn, request, &state) {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
                 self.refresh_gauges();

@@ -66,6 +66,16 @@ pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, outline: Option<&Onc
     }
 }
 
+/// Returns the token of a request to the Consul listener; empty if it has none.
+pub(super) fn token(request: &HttpRequest) -> String {
+    Query::parse(&request.query).map(|query| token_in(request, &query)).unwrap_or_default()
+}
+
+fn token_in(request: &HttpRequest, query: &Query<'_>) -> String {
+    let header = || request.header("x-consul-token").filter(|token| !token.is_empty());
+    query.non_empty("token").or_else(header).unwrap_or_else(|| bearer_token(request)).to_owned()
+}
+
 impl<'a> Ask<'a> {
     /// Refuses a request for data that this cluster does not have.
     fn checked(self) -> Result<Ask<'a>, Refusal> {
@@ -102,8 +112,7 @@ impl<'a> Ask<'a> {
     }
 
     fn token(&self) -> String {
-        let header = || self.request.header("x-consul-token").filter(|token| !token.is_empty());
-        self.query.non_empty("token").or_else(header).unwrap_or_else(|| bearer_token(self.request)).to_owned()
+        token_in(self.request, &self.query)
     }
 
     fn read(&self) -> Result<QueryOptions, Refusal> {

@@ -59,8 +59,10 @@ fn over_loopback_the_server_is_called_by_its_own_names() {
             let refused =
                 |acl_enabled, is_loopback| status(&answer(acl_enabled, is_loopback, line, &[("host", host)])) == 403;
             assert_eq!(refused(false, true), !is_own, "{line} {host}");
-            // On the network people call their servers as they like, and with ACLs a page has no token.
-            assert!(!refused(false, false) && !refused(true, true), "{line} {host}");
+            // On the network people call their servers as they like.
+            assert!(!refused(false, false), "{line} {host}");
+            // With ACLs the request's token suffices, unless the route ignores tokens.
+            assert_eq!(refused(true, true), !is_own && line.ends_with("metrics"), "{line} {host}");
         }
     }
     assert_eq!(status(&answer(false, true, "GET /v1/var/a", &[])), 0, "HTTP/1.0");

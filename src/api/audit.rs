@@ -26,19 +26,28 @@ pub(super) struct Audit {
     fields: &'static [Field],
     /// Whether the method acts in a namespace, so that a request without one is logged as `default`.
     namespaced: bool,
+    /// Whether every call is recorded, because the method changes something outside the log or hands out secrets.
+    is_always: bool,
 }
 
 /// For a method whose objects and secrets are all in [`COMMON_FIELDS`], or that has none.
 pub(super) const COMMON: Audit = Audit::with(&[]);
 /// Like [`COMMON`], for a method that acts in a namespace.
 pub(super) const NAMESPACED: Audit = Audit { namespaced: true, ..COMMON };
+/// Like [`COMMON`], for a method whose every call is recorded.
+pub(super) const ALWAYS: Audit = COMMON.always();
 /// For a method about a session, whose ID is a number rather than a string.
 pub(super) const SESSION: Audit = Audit::with(&[Field::Number("ID")]);
 
 impl Audit {
     /// For a method with these fields in addition to the common ones.
     pub(super) const fn with(fields: &'static [Field]) -> Audit {
-        Audit { fields, namespaced: false }
+        Audit { fields, namespaced: false, is_always: false }
+    }
+
+    /// Records every call of the method, also one that succeeds without a log entry.
+    pub(super) const fn always(self) -> Audit {
+        Audit { is_always: true, ..self }
     }
 
     /// Looks up a method. One that this build does not know, but forwards as a relay, is read like its family.
@@ -142,6 +151,11 @@ pub struct Subject {
     /// Number of objects omitted from `objects`.
     pub more: usize,
     secrets: Vec<String>,
+}
+
+/// Whether every call of a method is recorded, also one that succeeds without a log entry.
+pub(crate) fn is_always_recorded(method: &str) -> bool {
+    Audit::of(method).is_always
 }
 
 /// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.

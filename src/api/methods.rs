@@ -11,7 +11,7 @@ use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
 use super::audit::Field::{MapKeys, Name, Objects, Secret};
-use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
+use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
@@ -78,7 +78,7 @@ macro_rules! methods {
 
 methods! {
     "ACL.Bootstrap" Light => acl::bootstrap, "none", COMMON;
-    "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", COMMON;
+    "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", ALWAYS;
     "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeletePolicies" Light => acl::policies::delete, "management", COMMON;
@@ -97,7 +97,7 @@ methods! {
     "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
     "ACL.GetRolesByID" Heavy => acl::roles::get_set, "own, or management", COMMON;
     "ACL.GetToken" Light => acl::tokens::get, "own, or management", COMMON;
-    "ACL.GetTokens" Heavy => acl::tokens::get_set, "management", COMMON;
+    "ACL.GetTokens" Heavy => acl::tokens::get_set, "management", ALWAYS;
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
     "ACL.ListPolicies" Heavy => acl::policies::list, "filtered", COMMON;
@@ -115,18 +115,18 @@ methods! {
     "ACL.UpsertTokens" Light => token_write::upsert, "management", COMMON;
     "ACL.WhoAmI" Light without_acls => acl::who_am_i, "filtered", COMMON;
     "Agent.Host" Light => to_node::pass_on_coded, "agent:read", COMMON;
-    "Agent.Profile" Light => to_node::pass_on_coded, "agent:write", COMMON;
+    "Agent.Profile" Light => to_node::pass_on_coded, "agent:write", ALWAYS;
     "Alloc.List" Light => stubs::list, "namespace:read-job", COMMON;
     "CSIPlugin.List" Light => stubs::list, "filtered" (nomad "plugin:list"), COMMON;
     "CSIVolume.List" Light => stubs::list, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
     "ClientAllocations.Checks" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
     "ClientAllocations.GarbageCollect" Light => to_node::about_alloc,
-        "namespace" (nomad "namespace:submit-job"), COMMON;
-    "ClientAllocations.GarbageCollectAll" Light => to_node::pass_on, "node:write", COMMON;
+        "namespace" (nomad "namespace:submit-job"), ALWAYS;
+    "ClientAllocations.GarbageCollectAll" Light => to_node::pass_on, "node:write", ALWAYS;
     "ClientAllocations.GetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    "ClientAllocations.Restart" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), COMMON;
-    "ClientAllocations.SetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), COMMON;
-    "ClientAllocations.Signal" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), COMMON;
+    "ClientAllocations.Restart" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
+    "ClientAllocations.SetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
+    "ClientAllocations.Signal" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
     "ClientAllocations.Stats" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
     "ClientStats.Stats" Light => to_node::pass_on, "node:read", COMMON;
     "Deployment.List" Light => stubs::list, "namespace:read-job", COMMON;
@@ -135,11 +135,11 @@ methods! {
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), COMMON;
+    "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
-    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON;
+    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", ALWAYS;
     "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
-    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON;
+    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), ALWAYS;
     "Holdfast.KVApply" Light => kv::write::apply, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"), Audit::with(&[Name("Prefix")]);
     "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
@@ -160,10 +160,10 @@ methods! {
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]);
-    "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
+    "Holdfast.Reload" Light => agent::reload, "agent:write", ALWAYS;
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
-    "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
+    "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
     "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
@@ -178,7 +178,7 @@ methods! {
     "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
     "Keyring.List" Light => keyring::list, "operator:keyring-read", COMMON;
     "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
-    "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", COMMON;
+    "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", ALWAYS;
     "Namespace.DeleteNamespaces" Light => namespace::delete, "management", COMMON;
     "Namespace.GetNamespace" Heavy => namespace::get, "namespace", COMMON;
     "Namespace.GetNamespaces" Heavy => namespace::get_set, "management", COMMON;
@@ -198,8 +198,8 @@ methods! {
     "Node.UpdateEligibility" Light => node::admin::update_eligibility, "node:write", COMMON;
     "Node.UpdateStatus" Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
     "NodeIdentity.Get" Light => to_node::pass_on, "node:read", COMMON;
-    "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", COMMON;
-    "NodeMeta.Apply" Light => to_node::pass_on, "node:write", COMMON;
+    "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", ALWAYS;
+    "NodeMeta.Apply" Light => to_node::pass_on, "node:write", ALWAYS;
     "NodeMeta.Read" Light => to_node::pass_on, "node:read", COMMON;
     "NodePool.DeleteNodePools" Heavy => node::pool::delete, "node_pool:delete", COMMON;
     "NodePool.GetNodePool" Heavy => node::pool::get, "node_pool:read", COMMON;
@@ -210,13 +210,14 @@ methods! {
     "Operator.AutopilotGetConfiguration" Light => autopilot::configuration, "operator:read", COMMON;
     "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
     "Operator.RaftGetConfiguration" Light => operator::raft::raft_configuration, "management", COMMON;
-    "Operator.RaftRemovePeerByAddress" Light => operator::raft::raft_remove_peer_by_address, "management", COMMON;
-    "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", COMMON;
+    "Operator.RaftRemovePeerByAddress" Light => operator::raft::raft_remove_peer_by_address,
+        "management", Audit::with(&[Name("Address")]).always();
+    "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", ALWAYS;
     "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
     "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
     "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
     "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
-        "management", Audit::with(&[Name("Address")]);
+        "management", Audit::with(&[Name("Address")]).always();
     "Region.List" Light => status::regions, "none", COMMON;
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
@@ -266,8 +267,8 @@ streaming_methods! {
     "Event.Stream" AnyServer => event::stream, |_, _, _| true, "node:read and others", COMMON;
     "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
     "FileSystem.Stream" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
-    "Operator.SnapshotRestore" Write => snapshot::restore, snapshot::still_restores, "management", COMMON;
-    "Operator.SnapshotSave" Read => snapshot::save, snapshot::still_saves, "operator:snapshot-save", COMMON;
+    "Operator.SnapshotRestore" Write => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
+    "Operator.SnapshotSave" Read => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
 }
 
 // Every row of `METHODS` has found its protocol row. If the rows are distinct and as many, none is left over.

@@ -228,3 +228,36 @@ fn with_acls_other_origins_and_hosts_need_a_valid_token() {
         [false, true, true]
     );
 }
+
+// R8.15
+#[test]
+fn operations_without_a_log_entry_of_their_own_are_audited() {
+    let setup = rig::Setup::new("");
+    let (audit, archive) = (setup.folder().join("audit.log"), setup.folder().join("state.snap"));
+    let mut daemon = setup.config(&format!("[acl]\nenabled = true\n[audit]\nfile = {audit:?}\n")).start();
+    let token = bootstrap(&daemon);
+    let (root, archive) = (secret_of(&token), archive.to_str().unwrap());
+    rig::eventually("the key ring", || {
+        daemon.holdfast_as(&root, &["var", "put", "a", "k=v"]).status.filter(|s| *s == 0)
+    });
+    daemon.holdfast_as(&root, &["operator", "snapshot", "save", archive]).ok();
+    daemon.holdfast_as(&root, &["operator", "snapshot", "restore", archive]).ok();
+    let calls = [
+        "ACL.GetTokens",
+        "Keyring.Rotate",
+        "Holdfast.Reload",
+        "Holdfast.Join",
+        "Holdfast.ForceLeave",
+        "Holdfast.Drain",
+    ];
+    for method in calls {
+        call(&daemon, &root, method, json!({})).ok();
+    }
+    assert_eq!(daemon.exit().code(), Some(0));
+    let lines: Vec<Value> = fs::read_to_string(&audit).unwrap().lines().map(|line| line.parse().unwrap()).collect();
+    let streams = ["Operator.SnapshotSave", "Operator.SnapshotRestore"].map(|method| (method, "started"));
+    for (method, result) in calls.map(|method| (method, "ok")).into_iter().chain(streams) {
+        let line = lines.iter().find(|line| line["method"] == method).unwrap_or_else(|| panic!("no line of {method}"));
+        assert_eq!((&line["result"], &line["accessor"]), (&json!(result), &token["AccessorID"]), "{line}");
+    }
+}

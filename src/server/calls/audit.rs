@@ -1,4 +1,5 @@
-//! The audit log: one line for each write, and for each call or stream that was denied (R8.15).
+//! The audit log: one line for each write, for each call of a method that changes something outside the log or hands out
+//! secrets, and for each call or stream that was denied (R8.15).
 //!
 //! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
 //! are extracted by `api::audit`, which reveals no secrets.
@@ -48,7 +49,7 @@ impl<'a> AuditRecord<'a> {
         // A keepalive does not count as a write.
         let is_sign = matches!(query.method.name, "Session.KeepAlive" | "Holdfast.KVSessionRenew");
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
-        if !is_write && !is_refusal {
+        if !is_write && !is_refusal && !audit::is_always_recorded(query.method.name) {
             return None;
         }
         let result = match (error, written) {
@@ -156,26 +157,26 @@ pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &Se
     let message = String::from_utf8_lossy(message);
     let Some(reason) = audit::refusal(&message) else { return };
     cx.outputs.metrics.count_labelled(Id::Refused, reason);
-    if !cx.settings.audit {
-        return;
-    }
-    let Some((conn, via, method, body)) = sources.starting(key) else { return };
-    let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
     let error = match reason {
         "permission denied" => "Permission denied",
         "token expired" => "ACL token expired",
         _ => "ACL token not found",
     };
-    let record = AuditRecord {
-        method: method.name,
-        via,
-        body: &body,
-        extract: None,
-        caller: &caller,
-        result: "refused",
-        error,
-        index: 0,
-    };
+    write_of_stream(cx, sources, key, "refused", error);
+}
+
+/// Audits a streaming call that its handler has accepted, if every call of its method is recorded.
+pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) {
+    if sources.starting(key).is_some_and(|(_, _, method, _)| audit::is_always_recorded(method.name)) {
+        write_of_stream(cx, sources, key, "started", "");
+    }
+}
+
+fn write_of_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, result: &'static str, error: &str) {
+    let Some((conn, via, method, body)) = sources.starting(key).filter(|_| cx.settings.audit) else { return };
+    let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
+    let record =
+        AuditRecord { method: method.name, via, body: &body, extract: None, caller: &caller, result, error, index: 0 };
     write(cx, &record);
 }
 

@@ -184,8 +184,11 @@ impl Server {
                 self.on_group_outcome(now, group, seen, outcome)
             }
             (JobPurpose::Stream(key), JobOutcome::Streaming(outcome)) => {
-                if let StreamOutcome::Refuse(message) = &outcome {
-                    audit::refused_stream(context!(self, now), &self.sources, key, message);
+                match &outcome {
+                    StreamOutcome::Refuse(message) => {
+                        audit::refused_stream(context!(self, now), &self.sources, key, message)
+                    }
+                    _ => audit::accepted_stream(context!(self, now), &self.sources, key),
                 }
                 let since = self.current_state.load().api_index().0;
                 self.with_streams(now, |sources, cx| sources.on_outcome(cx, key, outcome, since));

@@ -5,7 +5,8 @@
 //! carries the items; a lock ID that the server generates for it comes out the same ([`super::auth::secrets`]).
 //!
 //! The request that asks for a replay is not trusted to be the original one, and its caller may have lost permissions
-//! since. A reply that shows more than an index is therefore built only for a request that may see it now.
+//! since. Variables, locks, roles and created tokens are therefore shown only to a request that may see them now. For a
+//! bootstrap, an exchange and a node's registration, the session's key is the only credential that is checked.
 
 use std::sync::Arc;
 
@@ -13,11 +14,14 @@ use crate::state::session::results::StoredResult;
 use crate::state::session::{SequenceStatus, another_write};
 use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
+use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::{OUTCOME_UNKNOWN, PERMISSION_DENIED};
+use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::entry::var::VarOpKind;
 use crate::wire::entry::{Command, CommandTag};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
+use super::acl::begin;
 use super::answer::into_outcome;
 use super::outcome::{Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
@@ -212,7 +216,9 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, s
             _ => lost(answered),
         },
         Ok(Some(kept)) if !is_result_of(method, &kept, answered) => refuse_as_another(ctx),
-        Ok(Some(kept)) if may_see(&kept, answered, state, run_again) => finish(&kept, &resolved, state, ctx),
+        Ok(Some(kept)) if may_see(&kept, answered, request, state, ctx, run_again) => {
+            finish(&kept, &resolved, state, ctx)
+        }
         Ok(None) => match run_again() {
             Outcome::Propose { command, finish: how } if is_same_write(&command, answered) => {
                 finish(&how, &resolved, state, ctx)
@@ -247,7 +253,14 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
 
 /// Whether the caller may see the reply that a stored continuation builds from the current state. `run_again` runs the
 /// request's handler, which checks its permissions.
-fn may_see(kept: &Finish, answered: &StoredResult, state: &State, run_again: impl FnOnce() -> Outcome) -> bool {
+fn may_see(
+    kept: &Finish,
+    answered: &StoredResult,
+    request: &Request<'_>,
+    state: &State,
+    ctx: &Ctx,
+    run_again: impl FnOnce() -> Outcome,
+) -> bool {
     // An object that was created after the write is another one, although it has the same ID.
     let is_original = |create_index: u64| create_index <= answered.index.0;
     match kept {
@@ -259,11 +272,12 @@ fn may_see(kept: &Finish, answered: &StoredResult, state: &State, run_again: imp
         Finish::OneTimeToken(_) | Finish::LockRenew { .. } => {
             matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept)
         }
-        // These handlers check the permission first. Any later error may be a consequence of the write itself.
-        Finish::AclTokens(_) | Finish::AclRoles(_) => match run_again() {
-            Outcome::Reply(reply) => matches!(reply.result, ReplyResult::Error(text) if text != PERMISSION_DENIED),
-            _ => true,
-        },
+        Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => {
+            ids.iter().filter_map(|id| state.token(id)).all(|token| is_original(token.body.create_index))
+        }
+        Finish::AclTokens(_) | Finish::AclRoles(_) => {
+            begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
+        }
         _ => true,
     }
 }
@@ -279,6 +293,7 @@ fn is_same_write(command: &Command, answered: &StoredResult) -> bool {
             VarOutcome::Ok(Some(var)) | VarOutcome::Conflict(Some(var)) => {
                 var.namespace == op.namespace && var.path == op.path
             }
+            VarOutcome::Ok(None) => matches!(op.kind, VarOpKind::Delete | VarOpKind::DeleteCas),
             _ => true,
         })
 }

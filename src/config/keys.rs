@@ -64,7 +64,7 @@ pub const KEYS: &[Key] = &[
         "listen.http_origins",
         Kind::Origins,
         "[]",
-        "Web pages of other origins that may use the HTTP port without ACLs, and further names of the server",
+        "Web pages of other origins that may use the HTTP port without a token, and further names of the server",
     ),
     key("listen.ui", Kind::Flag, "true", "Whether the HTTP port serves a web page at /ui/"),
     unset(

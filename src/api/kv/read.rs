@@ -13,7 +13,7 @@ use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse};
 
 use super::{Rights, check_key, open};
 
-/// Most keys that are visited to find the index of a list that does not return them all. Beyond that, the list has the
+/// Most visible keys that are visited to find the index of a list that does not return them all. Beyond that, the list has the
 /// index of the whole table, with which a blocking query may return once too often.
 const INDEXED_KEYS_MAX: usize = 4_096;
 /// Size of a page's keys and values at which it ends, in bytes.
@@ -50,7 +50,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
     let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
-    let index = prefix_index(state, &query.prefix, most, sees_any.then(|| visibility(&args, &rights)));
+    let index = prefix_index(state, &query.prefix, most, visibility(&args, &rights).filter(|_| sees_any));
     // The list omits what the caller may not see, so it changes with the permissions too.
     let index = index.max(rights.access.changed_at(state));
     let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
@@ -63,11 +63,11 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     })
 }
 
-/// Returns a test of whether the caller may see a key in this list.
-fn visibility<'a>(args: &KvListRequest, rights: &'a Rights<'_>) -> impl Fn(&str) -> bool + 'a {
+/// Returns a test of whether the caller may see a key in this list, or `None` if it may see no key.
+fn visibility<'a>(args: &KvListRequest, rights: &'a Rights<'_>) -> Option<impl Fn(&str) -> bool + 'a> {
     let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
     let for_all = rights.access.acl.allows_variables_under(rights.namespace, &args.query.prefix, capability);
-    move |key| for_all.unwrap_or_else(|| rights.allow(key, capability))
+    (for_all != Some(false)).then_some(move |key: &str| for_all.is_some() || rights.allow(key, capability))
 }
 
 /// Returns the index of a prefix: that of its newest visible key or of the table's last deletion. If it has more than
@@ -93,7 +93,7 @@ fn fill(
     let prefix = args.query.prefix.as_str();
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
-    let is_visible = visibility(args, rights);
+    let Some(is_visible) = visibility(args, rights) else { return Ok(()) };
     while let Some(row) = rows.find(|row| is_visible(&row.key)) {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();

@@ -72,7 +72,7 @@ impl StreamContext<'_> {
             self.conns.note_request(self.now, conn, &request);
         }
         self.conns.fill_http_info(conn, &mut self.http.facts);
-        let token = paths::token_to_verify(&request, &self.http.facts);
+        let token = self.guarded(conn, |facts| paths::token_to_verify(&request, facts))?;
         self.http.facts.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
         let (plan, needs_body) = self.guarded(conn, |facts| match request.body.len() {
             ..=SMALL_BODY_BYTES => (paths::plan(&request, facts), false),

@@ -131,7 +131,7 @@ pub struct Settings {
     pub proxy_protocol_from: Vec<Network>,
     /// Names and addresses of the server, as a Host header may have them.
     pub http_names: Vec<Host>,
-    /// Origins and host names that are trusted without ACLs.
+    /// Origins and host names that are trusted without a token.
     pub http_origins: Vec<TrustedOrigin>,
     /// Whether the HTTP port serves the web UI.
     pub ui: bool,

@@ -15,7 +15,7 @@ use crate::wire::body::session::{SessionOpenRequest, SessionReply};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::entry::Command;
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::msgpack::{Encoder, Msg, Raw};
 
 const RULES: &str = r#"namespace "default" { variables {
     path "prod/*" { capabilities = ["write", "destroy"] }
@@ -43,6 +43,16 @@ fn apply(token: &str, op: &str, path: &str, value: &str) -> VariablesApplyReques
 fn new_token(token: &str) -> AclTokenUpsertRequest {
     let new = AclToken { kind: "client".to_owned(), policies: Some(vec!["narrow".to_owned()]), ..AclToken::default() };
     AclTokenUpsertRequest { tokens: vec![new], write: with(token) }
+}
+
+/// Returns a request that its handler refuses for its size, before it checks the permission.
+fn too_many_tokens(token: &str) -> Raw {
+    let mut e = Encoder::new();
+    e.map(3);
+    ["Region", "global", "AuthToken", token, "Tokens"].into_iter().for_each(|text| e.str(text));
+    e.array(50_000);
+    (0..50_000).for_each(|_| e.map(0));
+    Raw(e.out.into())
 }
 
 impl Fixture {
@@ -80,14 +90,25 @@ fn a_stored_conflict_is_not_shown_to_a_write_of_another_variable() {
 }
 
 #[test]
+fn a_stored_deletion_does_not_confirm_a_write() {
+    let mut fixture = Fixture::new();
+    let root = fixture.root.clone();
+    fixture.numbered::<Raw>(1, "Variables.Apply", &apply(&root, "delete", "own/x", "x")).unwrap();
+    let other = fixture.numbered::<Raw>(1, "Variables.Apply", &apply(&root, "set", "own/y", "x"));
+    assert!(other.unwrap_err().ends_with("was another one"));
+}
+
+#[test]
 fn a_created_token_is_shown_again_only_to_a_management_token() {
     let mut fixture = Fixture::new();
     let (root, narrow) = (fixture.root.clone(), fixture.narrow.clone());
     let first: Raw = fixture.numbered(1, "ACL.UpsertTokens", &new_token(&root)).unwrap();
     assert_eq!(fixture.numbered(1, "ACL.UpsertTokens", &new_token(&root)), Ok(first));
     for token in [narrow.as_str(), ""] {
-        let refusal = fixture.numbered::<Raw>(1, "ACL.UpsertTokens", &new_token(token)).unwrap_err();
-        assert!(refusal.starts_with(OUTCOME_UNKNOWN), "{refusal}");
+        for request in [Raw(new_token(token).to_bytes().into()), too_many_tokens(token)] {
+            let refusal = fixture.numbered::<Raw>(1, "ACL.UpsertTokens", &request).unwrap_err();
+            assert!(refusal.starts_with(OUTCOME_UNKNOWN), "{refusal}");
+        }
         let refusal = fixture.numbered::<Raw>(1, "ACL.Bootstrap", &WriteOnly { write: with(token) }).unwrap_err();
         assert!(refusal.ends_with("was another one"), "{refusal}");
     }

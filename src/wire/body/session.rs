@@ -147,7 +147,7 @@ wire_structs! {
         name: String = "Name",
         /// The server whose own session it is; empty for a client's.
         server_id: String = "ServerID",
-        /// Accessor of the token that opened it; empty without ACLs.
+        /// Accessor of the token that opened it, or `client:` and a node's ID; empty without ACLs.
         accessor_id: String = "AccessorID",
         /// Nanoseconds.
         ttl: i64 = "TTL",

@@ -1,15 +1,7 @@
 //! Servers of this version and of the released one in one cluster, and one's data under the other, on both engines: an
 //! upgrade is done server by server, under load, and callers do not notice.
-//!
-//! `HOLDFASTD_PREVIOUS` names the released program. A plain `cargo test` ignores these tests, because it has to be built
-//! first. `tests/run` does that, and so does:
-//!
-//! ```text
-//! HOLDFASTD_PREVIOUS=$(tests/released/build) cargo test --features postgres --test clusters -- --ignored neighbours::
-//! ```
 
-use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::cluster_rig::clock::YEAR;
@@ -20,16 +12,12 @@ use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
 use crate::rig::talk::call_once;
-use crate::rig::{Setup, eventually, json};
+use crate::rig::{Setup, eventually, json, released};
 
 /// Far above what a change of leader may take, for a machine with other work.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// Time in which a leader would have corrected the calendar several times over.
 const CORRECTION_TIME: Duration = Duration::from_secs(2);
-
-fn previous() -> PathBuf {
-    env::var_os("HOLDFASTD_PREVIOUS").expect("SKIP: HOLDFASTD_PREVIOUS does not name the released program").into()
-}
 
 /// Starts a server with this program, or with the one under test.
 fn run(cluster: &mut Cluster, at: usize, program: Option<&Path>) {
@@ -87,9 +75,8 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
 
 // R6.19
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn a_cluster_is_upgraded_server_by_server_under_load() {
-    let previous = previous();
+    let previous = released::latest();
     let mut cluster = Cluster::prepare(Shape::of(3));
     (0..3).for_each(|at| run(&mut cluster, at, Some(&previous)));
     upgrade(cluster, |cluster, _, at| {
@@ -104,9 +91,8 @@ fn a_cluster_is_upgraded_server_by_server_under_load() {
 // R6.19
 #[cfg(feature = "postgres")]
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
-    let previous = previous();
+    let previous = released::latest();
     let database = Postgres::start();
     let tables = format!("[cluster.postgres]\nurl = {:?}", database.url());
     let mut cluster = Cluster::prepare(Shape::of(2).cluster("engine = \"postgres\"").tables(&tables));
@@ -148,10 +134,12 @@ fn assert_digests_agree(hosts: &[Host]) {
     assert!(after.iter().all(|digest| *digest == after[0]), "{after:?}");
 }
 
-/// Spoils the calendar of released servers with one write under a wrong clock, and upgrades them one at a time.
+/// Spoils the calendar of servers that cannot correct it, with one write under a wrong clock, and upgrades them one at
+/// a time.
 fn upgrade_spoiled(mut cluster: SecuredCluster) {
+    let program = released::before_calendar_correction();
     for host in &mut cluster.hosts {
-        host.setup = host.setup.clone().program(Some(&previous()));
+        host.setup = host.setup.clone().program(Some(&program));
         host.cluster_lines.insert_str(0, "digest_entries = 5\n");
     }
     cluster.fake_clocks();
@@ -207,14 +195,12 @@ fn upgrade_spoiled(mut cluster: SecuredCluster) {
 }
 
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn a_spoiled_calendar_is_corrected_once_the_last_server_is_upgraded() {
     upgrade_spoiled(SecuredCluster::prepare());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn a_spoiled_calendar_on_postgres_is_corrected_once_the_last_server_is_upgraded() {
     upgrade_spoiled(SecuredCluster::prepare().on_postgres());
 }
@@ -231,17 +217,18 @@ fn assert_data_is_opened(previous: &Path, config: &str) {
 
 // R6.20
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn the_data_of_the_version_before_is_opened() {
-    assert_data_is_opened(&previous(), "");
+    for program in [released::latest(), released::before_calendar_correction()] {
+        assert_data_is_opened(&program, "");
+    }
 }
 
 // R6.20
 #[cfg(feature = "postgres")]
 #[test]
-#[ignore = "needs the released program: run it by tests/run"]
 fn the_database_of_the_version_before_is_opened() {
-    let previous = previous();
-    let database = Postgres::start();
-    assert_data_is_opened(&previous, &database.tables(""));
+    for program in [released::latest(), released::before_calendar_correction()] {
+        let database = Postgres::start();
+        assert_data_is_opened(&program, &database.tables(""));
+    }
 }

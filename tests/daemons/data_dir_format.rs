@@ -5,12 +5,15 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::rig::{Daemon, Setup, Value, eventually, json};
+use crate::rig::consul::{Consul, LISTEN};
+use crate::rig::{Daemon, Setup, Value, Web, eventually, json};
 
 /// What `tests/data_dirs/make` wrote.
 const TOKEN_FILE: &str = "fixture-token";
+/// The directory of the first release, which had no Consul keys and no services. The others are named by their commit.
+const FIRST: &str = "0.1.0";
 
-/// Every directory that was kept, by the version that wrote it.
+/// Every directory that was kept, by the release that wrote it.
 fn kept() -> Vec<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data_dirs");
     let listing = fs::read_dir(folder).unwrap();
@@ -37,7 +40,7 @@ fn get(daemon: &Daemon, token: &str, line: &[&str]) -> Value {
 
 /// Reads all that the script wrote.
 #[track_caller]
-fn holds_everything(daemon: &Daemon, token: &str) {
+fn holds_everything(daemon: &Daemon, token: &str, version: &str) {
     let first = eventually("the key ring", || {
         let ran = daemon.holdfast_as(token, &["--json", "var", "get", "app/in-snapshot"]);
         (ran.status == Some(0)).then(|| serde_json::from_str::<Value>(&ran.out).unwrap())
@@ -56,28 +59,48 @@ fn holds_everything(daemon: &Daemon, token: &str) {
     let tokens = get(daemon, token, &["acl", "token", "list"]).to_string();
     assert!(tokens.contains("token of the fixture"), "{tokens}");
     let nodes = get(daemon, token, &["node", "list"]);
-    assert_eq!(nodes.as_array().unwrap().len(), 3, "{nodes}");
+    assert_eq!(nodes.as_array().unwrap().len(), if version == FIRST { 3 } else { 5 }, "{nodes}");
     let sessions = get(daemon, token, &["session", "ls"]).to_string();
     assert!(sessions.contains("fixture-session"), "{sessions}");
+    if version != FIRST {
+        ["in-snapshot", "in-log"].into_iter().for_each(|name| holds_keys_and_service(daemon, token, name));
+    }
+}
+
+/// Reads what the script's `add_keys_and_service` wrote.
+#[track_caller]
+fn holds_keys_and_service(daemon: &Daemon, token: &str, name: &str) {
+    let consul = Consul::of(daemon).with_token(token);
+    assert_eq!(consul.get(&format!("kv/{name}/plain?raw")).text(), format!("value {name}"));
+    assert_eq!(consul.entry(&format!("{name}/plain"))["Flags"], 42);
+    let held = consul.entry(&format!("{name}/held"));
+    let session = held["Session"].as_str().unwrap();
+    assert_eq!(consul.get(&format!("session/info/{session}")).json()[0]["Name"], name);
+    assert_eq!(consul.renew(session), 200);
+    let header = format!("X-Nomad-Token: {token}");
+    let instances = Web::dial(daemon.http).ask("GET", &format!("/v1/service/{name}"), &[&header], b"").json();
+    assert_eq!((&instances[0]["Port"], &instances[0]["Tags"]), (&json!(8080), &json!(["fixture"])), "{instances}");
 }
 
 // R6.20
 #[test]
 fn what_earlier_versions_wrote_is_read() {
     let versions = kept();
-    assert!(versions.iter().any(|version| version == "0.1.0"), "{versions:?}");
+    for required in [FIRST, &include_str!("../released/commit")[..7]] {
+        assert!(versions.iter().any(|version| version == required), "run tests/data_dirs/make {required}");
+    }
     for version in versions {
-        let setup = unpacked(&version, "[acl]\nenabled = true");
+        let setup = unpacked(&version, &format!("{LISTEN}[acl]\nenabled = true"));
         let data = setup.data_dir();
         assert!(fs::read_dir(data.join("snapshots")).unwrap().count() > 0, "{version}");
         assert_eq!(fs::read_to_string(data.join("format")).unwrap(), "1\n");
         let token = fs::read_to_string(setup.folder().join(TOKEN_FILE)).unwrap().trim().to_owned();
         let daemon = setup.start();
-        holds_everything(&daemon, &token);
+        holds_everything(&daemon, &token, &version);
         daemon.holdfast_as(&token, &["var", "put", "app/new", "k=v"]).ok();
         // And what this one wrote beside it.
         let daemon = daemon.killed_and_again();
-        holds_everything(&daemon, &token);
+        holds_everything(&daemon, &token, &version);
         assert_eq!(get(&daemon, &token, &["var", "get", "app/new"])["items"]["k"], "v");
     }
 }
@@ -85,18 +108,18 @@ fn what_earlier_versions_wrote_is_read() {
 // R6.20
 #[test]
 fn a_directory_without_a_version_is_of_the_first() {
-    let setup = unpacked("0.1.0", "[acl]\nenabled = true");
+    let setup = unpacked(FIRST, "[acl]\nenabled = true");
     let (file, token) = (setup.data_dir().join("format"), fs::read_to_string(setup.folder().join(TOKEN_FILE)).unwrap());
     fs::remove_file(&file).unwrap();
     let daemon = setup.start();
-    holds_everything(&daemon, token.trim());
+    holds_everything(&daemon, token.trim(), FIRST);
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
 
 // R6.20, R6.23
 #[test]
 fn a_later_version_is_left_alone() {
-    let setup = unpacked("0.1.0", "[acl]\nenabled = true");
+    let setup = unpacked(FIRST, "[acl]\nenabled = true");
     let file = setup.data_dir().join("format");
     fs::write(&file, "2\n").unwrap();
     let everything = || {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::rig::http::request;
 use crate::rig::postgres::Postgres;
 use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Setup, Value, Web, eventually, json, quiet_for};
+use crate::rig::{Daemon, Setup, Value, Web, eventually, json, quiet_for, released};
 
 const LEADS: &str = "cluster leadership acquired";
 const SECRET: &str = "secret";
@@ -497,11 +497,18 @@ fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
 }
 
 #[test]
-#[ignore = "needs the released program: HOLDFASTD_PREVIOUS=$(tests/released/build)"]
 fn released_and_current_servers_share_the_tables() {
-    let released = std::env::var_os("HOLDFASTD_PREVIOUS").expect("SKIP: HOLDFASTD_PREVIOUS names no program");
+    share_the_tables_with(&released::latest());
+}
+
+#[test]
+fn servers_of_the_first_schema_and_current_ones_share_the_tables() {
+    share_the_tables_with(&released::before_calendar_correction());
+}
+
+fn share_the_tables_with(released: &Path) {
     let database = Postgres::start();
-    let [mut first, mut second] = pair_of(Some(Path::new(&released)), [&database.url(), &database.url()]);
+    let [mut first, mut second] = pair_of(Some(released), [&database.url(), &database.url()]);
     write(&first, "released");
     second.stop();
     let mut second = second.setup.clone().program(None).start();

@@ -19,6 +19,7 @@ pub mod peer;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod recorded;
+pub mod released;
 pub mod talk;
 pub mod tls;
 

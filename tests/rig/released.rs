@@ -1,0 +1,26 @@
+//! The server programs of earlier releases. `tests/released/build` compiles each once and keeps it.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Returns the program of the latest release, or the one that `HOLDFASTD_PREVIOUS` names.
+pub fn latest() -> PathBuf {
+    let commit = include_str!("../released/commit").trim();
+    env::var_os("HOLDFASTD_PREVIOUS").map_or_else(|| build(commit), PathBuf::from)
+}
+
+/// Returns the last release that lacks the calendar's correction and has the first PostgreSQL schema.
+pub fn before_calendar_correction() -> PathBuf {
+    build("9a46b5d")
+}
+
+fn build(commit: &str) -> PathBuf {
+    let features = if cfg!(feature = "postgres") { "--features postgres" } else { "" };
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build");
+    let built = Command::new(script).arg(commit).env("HOLDFAST_FEATURES", features).output().unwrap();
+    let errors = String::from_utf8_lossy(&built.stderr);
+    assert!(built.status.code() != Some(3), "SKIP: {}", errors.trim());
+    assert!(built.status.success(), "{errors}");
+    String::from_utf8(built.stdout).unwrap().trim_end().into()
+}

@@ -219,9 +219,11 @@ fn a_follower_far_behind_catches_up_by_a_snapshot() {
     cluster.put(leader, "behind/before", 1).unwrap();
     cluster.kill(away);
     let is_snapshot = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "snap");
+    write_many(&cluster, leader, 24_000);
+    // These writes saturate a busy machine, which can cost an election. Catching up must not.
+    let leader = cluster.until_leader();
     let folder = cluster.servers[leader].setup.data_dir().join("snapshots");
     let snapshots = || std::fs::read_dir(&folder).into_iter().flatten().flatten().filter(is_snapshot).count();
-    write_many(&cluster, leader, 24_000);
     eventually("a snapshot at the leader", || (snapshots() > 0).then_some(()));
     cluster.put(leader, "behind/after", 2).unwrap();
     let load = Load::start(&cluster, Work::through(&cluster.running()));

@@ -324,7 +324,11 @@ fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
     eventually("a ready relay", || (Web::dial(relay.http).get("/v1/namespaces").status == 200).then_some(()));
     let clients = Clients::start(&relay);
     clients.until_more(2);
-    let leave = |at: usize| relay.holdfast(&["operator", "relay", "move", &cluster.address(at).to_string()]).ok();
+    // The relay refuses a move while it takes all targets for dead.
+    let leave = |at: usize| {
+        let ran = relay.holdfast(&["operator", "relay", "move", &cluster.address(at).to_string()]);
+        (!ran.err.contains("nothing was moved: no server but")).then(|| ran.ok())
+    };
     let streams_at = |at: usize| {
         let listed = relay.holdfast(&["operator", "relay", "--json"]).json();
         let streams = listed["streams"].as_array().unwrap().iter();
@@ -338,9 +342,15 @@ fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
         (streams_at(old) == 3).then_some(())
     });
 
-    cluster.net.rule(RELAY, other, Rule::Hold { there: true, back: true });
-    let (dials, began) = (relay.metric("holdfast.pool.dial"), Instant::now());
-    leave(old);
+    // The move has to begin before the relay notices the stall.
+    let (dials, began) = eventually("a move to a stalled server", || {
+        cluster.net.rule(RELAY, other, Rule::Pass);
+        let alive = || Web::dial(relay.http).get("/v1/agent/self").json()["stats"]["relay"]["alive_servers"].clone();
+        eventually("two servers that answer", || (alive() != "1").then_some(()));
+        let before = (relay.metric("holdfast.pool.dial"), Instant::now());
+        cluster.net.rule(RELAY, other, Rule::Hold { there: true, back: true });
+        leave(old).map(|_| before)
+    });
     clients.until_more(2);
     relay.log.until("given up, the stream stays");
     clients.until_more(2);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::rig::cli::{Follow, runs, until_gone};
@@ -128,7 +128,11 @@ fn signals_reach_the_command() {
     let daemon = fresh();
     for (name, sent) in [("TERM", Signal::TERM), ("INT", Signal::INT), ("HUP", Signal::HUP), ("USR1", Signal::USR1)] {
         let script = format!("trap 'echo got; exit 9' {name}; echo up; sleep 1000 & echo $!; wait");
-        let mut follow = lock(&daemon, &[], "p", &script);
+        // Tests that run in the background or under nohup(1) inherit ignored signals, which are not handed on.
+        let mut command = Command::new("env");
+        command.arg("--default-signal").arg(daemon.cli().get_program()).stdin(Stdio::null());
+        command.env("HOLDFAST_RPC_ADDR", daemon.rpc.to_string()).args(["var", "lock", "p", "--", "sh", "-c", &script]);
+        let mut follow = Follow::start(&mut command);
         let sleeper: u32 = follow.out.until_count("", 2).parse().unwrap();
         follow.signal(sent);
         assert_eq!(follow.status(), Some(9), "{name}: {:?}", follow.err.lines());
@@ -142,7 +146,7 @@ fn signals_reach_the_command() {
 #[test]
 fn what_was_ignored_stays_ignored() {
     let daemon = fresh();
-    let mut command = std::process::Command::new("sh");
+    let mut command = Command::new("sh");
     let script = format!(
         "trap '' HUP; exec {} var lock p -- sh -c 'echo up; read line; kill -HUP $$; echo lived'",
         env!("CARGO_BIN_EXE_holdfast")

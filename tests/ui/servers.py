@@ -32,9 +32,11 @@ class Server:
         config = os.path.join(self.folder, 'holdfastd.toml')
         with open(config, 'w', encoding='utf-8') as file:
             file.write(f'[acl]\nenabled = {str(acl).lower()}\n')
+            # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
+            file.write('[heartbeat]\nmin_ttl = "10m"\n')
             if member:
                 file.write(f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(member[1])}\n')
-                file.write('[rpc]\nhold_timeout = "2s"\n[heartbeat]\nmin_ttl = "10m"\n')
+                file.write('[rpc]\nhold_timeout = "2s"\n')
         mode = ['--name', member[0], '--data-dir', os.path.join(self.folder, 'data')] if member else ['--dev']
         self.log = os.path.join(self.folder, 'log')
         with open(self.log, 'wb') as log:

@@ -1,6 +1,8 @@
 //! A PostgreSQL server of a test's own: in a temporary folder, as an ordinary user, on loopback. Ends with the test.
 
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -27,15 +29,46 @@ fn programs() -> PathBuf {
     found.unwrap_or_default()
 }
 
-impl Postgres {
-    /// Starts a new primary with the empty database `hf`.
-    pub fn start() -> Postgres {
+/// Returns a data directory with the empty database `hf`. It is made once and kept beside the test program, because
+/// initdb takes several times as long as a copy.
+fn template() -> PathBuf {
+    let version = Command::new(programs().join("initdb")).arg("--version").output().map(|said| said.stdout);
+    let version: String =
+        version.unwrap_or_default().into_iter().map(char::from).filter(char::is_ascii_digit).collect();
+    let template = std::env::current_exe().unwrap().with_file_name(format!("postgres-template-{version}"));
+    let lock = fs::File::create(template.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+    if !template.exists() {
         let server = Postgres::without_data();
         let data = server.data();
         server.must("initdb", &["-D", &data, "-U", "holdfast", "--auth=trust", "-E", "UTF8", "--no-locale", "-N"]);
         server.configure();
         server.resume();
         server.sql("CREATE DATABASE hf");
+        server.must("pg_ctl", &["-D", &data, "-w", "stop"]);
+        let unfinished = template.with_extension("new");
+        let _ = fs::remove_dir_all(&unfinished);
+        assert!(Command::new("cp").arg("-a").arg(&data).arg(&unfinished).status().unwrap().success());
+        fs::rename(unfinished, &template).unwrap();
+    }
+    template
+}
+
+impl Postgres {
+    /// Starts a new primary with the empty database `hf`.
+    pub fn start() -> Postgres {
+        let server = Postgres::without_data();
+        let data = server.data();
+        let copied = Command::new("cp").arg("-a").arg(template()).arg(&data).status().unwrap();
+        assert!(copied.success());
+        // Servers tell databases apart by the system identifier, the first field of the control file. pg_resetwal
+        // repairs the file's checksum, and starts a WAL for the new identifier.
+        let identifier = RandomState::new().hash_one(&data) >> 1;
+        let mut control = fs::File::options().write(true).open(format!("{data}/global/pg_control")).unwrap();
+        control.write_all(&identifier.to_ne_bytes()).unwrap();
+        server.must("pg_resetwal", &["--force", "-D", &data]);
+        server.configure();
+        server.resume();
         server
     }
 

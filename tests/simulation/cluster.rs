@@ -55,7 +55,7 @@ fn a_hundred_leaders_lose_nothing() {
 // R7.2
 faults! {
     CLUSTER, all of Mutant::OF_CLUSTER;
-    two_votes_in_a_term: VoteTwice;
+    two_votes_in_a_term: VoteTwice, 11;
     an_acknowledgement_counted_for_another: SwapSender;
     entries_agreed_on_by_the_leader_alone: CommitEarly;
     a_follower_that_serves: ServeAsFollower;
@@ -67,14 +67,14 @@ faults! {
     a_state_that_was_damaged: FlipState;
     entries_that_were_not_written: AckUnwritten;
     a_term_that_is_forgotten: ForgetTerm;
-    an_unknown_end_told_as_a_refusal: UnknownAsRefused;
+    an_unknown_end_told_as_a_refusal: UnknownAsRefused, 29;
     a_cluster_that_is_forgotten: ForgetCluster;
     heartbeats_that_nobody_answered: LeadAlone;
     an_entry_that_came_as_another: AlterEntry;
     // R1.67, R2.20
-    a_sent_write_that_is_sent_again: RetrySentWrite;
+    a_sent_write_that_is_sent_again: RetrySentWrite, 4;
     a_change_of_members_before_it_is_agreed_on: ChangeAtOnce;
-    a_vote_against_a_promise_of_before_the_restart: VoteAtOnce;
+    a_vote_against_a_promise_of_before_the_restart: VoteAtOnce, 4;
     // R1.89, R1.99
     an_old_answer_at_a_deadline: StaleAtDeadline;
     // R1.83
@@ -102,7 +102,7 @@ fn a_write_proposed_twice() {
 
 #[test]
 fn an_answer_before_the_sync() {
-    CLUSTER.catch(Mutant::AckBeforeSync);
+    CLUSTER.catch_from(9, Mutant::AckBeforeSync);
 }
 
 #[test]

@@ -58,7 +58,7 @@ faults! {
     a_stream_that_goes_on_too_late: SkipEntries;
     a_query_that_waits_too_long: LongerWait;
     an_event_of_which_half_came_before: TearMessage;
-    a_request_that_comes_while_its_relay_moves: LoseWhileMoving;
+    a_request_that_comes_while_its_relay_moves: LoseWhileMoving, 15;
 }
 
 // Mistakes with numbers of writes are found behind a relay too.

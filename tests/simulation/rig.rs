@@ -198,7 +198,12 @@ impl Worlds {
 
     /// A mistake is caught, and not before it is made. (R7.2)
     pub fn catch(&self, fault: Mutant) {
-        let found = (0..MOST_SEEDS).find_map(|seed| {
+        self.catch_from(0, fault);
+    }
+
+    /// Like [`Worlds::catch`], but tries the seed `first` before the others. A stale `first` costs only time.
+    pub fn catch_from(&self, first: u64, fault: Mutant) {
+        let found = std::iter::once(first).chain((0..MOST_SEEDS).filter(|seed| *seed != first)).find_map(|seed| {
             let report = World::new((self.planted)(seed, fault)).run();
             let shown = report.wrongs.into_iter().next()?;
             let made = report.faults_done > 0 || !is_counted(fault);
@@ -206,7 +211,7 @@ impl Worlds {
             Some((seed, shown))
         });
         let Some((seed, shown)) = found else { panic!("{fault:?} was not caught in {MOST_SEEDS} seeds") };
-        println!("{fault:?} was caught in {} seeds: {shown}", seed + 1);
+        println!("{fault:?} was caught by seed {seed}: {shown}");
     }
 }
 
@@ -215,13 +220,13 @@ fn is_counted(fault: Mutant) -> bool {
     !matches!(fault, Mutant::SkewedTimers | Mutant::LateTimeouts | Mutant::ForgetTornTail)
 }
 
-/// A test for each mistake, and one that none of a list is left out.
+/// A test for each mistake, and one that none of a list is left out. A number names a seed that catches a rare mistake.
 macro_rules! faults {
-    ($worlds:expr, all of $all:expr; $($name:ident: $fault:ident;)*) => {
+    ($worlds:expr, all of $all:expr; $($name:ident: $fault:ident $(, $seed:literal)?;)*) => {
         $(
             #[test]
             fn $name() {
-                $worlds.catch(Mutant::$fault);
+                $worlds.catch_from([$($seed,)? 0][0], Mutant::$fault);
             }
         )*
 

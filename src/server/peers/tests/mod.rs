@@ -132,6 +132,14 @@ fn limits(snapshot_entries: u64) -> Limits {
     }
 }
 
+impl Host {
+    /// Returns the earliest deadline of the host's server and replica.
+    fn next_timeout(&self) -> Option<Instant> {
+        let server = self.server.as_ref().and_then(Server::poll_timeout);
+        server.into_iter().chain(self.replica.as_ref().and_then(RaftReplica::poll_timeout)).min()
+    }
+}
+
 impl World {
     fn new(count: usize, founders: usize) -> World {
         let join: Vec<String> = (0..founders).map(|n| format!("10.0.0.{n}:4647")).collect();
@@ -496,11 +504,11 @@ impl World {
     fn run(&mut self, time: Duration) {
         let until = self.now + time;
         let mut still = 0;
+        // A step changes only the hosts that it drives, and asking all for their deadlines would cost more than the step.
+        let mut due: Vec<Option<Instant>> = self.hosts.iter().map(Host::next_timeout).collect();
         loop {
             let event = self.events.first_key_value().map(|((at, _), _)| *at);
-            let servers = self.hosts.iter().filter_map(|host| host.server.as_ref()?.poll_timeout());
-            let replicas = self.hosts.iter().filter_map(|host| host.replica.as_ref()?.poll_timeout());
-            let next = event.into_iter().chain(servers).chain(replicas).min();
+            let next = due.iter().flatten().copied().chain(event).min();
             let Some(next) = next.filter(|next| *next <= until) else { break };
             // Whoever wants a timeout again and again does not see to it when it comes.
             still = if next > self.now { 0 } else { still + 1 };
@@ -508,11 +516,13 @@ impl World {
             self.now = self.now.max(next);
             if event == Some(next) {
                 let (_, (n, event)) = self.events.pop_first().unwrap();
+                let driven = if matches!(event, Event::Dial(..)) { 0..due.len() } else { n..n + 1 };
                 self.happen(n, event);
+                driven.for_each(|n| due[n] = self.hosts[n].next_timeout());
                 continue;
             }
-            for n in 0..self.hosts.len() {
-                let now = self.now;
+            let now = self.now;
+            for (n, due) in due.iter_mut().enumerate().filter(|(_, due)| due.is_some_and(|at| at <= now)) {
                 if self.hosts[n].server.as_ref().and_then(Server::poll_timeout).is_some_and(|at| at <= now) {
                     self.input(n, Input::Timeout);
                 }
@@ -520,6 +530,7 @@ impl World {
                     self.consensus(n, consensus::Input::Timeout);
                     self.drain(n);
                 }
+                *due = self.hosts[n].next_timeout();
             }
         }
         self.now = until;

@@ -32,6 +32,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::msgpack::Msg;
 
+use self::replacement::Replacement;
 use super::probes::Probes;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
@@ -112,8 +113,7 @@ pub(in crate::server) struct Discovery {
     pub(in crate::server) leader: Arc<str>,
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
-    /// The last time at which a server of that table was known to answer.
-    contact_at: Instant,
+    replacement: Replacement,
     probes: Probes,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
@@ -127,11 +127,6 @@ impl Discovery {
     pub(in crate::server) fn new(relay: Option<&Relay>) -> Discovery {
         let given = relay.into_iter().flat_map(|relay| &relay.servers).map(|address| address.as_str().into());
         Discovery { configured: given.collect(), ..Discovery::default() }
-    }
-
-    /// Replaces the configured addresses after a reload.
-    pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
-        self.configured = addresses.iter().map(|address| address.as_str().into()).collect();
     }
 
     fn is_relay(&self) -> bool {

@@ -1,8 +1,11 @@
 //! Decides when a relay follows a table that has no server in common with the one that it knows.
 //!
-//! Such a table is from another cluster: the replacement of the known one, or a former one that is still configured.
-//! Writes must not go there because of an election or a short outage, so the known cluster has to be gone first.
+//! Such a table is from another cluster, which would grant the locks that are held in the known one. The relay follows
+//! it only once the known cluster is gone, and only if the operator has put it in that cluster's place: behind an
+//! address that led to the known cluster, or by a change of `relay.servers`.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
@@ -16,34 +19,77 @@ use crate::server::outputs::Outputs;
 /// Time for which no server of the known cluster must have answered before the relay follows another cluster.
 const GONE_AFTER: Duration = Duration::from_secs(20);
 
+/// The facts that decide whether another cluster may replace the known one.
+#[derive(Debug, Default)]
+pub(super) struct Replacement {
+    /// The last time at which a server of the known cluster was known to answer.
+    contact_at: Instant,
+    /// The configured addresses at which the known cluster has answered. Its table may spell them differently.
+    reached_at: BTreeSet<Arc<str>>,
+    /// Whether `relay.servers` has changed, and has not led to the known cluster since.
+    is_reconfigured: bool,
+    /// Whether a table of another cluster was refused since the last one was admitted.
+    has_refused: bool,
+}
+
 impl Discovery {
+    /// Replaces the configured addresses after a reload.
+    pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
+        let addresses: Vec<Arc<str>> = addresses.iter().map(|address| address.as_str().into()).collect();
+        if BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&self.configured) {
+            self.configured = addresses;
+            self.replacement.reached_at.retain(|address| self.configured.contains(address));
+            self.replacement.is_reconfigured = !self.reaches_a_server() || !self.is_known_cluster_configured();
+        }
+    }
+
+    /// Whether a server of another cluster has answered since the known cluster last did.
+    pub(in crate::server) fn refuses_another_cluster(&self) -> bool {
+        self.replacement.has_refused
+    }
+
+    fn is_known_address(&self, address: &str) -> bool {
+        self.replacement.reached_at.contains(address) || self.listed.iter().any(|server| *server.address == *address)
+    }
+
+    fn is_known_cluster_configured(&self) -> bool {
+        self.configured.iter().any(|address| self.is_known_address(address))
+    }
+
     /// Notes that the known cluster is still there, if a watch or a probe shows that.
     pub(super) fn note_contact(&mut self, now: Instant) {
         if self.is_confirmed() || (self.servers_are_nomad && !self.probes.are_all_silent()) {
-            self.contact_at = now;
+            self.replacement.contact_at = now;
         }
     }
 
     /// Returns whether the relay may use the table that the server `to` has sent.
-    pub(super) fn admits(&mut self, now: Instant, outputs: &mut Outputs, to: &str, table: &[Neighbour]) -> bool {
+    pub(super) fn admits(&mut self, now: Instant, outputs: &mut Outputs, to: &Arc<str>, table: &[Neighbour]) -> bool {
         let is_same = |one: &Neighbour, other: &Neighbour| {
             one.address == other.address || (!one.id.is_empty() && one.id == other.id)
         };
         let is_known = |server: &Neighbour| self.listed.iter().any(|known| is_same(known, server));
         if !self.listed.is_empty() && !table.iter().any(is_known) {
-            if now.since(self.contact_at) < GONE_AFTER {
-                let text = format!(
-                    "a server belongs to another cluster, and is ignored until the present one has been gone for \
-                     {GONE_AFTER:?}; check relay.servers: server={to}"
-                );
+            let is_meant = self.replacement.is_reconfigured || self.is_known_address(to);
+            if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
+                let until = match is_meant {
+                    true => format!("the present one has been gone for {GONE_AFTER:?}"),
+                    false => "relay.servers is changed or the relay restarts".to_owned(),
+                };
+                let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
                 outputs.log_limited(now, Cause::OtherCluster, Level::Warn, text);
+                self.replacement.has_refused = true;
                 return false;
             }
             outputs.log(Level::Warn, format!("all known servers are gone, following another cluster: server={to}"));
             // Terms of different clusters cannot be compared.
-            (self.term, self.leader) = (0, "".into());
+            (self.term, self.leader, self.replacement) = (0, "".into(), Replacement::default());
         }
-        self.contact_at = now;
+        if self.configured.contains(to) {
+            self.replacement.reached_at.insert(Arc::clone(to));
+        }
+        self.replacement.is_reconfigured &= !self.is_known_cluster_configured();
+        (self.replacement.contact_at, self.replacement.has_refused) = (now, false);
         true
     }
 }

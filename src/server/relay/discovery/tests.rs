@@ -204,8 +204,8 @@ fn a_configured_address_outside_the_table_is_left_alone_while_a_server_names_the
     assert_eq!(rig.run(60, &servers), "a:1");
 }
 
-#[test]
-fn another_cluster_is_followed_only_once_the_known_one_has_been_gone_for_a_while() {
+/// Returns a relay that knows the cluster of `a`, `b` and `c`, and its servers. `f` is configured too, and is a stranger.
+fn beside_another_cluster() -> (Rig, Vec<Server>) {
     let mut servers = vec![Server::Dead; 5];
     servers[..3].fill(answers(5, "a:1", "abc"));
     let mut rig = Rig::knowing(&servers);
@@ -213,10 +213,51 @@ fn another_cluster_is_followed_only_once_the_known_one_has_been_gone_for_a_while
     let row = ServerRow { address: "f:1".to_owned(), alive: true, ..ServerRow::default() };
     servers.push(Server::Answers(ServersResponse { mark: 1, term: 9, leader: "f:1".to_owned(), servers: vec![row] }));
     assert_eq!(rig.run(60, &servers), "a:1");
+    (rig, servers)
+}
 
+fn configure(rig: &mut Rig, servers: &str) {
+    rig.discovery.set_configured(&servers.chars().map(|name| format!("{name}:1")).collect::<Vec<_>>());
+}
+
+#[test]
+fn an_outage_does_not_move_a_relay_to_another_cluster() {
+    let (mut rig, mut servers) = beside_another_cluster();
+    // Neither a change while the cluster answers nor a reload without a change names a replacement.
+    configure(&mut rig, "abf");
     servers[..3].fill(Server::Dead);
-    assert_eq!(rig.run(15, &servers), "a:1", "a short outage of all servers");
-    servers[0] = answers(6, "", "a");
+    assert_eq!(rig.run(60, &servers), "a:1");
+    configure(&mut rig, "fba");
+    assert_eq!(rig.run(600, &servers), "a:1");
+    assert!(rig.discovery.refuses_another_cluster());
+    servers[..3].fill(answers(6, "b:1", "abc"));
+    assert_eq!(rig.run(30, &servers), "b:1");
+}
+
+#[test]
+fn another_cluster_is_followed_after_a_change_of_the_configuration() {
+    for is_before_outage in [true, false] {
+        let (mut rig, mut servers) = beside_another_cluster();
+        if is_before_outage {
+            configure(&mut rig, "f");
+            assert_eq!(rig.run(60, &servers), "a:1");
+        }
+        servers[..3].fill(Server::Dead);
+        assert_eq!(rig.run(15, &servers), "a:1", "a short outage of all servers");
+        if !is_before_outage {
+            configure(&mut rig, "af");
+        }
+        assert_eq!(rig.run(35, &servers), "f:1");
+        assert!(!rig.discovery.refuses_another_cluster());
+    }
+}
+
+#[test]
+fn another_cluster_at_a_known_address_is_followed_once_the_known_one_is_gone() {
+    let (mut rig, mut servers) = beside_another_cluster();
+    servers[..3].fill(Server::Dead);
+    servers[1] = servers[5].clone();
+    servers[0] = answers(6, "", "ab");
     assert_eq!(rig.run(120, &servers), "", "a lasting loss of the quorum");
     servers[0] = Server::Dead;
     assert_eq!(rig.run(35, &servers), "f:1");

@@ -365,6 +365,12 @@ impl Observations {
 
 fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
     if subjects.forwarding.servers.alive().next().is_none() || !subjects.discovery.reaches_a_server() {
+        if subjects.discovery.refuses_another_cluster() {
+            let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
+            let remedy = "start the servers; if the other cluster replaces them, list only its servers in \
+                          relay.servers and reload the relay";
+            return Some(Condition::unavailable("wrong_cluster", cause, remedy));
+        }
         let remedy = "check that the servers run, that relay.servers names their RPC ports, and that region, TLS and \
                       relay.proxy_protocol match them; the log has the error";
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));

@@ -140,6 +140,9 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     assert_eq!(pair.servers[1].http("GET /readyz").0, 200);
     let line = outsider.log.until("health condition began: name=refused");
     assert!(line.contains("secret"), "{line}");
+    let body = br#"{"Items":{"by":"outsider"}}"#;
+    let refused = crate::rig::http::Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
+    assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").0), (500, 404), "{}", refused.text());
     pair.database.halt();
     pair.servers[0].log.until("health condition began: name=database_unreachable");
     assert_eq!(pair.servers[0].http("GET /readyz").0, 503);

@@ -110,7 +110,13 @@ impl Server {
 
     pub(in crate::server) fn refresh_neighbours(&mut self, now: Instant) {
         // On a relay the table of servers belongs to `Discovery`, which fills it again only when the servers change.
-        if !self.settings.is_relay() && self.forwarding.note_neighbours(context!(self, now)) {
+        if self.settings.is_relay() {
+            return;
+        }
+        // A Raft leader is known only through a link. A database names its leader to anybody, and a copy of the
+        // database names the leader of the original.
+        let is_admitted = !self.settings.shares_log || self.peers.is_linked_to_leader(context!(self, now));
+        if self.forwarding.note_neighbours(context!(self, now), is_admitted) {
             self.parking.wake_relays();
         }
     }

@@ -130,9 +130,11 @@ impl Forwarding {
     }
 
     /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.
-    pub(super) fn note_neighbours(&mut self, cx: &mut ServerContext<'_>) -> bool {
+    ///
+    /// No server leads in that table unless `is_admitted`, which says that the leader accepts this server.
+    pub(super) fn note_neighbours(&mut self, cx: &mut ServerContext<'_>, is_admitted: bool) -> bool {
         let known = &cx.leader.known;
-        let leader = known.leader.map(|leader| leader.0);
+        let leader = known.leader.map(|leader| leader.0).filter(|_| is_admitted);
         let others = cx.ctx.servers.iter().filter(|server| server.id != cx.settings.server_id);
         let neighbours = others.filter(|server| !server.rpc_addr.is_empty()).map(|server| Neighbour {
             address: server.rpc_addr.as_str().into(),
@@ -142,7 +144,7 @@ impl Forwarding {
             is_alive: server.status == ServerStatus::Alive,
         });
         let mut neighbours: Vec<Neighbour> = neighbours.collect();
-        if !known.is_self && !known.address.is_empty() && !neighbours.iter().any(|server| server.leads) {
+        if is_admitted && !known.is_self && !known.address.is_empty() && !neighbours.iter().any(|server| server.leads) {
             // Only the consensus engine knows this leader, and only by its address.
             let (address, id, name) = (known.address.as_str().into(), known.address.clone(), known.address.clone());
             neighbours.push(Neighbour { address, id, name, leads: true, is_alive: true });

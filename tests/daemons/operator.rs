@@ -557,3 +557,28 @@ fn the_agent_tells_what_is_in_force() {
     call_once(daemon.rpc, "Holdfast.Reload", &json!({})).ok();
     daemon.log.until("configuration reloaded");
 }
+
+#[test]
+fn a_lone_server_without_its_data_directory_serves_only_reads_and_snapshots() {
+    let daemon = Daemon::start("").with_keys();
+    let (data, folder) = (daemon.setup.data_dir(), daemon.setup.folder());
+    let (moved, archive) = (folder.join("moved"), folder.join("state.snap"));
+    let archive = archive.to_str().unwrap();
+    daemon.holdfast(&["var", "put", "before", "k=v"]).ok();
+    std::fs::rename(&data, &moved).unwrap();
+    crate::rig::eventually("the condition", || (daemon.http("GET /readyz").0 == 503).then_some(()));
+    assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "before"]).ok(), "v");
+    daemon.holdfast(&["operator", "snapshot", "save", archive]).ok();
+    let writes: [&[&str]; 4] = [
+        &["var", "put", "after", "k=v"],
+        &["var", "purge", "before"],
+        &["operator", "keyring", "rotate"],
+        &["operator", "snapshot", "restore", archive],
+    ];
+    for write in writes {
+        let ran = daemon.holdfast(write);
+        assert!(ran.status != Some(0) && ran.err.contains("was moved or deleted"), "{write:?}: {ran:?}");
+    }
+    std::fs::rename(&moved, &data).unwrap();
+    crate::rig::eventually("a write", || daemon.holdfast(writes[0]).status.filter(|status| *status == 0));
+}

@@ -22,7 +22,8 @@ use crate::consensus::raft::Disks;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
-pub(in crate::server) use self::admission::{check_restore, refused_from, refused_from_for_call};
+use self::admission::check_restore;
+pub(in crate::server) use self::admission::{refused_from, refused_from_for_call};
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
@@ -40,6 +41,8 @@ pub(in crate::server) struct SpaceMonitor {
     is_postponed: bool,
     /// Estimated size of the leader's snapshot; 0 if unknown or if this server leads.
     leader_snapshot_bytes: u64,
+    /// Whether the data directory was moved or deleted under this server.
+    pub(in crate::server) is_gone: bool,
     /// The writes that this server refuses, if any.
     refusal: Option<Refusal>,
     /// The writes that the leader refuses, judging by the servers' reports. The leader may be this server.
@@ -211,7 +214,7 @@ impl SpaceMonitor {
             servers.all.iter().find(|server| !servers.leads && servers.leader == Some(ReplicaId(server.replica)));
         self.leader_snapshot_bytes = leader.and_then(|server| server.disk).map_or(0, |disk| disk.snapshot_bytes);
         let (was_refused, took_renewals) = (self.refusal.is_some(), self.takes_renewals());
-        self.refusal = refusal(servers.all, servers.own.0, servers.leads);
+        self.refusal = self.lost_storage(servers.all).or_else(|| refusal(servers.all, servers.own.0, servers.leads));
         if self.refusal.is_some() != was_refused {
             let free = self.own.unwrap_or_default().free_bytes;
             let text = self.refusal.as_ref().map(|refusal| refusal.text.clone());
@@ -245,6 +248,19 @@ impl SpaceMonitor {
             self.actions.push_back(SpaceAction::Tell(disks));
         }
         self.lead_elsewhere(now, servers);
+    }
+
+    /// Refuses every write if the data directory is gone and no other voter would keep what is written.
+    fn lost_storage(&self, servers: &[ServerEntry]) -> Option<Refusal> {
+        (self.is_gone && servers.iter().filter(|server| server.voter).count() <= 1).then(|| Refusal {
+            shortage: Shortage::Exhausted,
+            text: "writes are refused: the data directory of the only server was moved or deleted".to_owned(),
+        })
+    }
+
+    /// Checks that the state can be replaced with one of `bytes`. `own` is this server, which leads.
+    pub(in crate::server) fn check_restore(&self, servers: &[ServerEntry], own: u64, bytes: u64) -> Result<(), String> {
+        self.lost_storage(servers).map_or_else(|| check_restore(servers, own, bytes), |refusal| Err(refusal.text))
     }
 
     /// Returns the free space that the leader's entries must leave. A server that catches up would otherwise fill its

@@ -30,6 +30,9 @@ impl Server {
     pub(super) fn on_process(&mut self, now: Instant, facts: &ProcessStats) {
         stats::note_process(&mut self.outputs.metrics, facts);
         self.ctx.acl_bootstrap_reset = facts.acl_bootstrap_reset;
+        if std::mem::replace(&mut self.space.is_gone, facts.data_dir_is_gone) != facts.data_dir_is_gone {
+            self.check_space(now);
+        }
         if let Some(free_bytes) = facts.disk_free_bytes {
             self.note_space(now, free_bytes, facts.disk_surplus_bytes);
         }

@@ -12,7 +12,6 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::context::space;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{self, RestoreResult, Restored, Restores, Unpacked};
@@ -24,7 +23,7 @@ impl Server {
         let (id, state) = (self.rng.next_u64(), self.current_state.load_full());
         let result = result.and_then(|unpacked| {
             self.peers.check_all_support(&state, unpacked.newest_command)?;
-            space::check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
+            self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
             Ok(unpacked)
         });
         let support = self.peers.check_all_support(&state, CommandTag::RestoreFinish as u64);

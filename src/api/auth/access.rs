@@ -209,6 +209,11 @@ pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> 
     state.token_by_secret(auth_token).is_some_and(|token| !token.is_expired(now.unix_nanos()))
 }
 
+/// Whether `auth_token` looks like a secret, but belongs to no token or node. It may have been created after `state`.
+pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bool {
+    is_uuid(auth_token) && matches!(identify(auth_token, state, ctx), Err(AuthError::NotFound))
+}
+
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would
 /// deny every call, so the arguments need not be read.
 pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx: &Ctx) -> bool {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::id::CallId;
+use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus::{self, Proposal, raft};
 use crate::wire::body::session::SessionKey;
@@ -27,6 +28,8 @@ pub(in crate::server) enum OwnProposal {
     Member,
     /// Opens this server's own session, with this key.
     OwnSession(SessionKey),
+    /// A read index for this streaming call.
+    StreamRead(Key),
     /// A write whose result is not needed.
     Other,
 }

@@ -266,7 +266,7 @@ impl Server {
             Some(OwnProposal::OwnSession(key)) => {
                 self.on_session_open_result(now, SessionOpenResult::settled(key, resolution))
             }
-            Some(OwnProposal::Other) => {}
+            Some(OwnProposal::StreamRead(_) | OwnProposal::Other) => {}
         }
     }
 

@@ -211,6 +211,7 @@ impl Server {
                     self.with_peers(now, |peers, cx| peers.on_lost_entries(cx, through))
                 }
                 Notice::Lease(until) => self.on_lease(now, until),
+                Notice::ReadReady { id, ok } if self.writes.is_own(id) => self.on_stream_read_ready(now, id, ok),
                 Notice::ReadReady { id, ok } => {
                     let next = holding::on_read_ready(context!(self, now), id, ok);
                     self.advance_call(now, id, next);

@@ -1,10 +1,12 @@
 //! Drives streaming calls: connects the table of served streams with routing and with the handlers.
 
+use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
@@ -89,6 +91,13 @@ impl Server {
                 audit::refused_stream(context!(self, now), &self.sources, key, text.as_bytes());
                 self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text));
             }
+        }
+    }
+
+    /// Continues the streaming call that waits for the read index `id`.
+    pub(super) fn on_stream_read_ready(&mut self, now: Instant, id: CallId, ok: bool) {
+        if let Some(OwnProposal::StreamRead(key)) = self.writes.settle(id) {
+            self.forward_stream(now, key, |forwarding, cx, _| forwarding.on_stream_caught_up(cx, key, ok));
         }
     }
 

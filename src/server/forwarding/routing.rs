@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::auth::access::is_unknown_token;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::api::{self, Access};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::forward::patch::text_at;
 use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, region_refusal, route};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
@@ -62,6 +64,12 @@ impl ActiveCall {
 /// Whether this server has proposals in flight, and other servers that read them. During the drain no call may wait.
 fn is_writing(cx: &ServerContext<'_>) -> bool {
     cx.writes.has_unresolved() && cx.ctx.servers.len() > 1 && !cx.shutdown.is_draining()
+}
+
+/// Whether a request carries a secret that this replica does not know.
+pub(super) fn has_unknown_token(cx: &ServerContext<'_>, body: &[u8]) -> bool {
+    cx.settings.acl_enabled
+        && text_at(body, &["AuthToken"]).is_some_and(|token| is_unknown_token(token, &cx.current_state.load(), cx.ctx))
 }
 
 impl Forwarding {
@@ -136,6 +144,14 @@ impl Forwarding {
         let ReplyResult::Error(error) = &reply.result else { return Next::Answer(reply) };
         let patience = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
         let known = self.known_leader(cx);
+        // A token that has just been created may not have reached this replica.
+        let unconfirmed = cx.calls.active(id).filter(|active| known.elsewhere && !active.caught_up);
+        if let Some(body) = unconfirmed.map(|active| Arc::clone(&active.query.body))
+            && api::audit::refusal(error).is_some()
+            && has_unknown_token(cx, &body)
+        {
+            return holding::catch_up(cx, id);
+        }
         match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, error, known, patience)) {
             None => Next::Answer(reply),
             Some(Fallback::AtLeader) => self.forward_to_leader(cx, id),

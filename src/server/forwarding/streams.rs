@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use crate::api::Access;
 use crate::api::outcome::ToNode;
+use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
+use crate::consensus;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, text_at};
 use crate::forward::retry;
 use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::moves::attempt_limit;
 use crate::server::streams::{ServedStreams, lead};
 use crate::server::waiting::holding::JITTER_FRACTION;
@@ -31,6 +34,7 @@ use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
 use super::node_search::SearchResult;
+use super::routing::has_unknown_token;
 use super::trust::{DENIED, NOT_A_MAP};
 
 /// Time allowed for opening a stream to another server.
@@ -59,6 +63,8 @@ struct PendingStream {
 enum StreamDestination {
     /// None yet, because there is no leader.
     Nobody,
+    /// This server, once the read index with this ID shows that it has caught up.
+    CaughtUp(CallId),
     Leader,
     /// A specific server. The flag is set if the request named it, in which case the name is cleared before forwarding.
     Server(bool),
@@ -124,7 +130,7 @@ impl Forwarding {
         }
         let told = route_fields(&body, 0).unwrap_or_default();
         let own = cx.settings.region.clone();
-        // No region means this one, and no stream waits until this replica has caught up.
+        // No region means this one. Only an unknown token makes a stream wait until this replica has caught up.
         let region = if told.region.is_empty() { own.clone() } else { told.region };
         let fields = RouteFields { region, consistent: false, seen: 0, ..told };
         let is_monitor = method.name == "Agent.Monitor";
@@ -142,6 +148,7 @@ impl Forwarding {
                 Some(to) if is_monitor && !fields.hop => {
                     self.open_stream(cx, sources, key, to, StreamDestination::Server(true))
                 }
+                _ if self.must_catch_up(cx, key, known, &body) => self.catch_up_for_stream(cx, key),
                 _ => self.serve_stream(cx, key),
             },
             // A relay asks any server if the leader has just failed: another one may still reach it.
@@ -190,7 +197,42 @@ impl Forwarding {
         if let Some(ticket) = waiting.ticket {
             self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
         }
+        if let StreamDestination::CaughtUp(id) = waiting.toward {
+            cx.writes.settle(id);
+        }
         Some(waiting.since)
+    }
+
+    /// Whether a stream's token may be newer than this replica, so that a denial could be wrong.
+    fn must_catch_up(&self, cx: &ServerContext<'_>, key: Key, known: RouteStatus, body: &[u8]) -> bool {
+        let waiting = self.streams.waiting.get(&key);
+        let has_begun = waiting.is_some_and(|waiting| matches!(waiting.toward, StreamDestination::CaughtUp(_)));
+        (known.elsewhere || (has_begun && !known.here)) && has_unknown_token(cx, body)
+    }
+
+    /// Requests a read index for a streaming call, or refuses the call after the hold timeout.
+    fn catch_up_for_stream(&mut self, cx: &mut ServerContext<'_>, key: Key) -> StreamNext {
+        let since = self.stop_waiting(cx, key).unwrap_or(cx.now);
+        let next = since + cx.settings.hold_timeout;
+        if cx.now >= next || cx.shutdown.is_draining() {
+            return StreamNext::Refuse(NO_LEADER.to_owned());
+        }
+        let id = cx.writes.id_of(OwnProposal::StreamRead(key));
+        cx.writes.send_input(consensus::Input::ReadIndex { id });
+        let toward = StreamDestination::CaughtUp(id);
+        self.streams.waiting.insert(key, PendingStream { ticket: None, to: "".into(), toward, since, next });
+        StreamNext::Wait
+    }
+
+    /// Serves a streaming call if this replica has caught up (`ok`), and otherwise routes it again soon.
+    pub(in crate::server) fn on_stream_caught_up(&mut self, cx: &mut ServerContext<'_>, key: Key, ok: bool) -> StreamNext {
+        if ok {
+            return self.serve_stream(cx, key);
+        }
+        if let Some(waiting) = self.streams.waiting.get_mut(&key) {
+            waiting.next = cx.now + cx.rng.jitter(cx.settings.hold_timeout / JITTER_FRACTION);
+        }
+        StreamNext::Wait
     }
 
     fn serve_stream(&mut self, cx: &mut ServerContext<'_>, key: Key) -> StreamNext {
@@ -283,7 +325,7 @@ impl Forwarding {
                 self.stop_waiting(cx, key);
                 StreamNext::Unreached(to, error.to_owned())
             }
-            StreamDestination::Leader | StreamDestination::Nobody => self.hold_stream(cx, sources, key),
+            StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::CaughtUp(_) => self.hold_stream(cx, sources, key),
             StreamDestination::Any(mut rest) => match rest.pop() {
                 Some(next) => self.open_stream(cx, sources, key, next, StreamDestination::Any(rest)),
                 None => self.hold_stream(cx, sources, key),

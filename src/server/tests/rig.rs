@@ -74,6 +74,8 @@ pub(in crate::server) struct Rig {
     pub(in crate::server) waiting: Vec<Proposal>,
     /// Every command proposed so far.
     pub(in crate::server) proposed: Vec<Command>,
+    /// Every other input for the consensus thread so far.
+    pub(in crate::server) inputs: Vec<crate::consensus::Input>,
     /// Lines of the audit log.
     pub(in crate::server) audited: Vec<String>,
     /// IDs of the keys that were deleted.
@@ -132,6 +134,7 @@ impl Rig {
             log: Log::Applies,
             waiting: Vec::new(),
             proposed: Vec::new(),
+            inputs: Vec::new(),
             audited: Vec::new(),
             forgotten: Vec::new(),
             set_aside: BTreeMap::new(),
@@ -218,6 +221,10 @@ impl Rig {
                 let bytes = self.server.to_send(conn).to_vec();
                 self.heard.entry(conn).or_default().extend(&bytes);
                 self.server.sent(self.now, conn, bytes.len());
+                Vec::new()
+            }
+            Output::Consensus(inputs) => {
+                self.inputs.extend(inputs);
                 Vec::new()
             }
             Output::Audit(line) => {

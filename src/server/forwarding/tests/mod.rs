@@ -3,6 +3,7 @@
 mod future_events;
 mod keys;
 mod loss;
+mod new_tokens;
 mod own_sessions;
 mod pair;
 mod silence;

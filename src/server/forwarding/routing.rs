@@ -18,7 +18,7 @@ use crate::wire::class::HEARTBEAT_NOT_RESET;
 
 use super::Forwarding;
 use super::errors::no_path_to_region;
-use super::trust::DENIED;
+use super::trust::{DENIED, borrows_node_certificate};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,9 @@ impl Forwarding {
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
         // A question about a command's token is the relay's own RPC, and its answer never reaches the caller.
         let is_rpc = is_rpc && active.command.is_none();
-        if self.denies(cx, method, &caller, is_rpc) {
+        let is_borrowed =
+            !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body);
+        if is_borrowed || self.denies(cx, method, &caller, is_rpc) {
             return Next::fail(DENIED);
         }
         let known = self.known_leader(cx);

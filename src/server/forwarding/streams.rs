@@ -225,7 +225,12 @@ impl Forwarding {
     }
 
     /// Serves a streaming call if this replica has caught up (`ok`), and otherwise routes it again soon.
-    pub(in crate::server) fn on_stream_caught_up(&mut self, cx: &mut ServerContext<'_>, key: Key, ok: bool) -> StreamNext {
+    pub(in crate::server) fn on_stream_caught_up(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        key: Key,
+        ok: bool,
+    ) -> StreamNext {
         if ok {
             return self.serve_stream(cx, key);
         }
@@ -325,7 +330,9 @@ impl Forwarding {
                 self.stop_waiting(cx, key);
                 StreamNext::Unreached(to, error.to_owned())
             }
-            StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::CaughtUp(_) => self.hold_stream(cx, sources, key),
+            StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::CaughtUp(_) => {
+                self.hold_stream(cx, sources, key)
+            }
             StreamDestination::Any(mut rest) => match rest.pop() {
                 Some(next) => self.open_stream(cx, sources, key, next, StreamDestination::Any(rest)),
                 None => self.hold_stream(cx, sources, key),

@@ -7,7 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::api::auth::certificates::{Provenance, RelayHop, Role};
-use crate::api::{Caller, Ctx, ProvenNode};
+use crate::api::auth::node::is_of_nodes;
+use crate::api::{Caller, Ctx, ProvenNode, ServerInfo};
 use crate::base::id::ConnId;
 use crate::base::network::names_no_other_host;
 use crate::conn::report::Cause;
@@ -124,6 +125,17 @@ pub(in crate::server) fn caller_of_stream(
 ) -> Option<Arc<Caller>> {
     let own = cx.conns.caller_of(conn)?;
     Some(effective_caller(cx, own, argument))
+}
+
+/// Returns whether a call that is reserved for nodes was forwarded for a caller without a node's certificate.
+///
+/// A relay that is not trusted lends its own certificate to its callers, and its settings may be laxer than this
+/// server's. Its word about the caller's names can only cause a refusal.
+pub(super) fn borrows_node_certificate(server: &ServerInfo, method: &str, body: &[u8]) -> bool {
+    let is_node = |name: &String| Role::of_name(name, &server.region) >= Role::Node;
+    server.verify_tls_names
+        && is_of_nodes(method)
+        && CallerNote::find(body).is_some_and(|note| !note.info.names.iter().flatten().any(is_node))
 }
 
 impl Forwarding {

@@ -223,7 +223,7 @@ impl Rig {
                 self.server.sent(self.now, conn, bytes.len());
                 Vec::new()
             }
-            Output::Consensus(inputs) => {
+            Output::Cluster(ClusterOutput::Consensus(inputs)) => {
                 self.inputs.extend(inputs);
                 Vec::new()
             }

@@ -269,3 +269,17 @@ fn a_relay_never_runs_a_handler_for_a_request_that_it_cannot_forward() {
         assert!(error.contains("must be a map"), "{method}: {error}");
     }
 }
+
+#[test]
+fn only_a_nodes_certificate_registers_a_node_through_an_untrusted_relay() {
+    for (names, is_allowed) in [(&[CLIENT][..], true), (&[CLI], false), (&[], false)] {
+        let mut rig = Rig::with(Settings { verify_tls_names: true, ..settings() }, State::new(), Default::default());
+        let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), &registration(1, "n").to_bytes());
+        let (conn, method) = (rig.dial(1), crate::api::method("Node.Register").unwrap());
+        let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
+        let (server, relay) = (&mut rig.server, Arc::new(caller("10.0.0.9:999", &[CLIENT])));
+        let id = handlers::begin(context!(server, rig.now), origin, method, body.into(), 0, relay);
+        let next = server.forwarding.route_call(context!(server, rig.now), id);
+        assert_eq!(matches!(next, crate::server::context::Next::Run), is_allowed, "{names:?}");
+    }
+}

@@ -21,7 +21,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Output;
 use crate::server::streams::ServedStreams;
-use crate::server::tables::calls::{Call, Origin, Phase, Written};
+use crate::server::tables::calls::{Call, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 
 /// The data for one audit line.
@@ -124,6 +124,20 @@ pub(in crate::server) fn answer(cx: &mut ServerContext<'_>, call: &Call, parked:
     }
     if cx.settings.audit
         && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some())
+    {
+        write(cx, &record);
+    }
+}
+
+/// Audits a call whose caller has gone while it may still take effect.
+pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, call: &Call) {
+    let Phase::Active(active) = &call.phase else { return };
+    let may_take_effect = active.written.is_some()
+        || matches!(active.step(), Step::Proposing(_) | Step::MakingKey | Step::Reloading { .. } | Step::AtNode { .. });
+    let error = if active.written.is_some() { "" } else { OUTCOME_UNKNOWN };
+    if cx.settings.audit
+        && may_take_effect
+        && let Some(record) = AuditRecord::of(call, None, error, false)
     {
         write(cx, &record);
     }

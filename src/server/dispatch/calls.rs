@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
+use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
 use crate::server::calls::jobs::JobPurpose;
@@ -317,6 +318,7 @@ impl Server {
         self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
             self.forwarding.stamps.call_is_over(&call);
+            audit::abandoned(context!(self, now), &call);
         }
     }
 

@@ -39,3 +39,12 @@ fn a_drain_completes_without_its_caller() {
     let node = state.node(&node_id(1)).unwrap();
     assert!(node.drain.is_none() && !node.eligible);
 }
+
+#[test]
+fn a_write_is_audited_although_its_caller_has_left() {
+    let settings = crate::server::io::Settings { audit: true, ..super::rig::settings() };
+    let mut rig = Rig::with(settings, crate::state::State::new(), Default::default());
+    write_and_leave(&mut rig, "Node.Register", &registration(1, "a"));
+    let [line] = rig.audited.as_slice() else { panic!("{:?}", rig.audited) };
+    assert!(line.contains(&node_id(1)) && line.contains(r#""result":"unknown""#), "{line}");
+}

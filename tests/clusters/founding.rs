@@ -57,6 +57,10 @@ fn two_of_three_wait_for_the_third() {
 #[test]
 fn two_halves_found_nothing_and_then_one_cluster() {
     let mut cluster = Cluster::prepare(Shape { expect: 3, ..Shape::of(4).cluster("election_timeout = \"250ms\"") });
+    // Three may finish the bootstrap before the fourth is linked, which then needs the cluster's secret.
+    let secret_file = cluster.servers[0].setup.folder().join("given-secret");
+    std::fs::write(&secret_file, "hfs1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAACKkTaq").unwrap();
+    cluster.shape.cluster += &format!("\nsecret_file = {secret_file:?}");
     let pairs = [(0, 2), (0, 3), (1, 2), (1, 3)];
     for (a, b) in pairs {
         cluster.net.rule(a, b, Rule::Cut);

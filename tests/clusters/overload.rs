@@ -122,12 +122,18 @@ fn handlers_that_have_too_much_to_do_refuse_the_rest() {
         }
     }
     answers_at_once(daemon.rpc, &mut pinging, ping);
-    let mut texts: BTreeMap<String, usize> = BTreeMap::new();
-    for (talk, streams) in &mut talks {
-        for stream in streams {
-            *texts.entry(talk.reply(*stream).error).or_default() += 1;
+    // All connections are read at once: one that leaves the server's pings unanswered is closed.
+    let texts: Mutex<BTreeMap<String, usize>> = Mutex::default();
+    thread::scope(|scope| {
+        for (talk, streams) in &mut talks {
+            scope.spawn(|| {
+                for error in streams.iter().map(|stream| talk.reply(*stream).error) {
+                    *texts.lock().unwrap().entry(error).or_default() += 1;
+                }
+            });
         }
-    }
+    });
+    let mut texts = texts.into_inner().unwrap();
     let refused = texts.remove("server is overloaded: too many requests wait for a handler").unwrap_or(0);
     let served = texts.remove("").unwrap_or(0);
     assert!(texts.is_empty(), "{texts:?}");
@@ -207,7 +213,8 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
 #[test]
 fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
     let tables = "[heartbeat]\nmin_ttl = \"2s\"\ngrace = \"4s\"\nmax_per_second = 1000.0\n";
-    let cluster = Cluster::start(Shape::of(3).tables(tables));
+    // Doors are threads of this process, so the servers' heartbeats would compete with the flooders for the processor.
+    let cluster = Cluster::start(Shape::of(3).tables(tables).direct());
     let leader = cluster.until_leader();
     let follower = cluster.running_but(leader)[0];
     let term = || cluster.daemon(leader).metric("holdfast.raft.term");

@@ -2,6 +2,7 @@
 
 mod future_events;
 mod keys;
+mod leaks;
 mod loss;
 mod new_tokens;
 mod own_sessions;

@@ -42,6 +42,10 @@ fn of_cluster() -> Settings {
 
 impl Pair {
     pub(super) fn new(via: Via) -> Pair {
+        Pair::with_leader(via, leader_with(of_cluster(), 3))
+    }
+
+    pub(super) fn with_leader(via: Via, leader: Rig) -> Pair {
         let front = match via {
             Via::Leader => None,
             Via::Follower => {
@@ -57,7 +61,7 @@ impl Pair {
                 Some(rig)
             }
         };
-        let mut pair = Pair { leader: leader_with(of_cluster(), 3), front, links: Vec::new() };
+        let mut pair = Pair { leader, front, links: Vec::new() };
         pair.wait(Duration::from_secs(1));
         pair
     }

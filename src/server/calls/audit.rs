@@ -77,12 +77,7 @@ impl<'a> AuditRecord<'a> {
 
     /// Formats the record as one JSON object.
     fn line(&self, time: &str, region: &str, server: &str, subject: &Subject) -> String {
-        let mut line = String::with_capacity(256);
-        line.push('{');
-        text(&mut line, "time", time);
-        text(&mut line, "region", region);
-        text(&mut line, "server", server);
-        text(&mut line, "method", self.method);
+        let mut line = line_start(time, region, server, self.method);
         text(&mut line, "operation", &subject.operation);
         text(&mut line, "via", self.via);
         text(&mut line, "peer", &self.caller.peer.to_string());
@@ -130,17 +125,32 @@ pub(in crate::server) fn answer(cx: &mut ServerContext<'_>, call: &Call, parked:
 }
 
 /// Audits a call whose caller has gone while it may still take effect.
-pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, call: &Call) {
+pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
+    let Some(call) = cx.calls.get(id).filter(|_| cx.settings.audit) else { return };
     let Phase::Active(active) = &call.phase else { return };
-    let may_take_effect = active.written.is_some()
-        || matches!(active.step(), Step::Proposing(_) | Step::MakingKey | Step::Reloading { .. } | Step::AtNode { .. });
+    let may_take_effect = match active.step() {
+        Step::Proposing(_) | Step::MakingKey | Step::Reloading { .. } | Step::AtNode { .. } => true,
+        // The server that has received the call audits it.
+        Step::Forwarded(_) => false,
+        _ => active.written.is_some() || active.maybe_applied,
+    };
     let error = if active.written.is_some() { "" } else { OUTCOME_UNKNOWN };
-    if cx.settings.audit
-        && may_take_effect
-        && let Some(record) = AuditRecord::of(call, None, error, false)
-    {
-        write(cx, &record);
+    if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false) {
+        let line = line_of(cx, &record);
+        emit(cx, line);
     }
+}
+
+/// Audits a reload that a signal has started. `error` is empty if it succeeded.
+pub(in crate::server) fn reload_by_signal(cx: &mut ServerContext<'_>, error: &str) {
+    if !cx.settings.audit {
+        return;
+    }
+    let mut line = line_start(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, "Holdfast.Reload");
+    text(&mut line, "via", "signal");
+    text(&mut line, "result", if error.is_empty() { "ok" } else { "refused" });
+    text(&mut line, "error", error);
+    emit(cx, line + "}");
 }
 
 /// Audits a command that a relay has carried out or refused. Without an audit log, the line goes to the ordinary log.
@@ -153,8 +163,7 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
     subject.accessor = accessor;
     let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
     if cx.settings.audit {
-        cx.outputs.metrics.count(Id::AuditLines);
-        cx.outputs.output(Output::Audit(line));
+        emit(cx, line);
     } else if error.is_empty() {
         cx.outputs.log(Level::Info, format!("audit: {line}"));
     } else {
@@ -195,11 +204,29 @@ fn write_of_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key
 }
 
 fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
+    let line = line_of(cx, record);
+    emit(cx, line);
+}
+
+fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     let extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
     let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
-    let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
+    record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject)
+}
+
+fn emit(cx: &mut ServerContext<'_>, line: String) {
     cx.outputs.metrics.count(Id::AuditLines);
     cx.outputs.output(Output::Audit(line));
+}
+
+/// Returns the fields that every line starts with, in an object that is not closed yet.
+fn line_start(time: &str, region: &str, server: &str, method: &str) -> String {
+    let mut line = String::with_capacity(256);
+    line.push('{');
+    for (name, value) in [("time", time), ("region", region), ("server", server), ("method", method)] {
+        text(&mut line, name, value);
+    }
+    line
 }
 
 /// Adds a field; an empty one is left out.

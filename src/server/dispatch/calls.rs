@@ -312,13 +312,13 @@ impl Server {
         if let Some(active) = self.calls.active(id) {
             self.health.outages.on_abandoned(now, active, &self.settings.region);
         }
+        audit::abandoned(context!(self, now), id);
         self.parking.unpark(context!(self, now), id);
         self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
         self.forwarding.cancel_node_call(context!(self, now), id);
         self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
             self.forwarding.stamps.call_is_over(&call);
-            audit::abandoned(context!(self, now), &call);
         }
     }
 

@@ -7,7 +7,8 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
-use crate::server::context::Next;
+use crate::server::calls::audit;
+use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::msgpack::Msg;
@@ -28,9 +29,12 @@ impl Server {
         self.reload_calls.push(id);
     }
 
-    /// Answers the waiting calls.
+    /// Answers the waiting calls. If there are none, a signal has started the reload.
     pub(super) fn on_reload_ended(&mut self, now: Instant, result: Result<Vec<String>, String>) {
         self.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
+        if self.reload_calls.is_empty() {
+            audit::reload_by_signal(context!(self, now), result.as_ref().err().map_or("", String::as_str));
+        }
         let result = match result {
             Ok(needs_restart) => ReplyResult::Body(ReloadResponse { reloaded: true, needs_restart }.to_shared()),
             Err(why) => ReplyResult::Error(format!("RPC Error:: 400,{why}")),

@@ -153,6 +153,7 @@ fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<OnceCell<Pl
     let plan = routed(request, facts, cors, outline.as_ref());
     let (plan, is_outline) = outline.and_then(OnceCell::into_inner).map_or((plan, false), |outline| (outline, true));
     match verdict {
+        Err(_) if origin_policy::is_bootstrap(&plan) => (Plan::Reply(*origin_policy::bootstrap_refusal()), false),
         Err(refusal) if !origin_policy::is_exempt(request, &plan, facts) => (Plan::Reply(*refusal), false),
         _ => (plan, is_outline),
     }

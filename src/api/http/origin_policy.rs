@@ -81,6 +81,16 @@ pub(super) fn may_have_token(request: &HttpRequest, facts: &HttpInfo) -> bool {
     facts.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, facts).is_empty())
 }
 
+/// Whether a request bootstraps the ACLs, which no token exempts from the policy.
+pub(super) fn is_bootstrap(plan: &Plan) -> bool {
+    matches!(plan, Plan::Call { method, .. } if method.name == "ACL.Bootstrap")
+}
+
+/// Returns the response for a bootstrap that [`OriginPolicy::admit`] has refused.
+pub(super) fn bootstrap_refusal() -> Refusal {
+    refusal(403, "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists")
+}
+
 /// Whether a request is served although [`OriginPolicy::admit`] has refused it.
 pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) -> bool {
     if !may_have_token(request, facts) {
@@ -89,8 +99,6 @@ pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) ->
     let checks_token = |method| methods::row(method).is_some_and(|row| row.checks_token());
     let refuses_invalid_token = |method| checks_token(method) && !token_of(request, facts).is_empty();
     match plan {
-        // No token authorizes a bootstrap.
-        Plan::Call { method, .. } if method.name == "ACL.Bootstrap" => false,
         _ if facts.has_valid_token || is_health_check(request) => true,
         Plan::Call { method, .. } => refuses_invalid_token(method.name),
         Plan::Stream { method, .. } | Plan::Upload { method, .. } => refuses_invalid_token(method.name),

@@ -214,7 +214,9 @@ impl SpaceMonitor {
             servers.all.iter().find(|server| !servers.leads && servers.leader == Some(ReplicaId(server.replica)));
         self.leader_snapshot_bytes = leader.and_then(|server| server.disk).map_or(0, |disk| disk.snapshot_bytes);
         let (was_refused, took_renewals) = (self.refusal.is_some(), self.takes_renewals());
-        self.refusal = self.lost_storage(servers.all).or_else(|| refusal(servers.all, servers.own.0, servers.leads));
+        self.refusal = self
+            .lost_storage(servers.all, servers.own.0)
+            .or_else(|| refusal(servers.all, servers.own.0, servers.leads));
         if self.refusal.is_some() != was_refused {
             let free = self.own.unwrap_or_default().free_bytes;
             let text = self.refusal.as_ref().map(|refusal| refusal.text.clone());
@@ -251,8 +253,8 @@ impl SpaceMonitor {
     }
 
     /// Refuses every write if the data directory is gone and no other voter would keep what is written.
-    fn lost_storage(&self, servers: &[ServerEntry]) -> Option<Refusal> {
-        (self.is_gone && servers.iter().filter(|server| server.voter).count() <= 1).then(|| Refusal {
+    fn lost_storage(&self, servers: &[ServerEntry], own: u64) -> Option<Refusal> {
+        (self.is_gone && servers.iter().all(|server| !server.voter || server.replica == own)).then(|| Refusal {
             shortage: Shortage::Exhausted,
             text: "writes are refused: the data directory of the only server was moved or deleted".to_owned(),
         })
@@ -260,7 +262,7 @@ impl SpaceMonitor {
 
     /// Checks that the state can be replaced with one of `bytes`. `own` is this server, which leads.
     pub(in crate::server) fn check_restore(&self, servers: &[ServerEntry], own: u64, bytes: u64) -> Result<(), String> {
-        self.lost_storage(servers).map_or_else(|| check_restore(servers, own, bytes), |refusal| Err(refusal.text))
+        self.lost_storage(servers, own).map_or_else(|| check_restore(servers, own, bytes), |refusal| Err(refusal.text))
     }
 
     /// Returns the free space that the leader's entries must leave. A server that catches up would otherwise fill its

@@ -18,7 +18,7 @@ use crate::wire::class::HEARTBEAT_NOT_RESET;
 
 use super::Forwarding;
 use super::errors::no_path_to_region;
-use super::trust::{DENIED, borrows_node_certificate};
+use super::trust::{DENIED, borrows_node_certificate, log_refusal};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +66,13 @@ fn is_writing(cx: &ServerContext<'_>) -> bool {
     cx.writes.has_unresolved() && cx.ctx.servers.len() > 1 && !cx.shutdown.is_draining()
 }
 
-/// Whether a request carries a secret that this replica does not know.
-pub(super) fn has_unknown_token(cx: &ServerContext<'_>, body: &[u8]) -> bool {
-    cx.settings.acl_enabled
+/// Whether a request carries a secret that this replica does not know, but may learn by catching up.
+///
+/// A method that concerns only this process does not wait for a leader: operators use it to find out why there is none.
+pub(super) fn may_have_new_token(cx: &ServerContext<'_>, known: RouteStatus, access: Access, body: &[u8]) -> bool {
+    let may_lag = !known.here && !known.is_relay && (known.elsewhere || access != Access::Local);
+    may_lag
+        && cx.settings.acl_enabled
         && text_at(body, &["AuthToken"]).is_some_and(|token| is_unknown_token(token, &cx.current_state.load(), cx.ctx))
 }
 
@@ -112,9 +116,11 @@ impl Forwarding {
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
         // A question about a command's token is the relay's own RPC, and its answer never reaches the caller.
         let is_rpc = is_rpc && active.command.is_none();
-        let is_borrowed =
-            !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body);
-        if is_borrowed || self.denies(cx, method, &caller, is_rpc) {
+        if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
+            log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
+            return Next::fail(DENIED);
+        }
+        if self.denies(cx, method, &caller, is_rpc) {
             return Next::fail(DENIED);
         }
         let known = self.known_leader(cx);
@@ -147,10 +153,10 @@ impl Forwarding {
         let patience = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
         let known = self.known_leader(cx);
         // A token that has just been created may not have reached this replica.
-        let unconfirmed = cx.calls.active(id).filter(|active| known.elsewhere && !active.caught_up);
-        if let Some(body) = unconfirmed.map(|active| Arc::clone(&active.query.body))
+        let unconfirmed = cx.calls.active(id).filter(|active| !active.caught_up);
+        if let Some((method, body)) = unconfirmed.map(|active| (active.query.method, Arc::clone(&active.query.body)))
             && api::audit::refusal(error).is_some()
-            && has_unknown_token(cx, &body)
+            && may_have_new_token(cx, known, method.access, &body)
         {
             return holding::catch_up(cx, id);
         }

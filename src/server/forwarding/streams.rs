@@ -34,7 +34,7 @@ use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
 use super::node_search::SearchResult;
-use super::routing::has_unknown_token;
+use super::routing::may_have_new_token;
 use super::trust::{DENIED, NOT_A_MAP};
 
 /// Time allowed for opening a stream to another server.
@@ -148,7 +148,7 @@ impl Forwarding {
                 Some(to) if is_monitor && !fields.hop => {
                     self.open_stream(cx, sources, key, to, StreamDestination::Server(true))
                 }
-                _ if self.must_catch_up(cx, key, known, &body) => self.catch_up_for_stream(cx, key),
+                _ if may_have_new_token(cx, known, method.access, &body) => self.catch_up_for_stream(cx, key),
                 _ => self.serve_stream(cx, key),
             },
             // A relay asks any server if the leader has just failed: another one may still reach it.
@@ -201,13 +201,6 @@ impl Forwarding {
             cx.writes.settle(id);
         }
         Some(waiting.since)
-    }
-
-    /// Whether a stream's token may be newer than this replica, so that a denial could be wrong.
-    fn must_catch_up(&self, cx: &ServerContext<'_>, key: Key, known: RouteStatus, body: &[u8]) -> bool {
-        let waiting = self.streams.waiting.get(&key);
-        let has_begun = waiting.is_some_and(|waiting| matches!(waiting.toward, StreamDestination::CaughtUp(_)));
-        (known.elsewhere || (has_begun && !known.here)) && has_unknown_token(cx, body)
     }
 
     /// Requests a read index for a streaming call, or refuses the call after the hold timeout.

@@ -143,10 +143,13 @@ impl Forwarding {
     pub(super) fn denies(&self, cx: &mut ServerContext<'_>, method: &str, caller: &Caller, is_rpc: bool) -> bool {
         let as_at_nomad_rpc = is_rpc && self.servers.are_nomad;
         let refusal = cx.settings.certificates.refusal(method, caller, &cx.settings.region, as_at_nomad_rpc);
-        let Some(reason) = refusal else { return false };
-        let cause = Cause::Certificate;
-        let text = format!("{}: remote_addr={} method={method:?} reason={reason:?}", cause.text(), caller.peer);
-        cx.outputs.log_limited(cx.now, cause, cause.level(), text);
-        true
+        refusal.inspect(|reason| log_refusal(cx, method, caller, reason)).is_some()
     }
+}
+
+/// Logs that a call is refused because of the caller's certificate.
+pub(super) fn log_refusal(cx: &mut ServerContext<'_>, method: &str, caller: &Caller, reason: &str) {
+    let cause = Cause::Certificate;
+    let text = format!("{}: remote_addr={} method={method:?} reason={reason:?}", cause.text(), caller.peer);
+    cx.outputs.log_limited(cx.now, cause, cause.level(), text);
 }

@@ -10,9 +10,9 @@ const SECRET: &str = "00000000-aaaa-bbbb-cccc-00000000000f";
 const TARGETS: [&str; 3] = ["/v1/event/stream", "/v1/agent/monitor", "/v1/vars?stale"];
 
 /// Sends a request with an unknown token to a follower. Returns the ID of the read index that it asks for.
-fn ask(target: &str) -> (Rig, ConnId, CallId) {
+fn ask(target: &str, leader: Option<u64>) -> (Rig, ConnId, CallId) {
     let mut rig = rig_with(Settings { acl_enabled: true, ..settings() });
-    follow(&mut rig, Some(2));
+    follow(&mut rig, leader);
     let conn = rig.dial_http();
     rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: a\r\nX-Nomad-Token: {SECRET}\r\n\r\n").as_bytes());
     assert_eq!(String::from_utf8_lossy(&rig.heard(conn)), "", "{target}");
@@ -28,7 +28,7 @@ fn status(rig: &mut Rig, conn: ConnId) -> String {
 fn a_follower_catches_up_before_it_judges_an_unknown_token() {
     for target in TARGETS {
         for (exists, expected) in [(true, "200"), (false, "403")] {
-            let (mut rig, conn, id) = ask(target);
+            let (mut rig, conn, id) = ask(target, Some(2));
             if exists {
                 let (accessor_id, secret_id, kind) = ("new".to_owned(), SECRET.to_owned(), "management".to_owned());
                 let tokens = vec![AclToken { accessor_id, secret_id, kind, ..AclToken::default() }];
@@ -42,8 +42,8 @@ fn a_follower_catches_up_before_it_judges_an_unknown_token() {
 
 #[test]
 fn a_follower_that_cannot_catch_up_does_not_deny_an_unknown_token() {
-    for target in TARGETS {
-        let (mut rig, conn, id) = ask(target);
+    for (target, leader) in TARGETS.into_iter().flat_map(|target| [(target, Some(2)), (target, None)]) {
+        let (mut rig, conn, id) = ask(target, leader);
         rig.feed(Input::Notices(vec![Notice::ReadReady { id, ok: false }]));
         rig.wait(Duration::from_secs(6));
         assert_eq!(status(&mut rig, conn), "500", "{target}");

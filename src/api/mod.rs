@@ -188,12 +188,12 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
         }
         Finish::VarApply(of) => var::write::finish_apply(of, resolved, state, ctx),
-        Finish::VarTxn(of) => var::write::finish_txn(of, resolved, ctx),
+        Finish::VarTxn(of) => var::write::finish_txn(of, resolved, state, ctx),
         Finish::LockRenew { namespace, path, lock_id } => var::lock::finish_renew(namespace, path, lock_id, state),
-        Finish::AclTokens(accessor_ids) => acl::tokens::finish_upsert(accessor_ids, index, state),
+        Finish::AclTokens(accessor_ids) => acl::tokens::finish_upsert(accessor_ids, index, state, ctx),
         Finish::AclRoles(ids) => acl::roles::finish_upsert(ids, index, state),
-        Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state),
-        Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state),
+        Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state, ctx),
+        Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state, ctx),
         Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),
         Finish::KeyringDelete { .. } => operator::keyring::finish_delete(index),
         Finish::AutopilotSet => operator::autopilot::finish_set(&resolved.result),

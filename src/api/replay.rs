@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use crate::state::secret::{digest_of, is_secret};
 use crate::state::session::results::StoredResult;
 use crate::state::session::{SequenceStatus, another_write};
 use crate::state::var::VarOutcome;
@@ -147,6 +148,17 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
     e.out.into()
 }
 
+/// Like [`kept`], but with the digest of a lock's ID once the state is converted.
+pub(crate) fn kept_in(state: &State, finish: &Finish) -> Arc<[u8]> {
+    match finish {
+        Finish::LockRenew { namespace, path, lock_id } if state.stores_digests() => {
+            let (namespace, path) = (Arc::clone(namespace), Arc::clone(path));
+            kept(&Finish::LockRenew { namespace, path, lock_id: Redacted(digest_of(&lock_id.0)) })
+        }
+        _ => kept(finish),
+    }
+}
+
 /// Decodes the output of [`kept`]. Returns `None` if the continuation must be rebuilt from the request.
 fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
     if bytes.is_empty() {
@@ -216,6 +228,12 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, s
             _ => lost(answered),
         },
         Ok(Some(kept)) if !is_result_of(method, &kept, answered) => refuse_as_another(ctx),
+        Ok(Some(Finish::LockRenew { namespace, path, lock_id: stored })) => match run_again() {
+            Outcome::Propose { finish: how, .. } if is_same_lock(&how, (&namespace, &path), &stored.0) => {
+                finish(&how, &resolved, state, ctx)
+            }
+            _ => lost(answered),
+        },
         Ok(Some(kept)) if may_see(&kept, answered, request, state, ctx, run_again) => {
             finish(&kept, &resolved, state, ctx)
         }
@@ -269,9 +287,7 @@ fn may_see(
         }
         // The exchange has used up its only credential.
         Finish::Exchanged(accessor) => state.token(accessor).is_none_or(|token| is_original(token.body.create_index)),
-        Finish::OneTimeToken(_) | Finish::LockRenew { .. } => {
-            matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept)
-        }
+        Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),
         Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => {
             ids.iter().filter_map(|id| state.token(id)).all(|token| is_original(token.body.create_index))
         }
@@ -280,6 +296,12 @@ fn may_see(
         }
         _ => true,
     }
+}
+
+/// Whether a continuation renews the lock at this namespace and path for which a stored one has `stored`.
+fn is_same_lock(finish: &Finish, place: (&str, &str), stored: &str) -> bool {
+    matches!(finish, Finish::LockRenew { namespace, path, lock_id }
+        if (&**namespace, &**path) == place && is_secret(&lock_id.0, stored))
 }
 
 /// Whether a command writes the variables that a stored result shows. The reply shows them with the permissions that

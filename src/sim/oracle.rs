@@ -10,6 +10,7 @@ use crate::consensus::{LogEntry, Recovered};
 use crate::state::State;
 use crate::state::events::Events;
 use crate::state::node::NodeStatus;
+use crate::state::secret::commands::{Source, with_digests};
 use crate::state::service::Instance;
 use crate::state::{Applied, ApplyResult, snapshot};
 use crate::wire::entry::session::SessionStamp;
@@ -253,5 +254,7 @@ fn apply(state: &mut State, entry: &LogEntry) -> (Command, Option<SessionStamp>,
         _ => noop,
     };
     let applied = state.apply(Index(entry.index.0), entry.term, &read);
-    (read.command, read.session, applied)
+    // The checkers see every command with digests, whether it precedes the conversion or follows it.
+    let command = with_digests(read.command.inner().clone(), Source::Log, |_, _| None);
+    (command.inner().clone(), read.session, applied)
 }

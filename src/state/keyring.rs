@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::state::secret::copies::UNENCRYPTED;
 use crate::state::section::{NomadRows, Section, encode, tag};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
@@ -130,7 +131,12 @@ impl State {
     /// Every table with encrypted rows must be included here: this decides which keys may be removed, which ones a
     /// server needs, and whether re-encryption has work left.
     pub(crate) fn key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.vars.key_uses().chain(self.kv.key_uses.all())
+        self.rows_by_key().filter(|(key_id, _)| *key_id != UNENCRYPTED)
+    }
+
+    /// Like [`State::key_uses`], but also counts the copies of secrets that are [`UNENCRYPTED`].
+    fn rows_by_key(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.vars.key_uses().chain(self.kv.key_uses.all()).chain(self.secret_copies.key_uses.all())
     }
 
     /// Returns whether any row is encrypted under this key.
@@ -144,11 +150,12 @@ impl State {
     }
 
     /// Returns those of [`State::key_uses`] whose rows must be re-encrypted under the newest key: the keys from before
-    /// a full rotation, and any key that was removed while a write under it was on its way to the log.
+    /// a full rotation, any key that was removed while a write under it was on its way to the log, and [`UNENCRYPTED`].
     pub(crate) fn keys_to_reencrypt(&self) -> impl Iterator<Item = (&str, u64)> {
         let keys = self.signing_keys();
         let exempt = &keys[keys.iter().rposition(|key| key.rekey).unwrap_or(0)..];
-        self.key_uses().filter(move |(used, _)| !keys.is_empty() && exempt.iter().rev().all(|key| key.key_id != *used))
+        self.rows_by_key()
+            .filter(move |(used, _)| !keys.is_empty() && exempt.iter().rev().all(|key| key.key_id != *used))
     }
 
     /// Returns the number of rows that must be re-encrypted under the newest key.

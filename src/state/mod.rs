@@ -19,7 +19,7 @@ pub(crate) mod offsets;
 mod operator;
 mod restore;
 pub(crate) mod retired_keys;
-mod secret;
+pub(crate) mod secret;
 mod section;
 mod servers;
 pub(crate) mod service;
@@ -51,6 +51,7 @@ use self::offsets::Offsets;
 use self::operator::Operator;
 use self::restore::Restore;
 use self::retired_keys::RetiredKeys;
+use self::secret::copies::SecretCopies;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::service::Services;
@@ -83,6 +84,7 @@ pub struct State {
     offsets: Offsets,
     kv: Kv,
     services: Services,
+    secret_copies: SecretCopies,
 }
 
 /// The effects of applying an entry.
@@ -166,11 +168,13 @@ impl State {
             time_unix_nanos: self.time_unix_nanos,
             date_unix_nanos: self.date_unix_nanos(),
         };
+        let converted = self.converted_entry(entry);
+        let entry = converted.as_ref().unwrap_or(entry);
         let Some(stamp) = &entry.session else { return self.apply_in_full(at, &entry.command) };
-        let result = match self.sessions.admit(at, stamp, entry.command.tag()) {
+        let result = match self.sessions.admit(at, stamp, entry.command.inner().tag()) {
             SequenceStatus::Free => {
                 let applied = self.apply_in_full(at, &entry.command);
-                self.sessions.store_result(at, stamp, &entry.command, &applied.result);
+                self.sessions.store_result(at, stamp, entry.command.inner(), &applied.result);
                 return applied;
             }
             SequenceStatus::Answered(answered) => ApplyResult::Repeated(answered),
@@ -179,9 +183,10 @@ impl State {
         Applied { result, ..Applied::default() }
     }
 
-    /// Applies a command, and the changes to services that follow from it.
+    /// Applies a command, and the changes to services and to the copies of secrets that follow from it.
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
         let applied = self.apply_command(at, command);
+        self.drop_ended_copies(command.inner());
         let applied = self.follow_nodes(at, applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
@@ -301,6 +306,14 @@ impl State {
 
             Command::ServicesUpdate(update) => self.update_services(at, update),
             Command::ServiceDelete(name) => self.delete_instance(at, name),
+
+            Command::SecretsConvert => self.convert_secrets(at.index),
+            Command::SecretsReseal { copies } => self.keep_copies(copies),
+            Command::WithSecrets(with) => {
+                let applied = self.apply_command(at, &with.command);
+                self.keep_copies(&with.copies);
+                applied
+            }
         }
     }
 
@@ -352,7 +365,8 @@ impl State {
         const ROW_BYTES: u64 = 128;
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
-        let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes();
+        let copies = self.secret_copies.len() as u64 * 2 * ROW_BYTES;
+        let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes() + copies;
         let tags: u64 = self.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
         variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }

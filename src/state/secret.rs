@@ -1,12 +1,95 @@
-//! Finds the node or token that has a SecretID, without a timing side channel.
+//! The stored form of secrets, and the lookup of the node or token that has a SecretID.
 //!
-//! The index is keyed by a hash of the secret, so the duration of a lookup does not reveal how much of a guess was
-//! right. It never holds the secrets themselves.
+//! Once a state is converted, a row has the SHA-256 of its secret in place of the secret, and so do the commands. The
+//! tables compare these texts as they compared the secrets. A digest is no credential: a text that a caller presents is
+//! always hashed first.
+//!
+//! The index is keyed by the same hash, so the duration of a lookup does not reveal how much of a guess was right.
+
+pub(crate) mod commands;
+pub(super) mod conversion;
+pub(crate) mod copies;
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ring::digest;
+
+/// First byte of a digest, which its hexadecimal digits follow.
+const MARK: u8 = 1;
+const HASH_BYTES: usize = 32;
+const DIGEST_BYTES: usize = 1 + 2 * HASH_BYTES;
+
+/// Returns whether a stored text is a digest rather than a secret.
+pub(crate) fn is_digest(stored: &str) -> bool {
+    stored.len() == DIGEST_BYTES && stored.as_bytes()[0] == MARK
+}
+
+/// Returns the text that is stored in place of a secret.
+pub(crate) fn digest_of(secret: &str) -> String {
+    Presented::new(secret).digest().map(char::from).iter().collect()
+}
+
+/// Returns the bytes that are stored in place of a session's key: its hash, and one more byte if the key itself has been
+/// stored before. A key is shorter than either.
+pub(super) fn key_digest(key: &[u8], was_stored: bool) -> Vec<u8> {
+    hash_of(key).into_iter().chain(was_stored.then_some(MARK)).collect()
+}
+
+pub(super) fn is_key_digest(stored: &[u8]) -> bool {
+    stored.len() == HASH_BYTES || was_key_stored(stored)
+}
+
+pub(super) fn was_key_stored(stored: &[u8]) -> bool {
+    stored.len() == HASH_BYTES + 1
+}
+
+/// Returns whether `key` is the session key for which the state has `stored`.
+pub(super) fn is_key(key: &[u8], stored: &[u8]) -> bool {
+    if is_key_digest(stored) { stored.starts_with(&hash_of(key)) } else { same_secret_bytes(key, stored) }
+}
+
+/// Returns whether `shown` is the secret for which a row has `stored`.
+pub(crate) fn is_secret(shown: &str, stored: &str) -> bool {
+    if is_digest(stored) { Presented::new(shown).is(stored) } else { same_secret(shown, stored) }
+}
+
+/// A secret that a caller has presented, hashed once.
+pub(super) struct Presented<'a> {
+    secret: &'a str,
+    hash: [u8; HASH_BYTES],
+}
+
+impl Presented<'_> {
+    pub(super) fn new(secret: &str) -> Presented<'_> {
+        Presented { secret, hash: hash_of(secret.as_bytes()) }
+    }
+
+    /// Returns whether this is the secret for which a row has `stored`.
+    pub(super) fn is(&self, stored: &str) -> bool {
+        if is_digest(stored) { *stored.as_bytes() == self.digest() } else { same_secret(self.secret, stored) }
+    }
+
+    fn digest(&self) -> [u8; DIGEST_BYTES] {
+        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+        let mut text = [MARK; DIGEST_BYTES];
+        for (pair, byte) in text[1..].chunks_exact_mut(2).zip(self.hash) {
+            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        }
+        text
+    }
+
+    /// Returns the first half of the hash.
+    fn key(&self) -> u128 {
+        u128::from_be_bytes(std::array::from_fn(|nth| self.hash[nth]))
+    }
+}
+
+fn hash_of(secret: &[u8]) -> [u8; HASH_BYTES] {
+    let mut hash = [0; HASH_BYTES];
+    hash.copy_from_slice(digest::digest(&digest::SHA256, secret).as_ref());
+    hash
+}
 
 /// Node IDs or token accessors by the hash of their secret.
 ///
@@ -17,9 +100,14 @@ pub(super) struct SecretIndex {
 }
 
 impl SecretIndex {
-    /// Returns the IDs that may have this secret. The caller must confirm the match with [`same_secret`].
-    pub(super) fn candidates(&self, secret: &str) -> &[Arc<str>] {
-        self.ids.get(&key_of(secret)).map_or(&[], |ids| ids)
+    /// Returns the IDs whose rows may have this secret or digest. The caller must confirm with [`same_secret`].
+    pub(super) fn candidates(&self, stored: &str) -> &[Arc<str>] {
+        self.ids.get(&key_of(stored)).map_or(&[], |ids| ids)
+    }
+
+    /// Returns the IDs that may have a presented secret. The caller must confirm with [`Presented::is`].
+    pub(super) fn candidates_for(&self, presented: &Presented<'_>) -> &[Arc<str>] {
+        self.ids.get(&presented.key()).map_or(&[], |ids| ids)
     }
 
     /// Records that `id` has this secret.
@@ -51,10 +139,10 @@ impl SecretIndex {
     }
 }
 
-/// Returns the first half of the secret's SHA-256, which is the same on every replica.
-fn key_of(secret: &str) -> u128 {
-    let hash = digest::digest(&digest::SHA256, secret.as_bytes());
-    hash.as_ref().iter().take(16).fold(0, |key, byte| key << 8 | u128::from(*byte))
+/// Returns the key of a stored text in the index, which is the same for a secret and for its digest.
+fn key_of(stored: &str) -> u128 {
+    let digits = stored.get(1..=HASH_BYTES).filter(|_| is_digest(stored));
+    digits.and_then(|digits| u128::from_str_radix(digits, 16).ok()).unwrap_or_else(|| Presented::new(stored).key())
 }
 
 /// Compares two secrets in a time that depends only on their lengths.

@@ -88,7 +88,7 @@ impl<T> Table<T> {
     }
 
     /// Replaces each row for which `changed`, given its key, returns a new one.
-    pub(super) fn rewrite(&mut self, changed: impl Fn(&str, &T) -> Option<T>) {
+    pub(super) fn rewrite(&mut self, mut changed: impl FnMut(&str, &T) -> Option<T>) {
         for (key, row) in self.rows.clone().range("") {
             if let Some(new) = changed(key, row) {
                 self.rows.insert(Arc::clone(key), Arc::new(new));

@@ -17,6 +17,7 @@ pub mod key;
 pub mod kv;
 pub mod object;
 pub mod restore;
+pub mod secret;
 pub mod server;
 pub mod service;
 pub mod session;
@@ -27,6 +28,7 @@ use self::key::RootKey;
 use self::kv::{KvOp, KvSessionSpec, ReencryptedKey};
 use self::object::ObjectWrite;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use self::secret::{SecretCopy, WithSecrets};
 use self::server::ServerRecord;
 use self::service::{InstanceName, ServicesUpdate};
 use self::session::{SessionOpen, SessionStamp};
@@ -353,6 +355,16 @@ commands! {
     58 "ServiceRegistrationUpsertRequestType" ServicesUpdate(body: ServicesUpdate),
     /// Removes an instance of a service (ServiceRegistration.DeleteByID).
     59 "ServiceRegistrationDeleteByIDRequestType" ServiceDelete(body: InstanceName),
+    /// Replaces every stored secret with its digest, and keeps a copy of those that the API returns. Later entries carry
+    /// digests in place of secrets; one that was already on its way is converted when it is applied.
+    60 "SecretsRequestType" SecretsConvert,
+    /// Replaces copies of secrets with copies that are encrypted under another key.
+    61 "SecretsRequestType" SecretsReseal {
+        /// The new copies. One whose holder no longer has that secret is skipped.
+        copies: Vec<SecretCopy>,
+    },
+    /// Applies a command that creates secrets, and stores their encrypted copies.
+    62 "SecretsRequestType" WithSecrets(body: WithSecrets),
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

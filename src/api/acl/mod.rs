@@ -24,7 +24,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 use crate::wire_structs;
 
-use self::tokens::token_for_reply;
+use self::tokens::with_secret;
 use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
 use super::auth::access::{ANONYMOUS, Authorization, DISABLED_ACCESSOR, Identity, access, access_with_reason};
 use super::auth::identity::{UnregisteredNode, active_signer};
@@ -107,7 +107,7 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handl
         Identity::Anonymous => {
             Some(AclToken { policies: Some(vec![ANONYMOUS.to_owned()]), ..nobody(ANONYMOUS, "Anonymous Token") })
         }
-        Identity::Token(token) => Some(token_for_reply(token, state)),
+        Identity::Token(token) => Some(with_secret(token, &args.query.auth_token, state, ctx)?),
         Identity::Node(_) => None,
     };
     let index = token.as_ref().map_or(0, |token| token.modify_index).max(1);

@@ -5,6 +5,7 @@
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::secret::copies::Holder;
 use crate::wire::body::acl::{
     OneTimeToken, OneTimeTokenExchangeRequest, OneTimeTokenExchangeResponse, OneTimeTokenUpsertResponse,
 };
@@ -13,11 +14,12 @@ use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::WriteMeta;
 use crate::wire::entry::Command;
 
-use super::tokens::token_for_reply;
+use super::tokens::with_secret;
 use super::{begin, enabled};
 use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
 use crate::api::auth::access::Identity;
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::auth::stored::reveal;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 
@@ -39,8 +41,11 @@ pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 }
 
 /// The reply to ACL.UpsertOneTimeToken.
-pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State) -> HandlerResult {
-    let one_time_token = state.one_time_token(accessor_id).map(|token| OneTimeToken::clone(token));
+pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
+    let mut one_time_token = state.one_time_token(accessor_id).map(|token| OneTimeToken::clone(token));
+    if let Some(token) = &mut one_time_token {
+        token.one_time_secret_id = reveal(Holder::OneTime(accessor_id), &token.one_time_secret_id, state, ctx)?;
+    }
     Ok(body(&OneTimeTokenUpsertResponse { one_time_token, meta: WriteMeta { index: index.0 } }))
 }
 
@@ -57,8 +62,8 @@ pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) 
 }
 
 /// The reply to ACL.ExchangeOneTimeToken.
-pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State) -> HandlerResult {
-    let token = state.token(accessor_id).map(|token| token_for_reply(token, state)).ok_or(PERMISSION_DENIED)?;
+pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
+    let token = with_secret(state.token(accessor_id).ok_or(PERMISSION_DENIED)?, "", state, ctx)?;
     Ok(body(&OneTimeTokenExchangeResponse { token: Some(token), meta: WriteMeta { index: index.0 } }))
 }
 

@@ -9,6 +9,7 @@ use crate::base::id::Index;
 use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::acl::Token;
+use crate::state::secret::copies::Holder;
 use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
     AclRoleLink, AclToken, AclTokenDeleteRequest, AclTokenListRequest, AclTokenListResponse, AclTokenListStub,
@@ -22,6 +23,8 @@ use crate::wire::msgpack::Msg;
 use super::{begin, enabled};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::auth::access::{Identity, access_with_reason};
+use crate::api::auth::node::same_secret;
+use crate::api::auth::stored::reveal;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::outcome::{Finish, Outcome};
@@ -31,8 +34,21 @@ use crate::api::{Ctx, Request};
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
 
 /// Returns a token as replies show it: roles have their current names, and deleted roles are omitted.
-pub(in crate::api) fn token_for_reply(token: &Token, state: &State) -> AclToken {
-    AclToken { roles: shown_roles(&token.body, state), ..AclToken::clone(&token.body) }
+pub(in crate::api) fn token_for_reply(token: &Token, secret_id: String, state: &State) -> AclToken {
+    AclToken { secret_id, roles: shown_roles(&token.body, state), ..AclToken::clone(&token.body) }
+}
+
+/// Like [`token_for_reply`], with the decrypted secret. A caller that has `presented` it needs no key.
+///
+/// # Errors
+/// This server cannot decrypt the secret.
+pub(super) fn with_secret(token: &Token, presented: &str, state: &State, ctx: &Ctx) -> Result<AclToken, HandlerError> {
+    let AclToken { accessor_id, secret_id: stored, .. } = &token.body;
+    let secret_id = match same_secret(presented, stored) {
+        true => presented.to_owned(),
+        false => reveal(Holder::Token(accessor_id), stored, state, ctx)?,
+    };
+    Ok(token_for_reply(token, secret_id, state))
 }
 
 fn shown_roles(token: &AclToken, state: &State) -> Option<Vec<AclRoleLink>> {
@@ -41,9 +57,13 @@ fn shown_roles(token: &AclToken, state: &State) -> Option<Vec<AclRoleLink>> {
 }
 
 /// The reply to ACL.Bootstrap and ACL.UpsertTokens: the tokens as they were written, with their secrets.
-pub(in crate::api) fn finish_upsert(accessor_ids: &[String], index: Index, state: &State) -> HandlerResult {
-    let tokens =
-        accessor_ids.iter().filter_map(|id| state.token(id)).map(|token| token_for_reply(token, state)).collect();
+pub(in crate::api) fn finish_upsert(accessor_ids: &[String], index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
+    let shown = |token: &Arc<Token>| match with_secret(token, "", state, ctx) {
+        // An update has succeeded even if the key of the token's secret is lost.
+        Err(_) if token.body.create_index < index.0 => Ok(token_for_reply(token, String::new(), state)),
+        shown => shown,
+    };
+    let tokens = accessor_ids.iter().filter_map(|id| state.token(id)).map(shown).collect::<Result<_, _>>()?;
     Ok(body(&AclTokenUpsertResponse { tokens, meta: WriteMeta { index: index.0 } }))
 }
 
@@ -174,7 +194,10 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         &args.query,
         index,
         || vec![WatchKey::acl()],
-        |meta| Ok(body(&SingleAclTokenResponse { token: token.map(|token| token_for_reply(token, state)), meta })),
+        |meta| {
+            let token = token.map(|token| with_secret(token, &args.query.auth_token, state, ctx)).transpose()?;
+            Ok(body(&SingleAclTokenResponse { token, meta }))
+        },
     )
 }
 
@@ -191,7 +214,9 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
         || vec![WatchKey::acl()],
         |meta| {
             let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
-            let tokens = tokens.map(|token| (token.body.accessor_id.clone(), token_for_reply(token, state))).collect();
+            let tokens =
+                tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
+            let tokens = tokens.collect::<Result<_, _>>()?;
             Ok(body(&AclTokenSetResponse { tokens, meta }))
         },
     )
@@ -204,7 +229,7 @@ pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let args: ResolveAclTokenRequest = arguments(request)?;
     let token = state.token_by_secret(&args.secret_id).filter(|token| !token.is_expired(ctx.wall.unix_nanos()));
     let index = token.map_or(state.tokens_index().0, |token| token.body.modify_index).max(1);
-    let token = token.map(|token| token_for_reply(token, state));
+    let token = token.map(|token| token_for_reply(token, args.secret_id, state));
     Ok(body(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod identity;
 pub(crate) mod node;
 pub(crate) mod owner;
 pub(crate) mod secrets;
+pub(crate) mod stored;
 mod token_id;
 
 #[doc(hidden)]

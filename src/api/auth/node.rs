@@ -6,12 +6,12 @@
 
 use std::cell::OnceCell;
 use std::fmt;
-use std::hint::black_box;
 use std::sync::Arc;
 
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::Node;
+use crate::state::secret::{is_digest, is_secret};
 
 use super::certificates::Role;
 use super::identity::{Identity, Verification};
@@ -26,7 +26,7 @@ use crate::api::{Caller, Ctx, Request, methods};
 pub struct ProvenNode {
     /// The node's ID.
     pub id: Arc<str>,
-    /// The node's SecretID.
+    /// The node's SecretID or, if the caller has shown another credential, the digest from the node's row.
     pub secret_id: Arc<str>,
     /// The node's region, if it differs from this server's.
     pub abroad: Option<Arc<str>>,
@@ -40,7 +40,17 @@ impl ProvenNode {
 
     /// Whether this record matches the current registration of `node`.
     pub fn is(&self, node: &Node) -> bool {
-        self.abroad.is_none() && self.id == node.id && same_secret(&self.secret_id, &node.secret_id)
+        self.abroad.is_none() && self.id == node.id && self.has(&node.secret_id)
+    }
+
+    /// Whether this record has the secret for which a row has `stored`.
+    pub(crate) fn has(&self, stored: &str) -> bool {
+        if self.lacks_secret() { *self.secret_id == *stored } else { same_secret(&self.secret_id, stored) }
+    }
+
+    /// Whether this record has only a digest, which proves nothing to another server.
+    pub(crate) fn lacks_secret(&self) -> bool {
+        is_digest(&self.secret_id)
     }
 }
 
@@ -141,12 +151,7 @@ fn tls_name_allows(caller: &Caller, ctx: &Ctx) -> bool {
     !ctx.server.verify_tls_names || Role::of(caller, &ctx.server.region) >= Role::Node
 }
 
-/// Compares two secrets in a time that depends only on their lengths. An empty secret matches nothing.
-pub(in crate::api) fn same_secret(shown: &str, stored: &str) -> bool {
-    let (shown, stored) = (shown.as_bytes(), stored.as_bytes());
-    if shown.len() != stored.len() || stored.is_empty() {
-        return false;
-    }
-    let different = shown.iter().zip(stored).fold(0u8, |bits, (a, b)| black_box(bits | (a ^ b)));
-    black_box(different) == 0
+/// Whether `shown` is the secret for which a row has `stored`. An empty secret matches nothing.
+pub(crate) fn same_secret(shown: &str, stored: &str) -> bool {
+    !stored.is_empty() && is_secret(shown, stored)
 }

@@ -11,6 +11,7 @@ use crate::base::time::format_rfc3339;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
+use crate::state::secret::is_digest;
 use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
@@ -141,7 +142,7 @@ fn check(head: &NodeSummary) -> Result<(), HandlerError> {
         (head.datacenter.is_empty(), "datacenter"),
         (head.name.is_empty(), "name"),
         (head.attributes.count == 0, "attributes"),
-        (head.secret_id.is_empty(), "secret ID"),
+        (head.secret_id.is_empty() || is_digest(&head.secret_id), "secret ID"),
     ] {
         if missing {
             return Err(match what {

@@ -91,7 +91,7 @@ pub enum DecryptError {
 }
 
 /// Suffix of the error text of [`DecryptError::NoKey`].
-pub(super) const NOT_IN_RING: &str = ", which is not in this key ring";
+pub(in crate::api) const NOT_IN_RING: &str = ", which is not in this key ring";
 
 impl fmt::Display for DecryptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

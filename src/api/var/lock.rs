@@ -64,7 +64,7 @@ pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Redact
     }
     Ok(reply(|e| {
         e.raw(b"\x82\xa7VarMeta");
-        push_metadata(e, var, LockView::Whole);
+        push_metadata(e, var, LockView::Own(&lock_id.0));
         e.raw(b"\xa5Index");
         e.u64(var.modify_index);
     }))

@@ -4,11 +4,13 @@
 //! lock's ID is a bearer secret, so the visible part of a lock depends on the caller. Source: Nomad
 //! `nomad/variables_endpoint.go`. Rules: R8.1, R8.10.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::secret::copies::Holder;
 use crate::state::var::{Var, VarLock};
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
@@ -21,6 +23,7 @@ use crate::wire::patch::has_field;
 use super::encryption::NOT_IN_RING;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
+use crate::api::auth::stored::reveal;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
@@ -42,26 +45,36 @@ pub(in crate::api) const NIL: &[u8] = b"\xc0";
 const JSON_ROWS_MAX: usize = 10_000;
 
 /// The part of a lock that a reply shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum LockView {
+#[derive(Clone, Copy)]
+pub(in crate::api) enum LockView<'a> {
     /// The lock is omitted, as if the variable had none.
     Hidden,
     /// The lock without its ID.
     WithoutId,
-    /// The lock with its ID.
-    Whole,
+    /// The lock with this ID, which its holder has presented.
+    Own(&'a str),
+    /// The lock with its ID, unless this server cannot decrypt that.
+    Whole(&'a State, &'a Ctx),
 }
 
-impl LockView {
+impl<'a> LockView<'a> {
     /// Returns the view for reads: only management tokens see locks.
-    pub(super) fn of_reads(acl: &Acl) -> LockView {
-        if acl.management { LockView::Whole } else { LockView::Hidden }
+    pub(super) fn of_reads(acl: &Acl, state: &'a State, ctx: &'a Ctx) -> LockView<'a> {
+        if acl.management { LockView::Whole(state, ctx) } else { LockView::Hidden }
     }
 
     /// Returns a variable's lock if it is visible, and the ID to show for it.
-    fn of(self, var: &Var) -> Option<(&str, &VarLock)> {
-        let lock = var.lock.as_deref().filter(|_| self != LockView::Hidden)?;
-        Some((if self == LockView::Whole { &lock.id } else { "" }, lock))
+    fn of(self, var: &Var) -> Option<(Cow<'a, str>, &VarLock)> {
+        let lock = var.lock.as_deref()?;
+        let id = match self {
+            LockView::Hidden => return None,
+            LockView::WithoutId => "".into(),
+            LockView::Own(id) => id.into(),
+            LockView::Whole(state, ctx) => {
+                reveal(Holder::Lock(&var.namespace, &var.path), &lock.id, state, ctx).unwrap_or_default().into()
+            }
+        };
+        Some((id, lock))
     }
 }
 
@@ -78,7 +91,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         Ok(reply(|e| {
             e.raw(b"\x85\xa4Data");
             match var {
-                Some(var) => push_var(e, var, LockView::of_reads(&access.acl), &items),
+                Some(var) => push_var(e, var, LockView::of_reads(&access.acl, state, ctx), &items),
                 None => e.nil(),
             }
             meta.encode_fields(e);
@@ -97,9 +110,9 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     let changes = changes_under(state, query, &access, VarCapability::List);
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
-        let (vars, next) = page_of(state, query, namespace, acl, filter.as_ref())?;
+        let lock = LockView::of_reads(acl, state, ctx);
+        let (vars, next) = page_of(state, query, namespace, (acl, lock), filter.as_ref())?;
         meta.next_token = next;
-        let lock = LockView::of_reads(acl);
         Ok(reply(|e| {
             e.map(1 + QueryMeta::COUNT);
             if vars.len() <= JSON_ROWS_MAX && has_field(request.body, LIST_AS_JSON) {
@@ -116,16 +129,17 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 }
 
 /// Writes the metadata of variables as the HTTP API shows it.
-fn push_json_list(out: &mut JsonBuffer, vars: &[&Arc<Var>], view: LockView) {
+fn push_json_list(out: &mut JsonBuffer, vars: &[&Arc<Var>], view: LockView<'_>) {
     out.raw("[");
     for (nth, var) in vars.iter().enumerate() {
         if nth > 0 {
             out.raw(",");
         }
+        let lock = view.of(var);
         let row = VarJson {
             namespace: var.namespace.as_bytes(),
             path: var.path.as_bytes(),
-            lock: view.of(var).map(|(id, lock)| LockJson { id: id.as_bytes(), ttl: lock.ttl, delay: lock.delay }),
+            lock: lock.as_ref().map(|(id, lock)| LockJson { id: id.as_bytes(), ttl: lock.ttl, delay: lock.delay }),
             create_index: var.create_index,
             create_time: var.create_time,
             modify_index: var.modify_index,
@@ -168,7 +182,7 @@ fn page_of<'a>(
     state: &'a State,
     query: &'a QueryOptions,
     namespace: &'a str,
-    acl: &Acl,
+    (acl, lock): (&Acl, LockView<'_>),
     filter: Option<&Filter>,
 ) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {
     let token = parse_page_token(&query.next_token);
@@ -180,7 +194,6 @@ fn page_of<'a>(
     } else {
         page::in_order(query, state.vars_under(namespace, &query.prefix, from), beyond)
     };
-    let lock = LockView::of_reads(acl);
     let for_all = match namespace {
         ALL_NAMESPACES => None,
         _ => acl.allows_variables_under(namespace, &query.prefix, VarCapability::List),
@@ -211,7 +224,7 @@ pub(in crate::api) fn token_of(var: &Var) -> String {
 
 /// A variable as a filter sees it: its fields under their own names, and under the name of the struct that holds
 /// them in Go.
-fn filtered(var: &Var, lock: LockView) -> Vec<u8> {
+fn filtered(var: &Var, lock: LockView<'_>) -> Vec<u8> {
     let mut metadata = Encoder::new();
     push_metadata(&mut metadata, var, lock);
     let mut e = Encoder::new();
@@ -226,13 +239,13 @@ fn filtered(var: &Var, lock: LockView) -> Vec<u8> {
 const METADATA_FIELDS: usize = 7;
 
 /// Writes a variable's metadata, one map.
-pub(in crate::api) fn push_metadata(e: &mut Encoder, var: &Var, lock: LockView) {
+pub(in crate::api) fn push_metadata(e: &mut Encoder, var: &Var, lock: LockView<'_>) {
     e.map(METADATA_FIELDS);
     push_fields(e, var, lock);
 }
 
 /// Writes a variable, one map. `items` is one value.
-pub(in crate::api) fn push_var(e: &mut Encoder, var: &Var, lock: LockView, items: &[u8]) {
+pub(in crate::api) fn push_var(e: &mut Encoder, var: &Var, lock: LockView<'_>, items: &[u8]) {
     e.map(METADATA_FIELDS + 1);
     push_fields(e, var, lock);
     e.raw(b"\xa5Items");
@@ -240,14 +253,14 @@ pub(in crate::api) fn push_var(e: &mut Encoder, var: &Var, lock: LockView, items
 }
 
 /// Writes the metadata fields. Their names are pre-encoded for speed, since long lists repeat them.
-fn push_fields(e: &mut Encoder, var: &Var, lock: LockView) {
+fn push_fields(e: &mut Encoder, var: &Var, lock: LockView<'_>) {
     e.raw(b"\xa9Namespace");
     e.str(&var.namespace);
     e.raw(b"\xa4Path");
     e.str(&var.path);
     e.raw(b"\xa4Lock");
     match lock.of(var) {
-        Some((id, held)) => push_lock(e, id, held),
+        Some((id, held)) => push_lock(e, &id, held),
         None => e.nil(),
     }
     e.raw(b"\xabCreateIndex");

@@ -54,8 +54,6 @@ struct RequestedWrite {
     wait: Duration,
     /// Whether a lock-acquire leaves the items as they are.
     keep_items: bool,
-    /// Position of the write within the request.
-    nth: u64,
 }
 
 /// Variables.Apply.
@@ -70,9 +68,8 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         owner: args.owner,
         wait: if request.last_run { Duration::ZERO } else { wait },
         keep_items: args.keep_items,
-        nth: 0,
     };
-    let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
+    let (op, finish) = prepare(asked, &args.write.namespace, &access, state, ctx)?;
     ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
@@ -88,6 +85,7 @@ fn prepare(
     asked: RequestedWrite,
     namespace: &str,
     access: &Authorization,
+    state: &State,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
     let mut var = asked.var.ok_or("variable must not be nil")?;
@@ -105,7 +103,7 @@ fn prepare(
     let may_read = allows(VarCapability::Read);
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
     let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
-    fill_lock(kind, &mut var, || lock_id(ctx, asked.nth));
+    fill_lock(kind, &mut var, || lock_id(state, ctx))?;
 
     let given = var.items.as_ref().filter(|items| !items.is_empty());
     let items: Arc<[u8]> = given.map_or_else(Arc::default, Msg::to_shared);
@@ -161,21 +159,26 @@ fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> 
 
 /// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
 /// writes, a lock without an ID means no lock.
-fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> String) {
+fn fill_lock(
+    kind: VarOpKind,
+    var: &mut Variable,
+    new_id: impl FnOnce() -> Result<String, HandlerError>,
+) -> Result<(), HandlerError> {
     match kind {
         VarOpKind::LockAcquire => {
             let lock = var.lock.get_or_insert_with(VariableLock::default);
             if lock.id.is_empty() {
-                lock.id = new_id();
+                lock.id = new_id()?;
             }
         }
         VarOpKind::Set | VarOpKind::Cas => var.lock = var.lock.take().filter(|lock| !lock.id.is_empty()),
-        VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas => return,
+        VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas => return Ok(()),
     }
     if let Some(lock) = &mut var.lock {
         lock.ttl = or_default(lock.ttl);
         lock.lock_delay = or_default(lock.lock_delay);
     }
+    Ok(())
 }
 
 /// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
@@ -224,7 +227,7 @@ pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, stat
         _ => None,
     };
     let fence = written.map_or(0, |var| var.fence);
-    let (result, conflict) = conflict(outcome, finish, ctx);
+    let (result, conflict) = conflict(outcome, finish, state, ctx);
     Ok(reply(|e| {
         e.map(if fence > 0 { 8 } else { 7 });
         e.raw(b"\xa2Op");
@@ -246,7 +249,7 @@ pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, stat
                     None => given,
                     Some(kept) => kept.as_deref().unwrap_or(NIL),
                 };
-                push_var(e, var, output_lock(finish, var), items);
+                push_var(e, var, output_lock(finish, var, state, ctx), items);
             }
             None => e.nil(),
         }
@@ -268,14 +271,17 @@ fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], HandlerError> {
 }
 
 /// Returns the view of the lock in a write's reply: visible to its holder and to management tokens.
-fn output_lock(finish: &VarFinish, var: &Var) -> LockView {
-    let holds = var.lock.as_deref().is_some_and(|held| is_holder(finish, held));
-    if finish.management || holds { LockView::Whole } else { LockView::Hidden }
+fn output_lock<'a>(finish: &'a VarFinish, var: &Var, state: &'a State, ctx: &'a Ctx) -> LockView<'a> {
+    match var.lock.as_deref() {
+        Some(held) if is_holder(finish, held) => LockView::Own(&finish.lock_id),
+        _ if finish.management => LockView::Whole(state, ctx),
+        _ => LockView::Hidden,
+    }
 }
 
 /// Returns a write's result name and, if it was refused, the encoded conflicting variable.
-fn conflict(outcome: &VarOutcome, finish: &VarFinish, ctx: &Ctx) -> (&'static str, Option<Vec<u8>>) {
-    let lock = if finish.management { LockView::Whole } else { LockView::WithoutId };
+fn conflict(outcome: &VarOutcome, finish: &VarFinish, state: &State, ctx: &Ctx) -> (&'static str, Option<Vec<u8>>) {
+    let lock = if finish.management { LockView::Whole(state, ctx) } else { LockView::WithoutId };
     match outcome {
         VarOutcome::Conflict(None) => {
             let (namespace, path) = (Arc::clone(&finish.namespace), Arc::clone(&finish.path));
@@ -312,9 +318,8 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
             owner: String::new(),
             wait: Duration::ZERO,
             keep_items: false,
-            nth,
         };
-        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, ctx);
+        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, state, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);
@@ -334,13 +339,14 @@ fn prepare_of_txn(
     asked: RequestedWrite,
     namespace: &str,
     access: &Authorization,
+    state: &State,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
     match VarOpKind::from_word(&asked.op) {
         Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
             Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
         }
-        _ => prepare(asked, namespace, access, ctx),
+        _ => prepare(asked, namespace, access, state, ctx),
     }
 }
 
@@ -358,7 +364,12 @@ fn numbered(nth: u64, failure: HandlerError) -> HandlerError {
 }
 
 /// The reply of Holdfast.VariablesTxn.
-pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn finish_txn(
+    finishes: &[VarFinish],
+    resolved: &Resolved,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
     let outcomes = outcomes(resolved)?;
     if outcomes.len() != finishes.len() {
         return Err(NO_ANSWER.into());
@@ -376,7 +387,7 @@ pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ct
         e.str("Results");
         e.array(finishes.len());
         for (finish, outcome) in finishes.iter().zip(outcomes) {
-            let (result, conflict) = conflict(outcome, finish, ctx);
+            let (result, conflict) = conflict(outcome, finish, state, ctx);
             e.map(3);
             e.str("Result");
             e.str(result);
@@ -384,7 +395,7 @@ pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ct
             e.raw(conflict.as_deref().unwrap_or(NIL));
             e.str("Output");
             match outcome {
-                VarOutcome::Ok(Some(var)) => push_metadata(e, var, output_lock(finish, var)),
+                VarOutcome::Ok(Some(var)) => push_metadata(e, var, output_lock(finish, var, state, ctx)),
                 _ => e.nil(),
             }
         }

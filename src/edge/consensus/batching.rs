@@ -40,7 +40,7 @@ impl BatchSize {
 /// Estimates, without encoding it, the size of a command that a whole fleet may send at once. Other commands count as
 /// 0.
 fn bulk_bytes(command: &Command) -> usize {
-    match command {
+    match command.inner() {
         Command::NodeRegister { node } => node.0.len(),
         Command::NodeEmitEvents { events } => events.values().flatten().map(|event| event.message.len()).sum(),
         Command::ServicesUpdate(update) => update.put.iter().map(|spec| spec.tag_bytes()).sum(),

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use log::Level;
 
+use crate::api::auth::stored::for_log;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::api::replay;
 use crate::base::id::CallId;
@@ -22,7 +23,9 @@ use crate::server::tables::calls::{Step, Written};
 /// Proposes a call's write. The call waits until the proposal is resolved.
 pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command: Command, finish: Finish) {
     let Some(active) = cx.calls.active(id) else { return };
-    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &finish));
+    let state = cx.current_state.load();
+    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &finish, &state));
+    let command = for_log(command, &state, cx.ctx);
     cx.calls.enter(id, Step::Proposing(finish));
     cx.writes.propose(Proposal { id, session, command });
 }

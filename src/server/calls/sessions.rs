@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::api::outcome::{Finish, Reply, ReplyResult};
-use crate::api::replay::{self, kept};
+use crate::api::replay::{self, kept_in};
 use crate::base::id::CallId;
 use crate::state::State;
 use crate::state::session::SequenceStatus;
@@ -75,12 +75,12 @@ pub(in crate::server) fn applied_meanwhile(active: &ActiveCall, state: &State) -
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.
-pub(super) fn entry_stamp(stamp: &WriteStamp, finish: &Finish) -> SessionStamp {
+pub(super) fn entry_stamp(stamp: &WriteStamp, finish: &Finish, state: &State) -> SessionStamp {
     SessionStamp {
         session: stamp.id,
         sequence: stamp.sequence,
         acknowledged_below: stamp.acknowledged_below,
-        finish: kept(finish),
+        finish: kept_in(state, finish),
         forgets_refusal: matches!(finish, Finish::VarApply(of) if !of.wait.is_zero()),
     }
 }

@@ -367,6 +367,15 @@ impl Server {
         let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
         let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.name == "Node.Register");
         for effect in effects {
+            let effect = match effect {
+                Effect::ProveNode(node) if node.lacks_secret() => {
+                    let caller = self.conns.caller_of(conn);
+                    let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());
+                    let body = self.calls.active(id).map_or(&[][..], |active| &active.query.body);
+                    Effect::ProveNode(crate::server::forwarding::with_shown_secret(node, known, body))
+                }
+                effect => effect,
+            };
             self.on_effect(now, conn, (passed_on, registers), effect);
         }
     }

@@ -40,6 +40,9 @@ impl Server {
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
             has_acl: self.settings.acl_enabled,
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
+            may_convert: self.leader.known.is_self
+                && !state.stores_digests()
+                && self.peers.check_all_support(&state, CommandTag::WithSecrets as u64).is_ok(),
         };
         self.tasks.handle_input(&moment, input);
         let mut refused = Vec::new();
@@ -66,10 +69,10 @@ impl Server {
         }
     }
 
-    /// Proposes a task's write, or returns it with the reason if there is no disk space for it. Only re-encryption and
-    /// the expiry of nodes are refused here; both retry after a delay.
+    /// Proposes a task's write, or returns it with the reason if there is no disk space for it. Only re-encryption, the
+    /// conversion of secrets and the expiry of nodes are refused here; all are retried later.
     fn propose_for_task(&mut self, command: Command, purpose: WritePurpose) -> Option<(WritePurpose, String)> {
-        if matches!(purpose, WritePurpose::Reseal | WritePurpose::NodeDown(_))
+        if matches!(purpose, WritePurpose::Reseal | WritePurpose::Conversion | WritePurpose::NodeDown(_))
             && let Some(text) = self.space.refusal_from(space::refused_from(&command))
         {
             return Some((purpose, text));

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::api::auth::node::is_of_nodes;
+use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
 use crate::api::{Caller, ProvenNode};
 use crate::base::ascii::push_decimal;
@@ -15,6 +15,7 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
+use crate::state::secret::is_digest;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::caller::attach_note;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
@@ -73,7 +74,8 @@ fn push_address(e: &mut Encoder, address: SocketAddr) {
 ///
 /// Returns `None` for a call to any region but the node's own, so that its secret is not disclosed there.
 pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, state: &State) -> Option<&'q ProvenNode> {
-    let proven = query.caller.proven_node.as_ref().filter(|_| is_of_nodes(query.method.name));
+    let proven =
+        query.caller.proven_node.as_ref().filter(|node| !node.lacks_secret() && is_of_nodes(query.method.name));
     proven.filter(|node| match &node.abroad {
         Some(abroad) => **abroad == *region,
         None => own_region == region && state.node(&node.id).is_none_or(|now| node.is(now)),
@@ -95,6 +97,18 @@ pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q s
     (names_it && !shows).then_some(&*node.secret_id)
 }
 
+/// Returns a node that a reply has proven with its secret in place of the digest, if the connection or the request has
+/// shown that secret. The node's later calls need it when they are forwarded.
+pub(in crate::server) fn with_shown_secret(node: ProvenNode, known: Option<&ProvenNode>, body: &[u8]) -> ProvenNode {
+    let known = known.filter(|known| known.id == node.id).map(|known| &*known.secret_id);
+    let paths: [&[&str]; 3] = [&["SecretID"], &["AuthToken"], &["Node", "SecretID"]];
+    let mut shown = known.into_iter().chain(paths.into_iter().filter_map(|path| text_at(body, path)));
+    match shown.find(|secret| same_secret(secret, &node.secret_id)) {
+        Some(secret) => ProvenNode { secret_id: secret.into(), ..node },
+        None => node,
+    }
+}
+
 /// Returns the effects that can be applied to a call's connection before the reply arrives.
 ///
 /// A node's blocking query waits long at the leader, but its secret shows at once whose connection it is.
@@ -104,8 +118,8 @@ pub(super) fn early_effects(active: &ActiveCall, own_region: &str, state: &State
         return Vec::new();
     }
     let Some(node) = text_at(&query.body, &["NodeID"]).and_then(|id| state.node(id)) else { return Vec::new() };
-    let shown = |name: &str| text_at(&query.body, &[name]).is_some_and(|secret| secret == &*node.secret_id);
-    if node.secret_id.is_empty() || !(shown("SecretID") || shown("AuthToken")) {
+    let shown = |name: &str| text_at(&query.body, &[name]).is_some_and(|secret| same_secret(secret, &node.secret_id));
+    if !(shown("SecretID") || shown("AuthToken")) {
         return Vec::new();
     }
     vec![Effect::ProveNode(ProvenNode::of(node)), Effect::BindNode(node.id.clone())]
@@ -119,7 +133,8 @@ pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -
     }
     let (body, region) = (&active.query.body, &active.fields.region);
     let abroad = (*region != own_region).then(|| Arc::from(region.as_str()));
-    let text = |path: &[&str]| text_at(body, path).map(Arc::<str>::from);
+    // Only a digest from the state may stand in a `ProvenNode`.
+    let text = |path: &[&str]| text_at(body, path).filter(|text| !is_digest(text)).map(Arc::<str>::from);
     let (id, proven) = match active.query.method.name {
         // A registration is accepted only with the node's own secret.
         "Node.Register" => {

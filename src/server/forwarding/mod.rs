@@ -34,6 +34,7 @@ use self::streams::PendingStreams;
 use super::context::ServerContext;
 use super::io::Settings;
 
+pub(super) use self::callers::with_shown_secret;
 pub(super) use self::calls::is_repeatable;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;

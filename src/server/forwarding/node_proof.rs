@@ -15,6 +15,7 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
+use crate::state::secret::is_digest;
 
 use super::callers::effects_of;
 
@@ -52,6 +53,7 @@ fn proven_by(effects: &[Effect]) -> Option<&ProvenNode> {
 /// Returns `None` if the connection has already shown the node's secret.
 pub(super) fn by_heartbeat(query: &Query, id: &Arc<str>) -> Option<ProvenNode> {
     let has_secret = query.caller.proven_node.as_ref().is_some_and(|node| node.id == *id && is_uuid(&node.secret_id));
-    let token = text_at(&query.body, &["AuthToken"]).filter(|token| !has_secret && !token.is_empty())?;
+    let token =
+        text_at(&query.body, &["AuthToken"]).filter(|token| !has_secret && !token.is_empty() && !is_digest(token))?;
     Some(ProvenNode { id: Arc::clone(id), secret_id: token.into(), abroad: None })
 }

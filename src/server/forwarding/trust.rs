@@ -70,8 +70,10 @@ pub(in crate::server) fn effective_caller(cx: &ServerContext<'_>, own: Arc<Calle
     let Some(note) = CallerNote::find(body) else { return own };
     // A forwarder's connection is shared, so a node that has proven itself on it says nothing about this caller.
     let secret = Some(&note.info.node_secret_id).filter(|secret| !secret.is_empty());
-    let proven_node =
-        secret.and_then(|secret| cx.current_state.load().node_by_secret(secret).map(|node| ProvenNode::of(node)));
+    let proven_node = secret.and_then(|secret| {
+        let id = Arc::clone(&cx.current_state.load().node_by_secret(secret)?.id);
+        Some(ProvenNode { id, secret_id: secret.as_str().into(), abroad: None })
+    });
     let certificates = Some(note.certificate_ids()).filter(|ids| !ids.is_empty()).map(Arc::from);
     let is_server = is_cluster_server(&own, cx.ctx);
     let peer = note.info.peer.parse().ok().filter(|_| is_server || is_trusted_relay(cx, &own));

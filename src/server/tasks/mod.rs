@@ -5,6 +5,7 @@
 //! with the write's purpose. No task knows the server, calls or connections.
 
 pub(crate) mod backups;
+mod conversion;
 pub(crate) mod expiry;
 pub(crate) mod heartbeat;
 mod heartbeat_expiry;
@@ -29,6 +30,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
 use self::backups::{BackupReport, Backups};
+use self::conversion::SecretConversion;
 use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
@@ -51,6 +53,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) has_acl: bool,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
+    /// Whether the state still has secrets in place of digests, and every member supports their conversion.
+    pub(super) may_convert: bool,
 }
 
 impl TaskContext<'_> {
@@ -122,6 +126,8 @@ pub(super) enum WritePurpose {
     SessionClosed,
     /// Stores variables re-encrypted under the newest key.
     Reseal,
+    /// Converts the stored secrets to digests.
+    Conversion,
 }
 
 /// All leader tasks, and their pending actions.
@@ -132,6 +138,7 @@ pub(super) struct LeaderTasks {
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     pub(super) resealing: Reencryption,
+    conversion: SecretConversion,
     pub(super) backups: Backups,
     actions: TaskActions,
 }
@@ -145,6 +152,7 @@ impl LeaderTasks {
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
             resealing: Reencryption::default(),
+            conversion: SecretConversion::default(),
             backups,
             actions: TaskActions::new(),
         }
@@ -163,6 +171,7 @@ impl LeaderTasks {
                 self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
+                self.conversion.check(at, actions);
                 self.resealing.check(at, actions);
             }
             Input::Due { silent_server } => {
@@ -190,6 +199,7 @@ impl LeaderTasks {
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reseal => self.resealing.on_settled(at.now, resolution, actions),
+                WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
                 self.heartbeat_expiry.heartbeats.stood_still(at.now, time);

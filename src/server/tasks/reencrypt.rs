@@ -3,6 +3,7 @@
 //! The remaining work is derived from the state ([`State::keys_to_reencrypt`]), so any leader continues it.
 
 mod kv;
+mod secrets;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +17,10 @@ use crate::base::id::Index;
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::State;
+use crate::state::secret::copies::UNENCRYPTED;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::ReencryptedKey;
+use crate::wire::entry::secret::SecretCopy;
 use crate::wire::entry::var::ReencryptedVar;
 
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
@@ -67,6 +70,8 @@ pub struct ReencryptedBatch {
     pub items: Vec<ReencryptedVar>,
     /// The re-encrypted values of Consul's keys, for [`Command::KvReseal`]. Empty if there are `items`.
     pub keys: Vec<ReencryptedKey>,
+    /// The re-encrypted copies of secrets, for [`Command::SecretsReseal`]. If there are any, the batch has nothing else.
+    pub secrets: Vec<SecretCopy>,
     /// Number of variables that could not be decrypted.
     pub damaged: usize,
     /// The error for one of those variables.
@@ -76,7 +81,7 @@ pub struct ReencryptedBatch {
 impl ReencryptedBatch {
     /// Returns whether the job found no work.
     pub(super) fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.keys.is_empty() && self.damaged == 0
+        self.items.is_empty() && self.keys.is_empty() && self.secrets.is_empty() && self.damaged == 0
     }
 }
 
@@ -88,12 +93,16 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Reencr
     let Some(sealer) = ctx.sealer.as_ref().filter(|sealer| Some(&**sealer.active_id()) == newest) else { return batch };
     let mut key_ids = Vec::new();
     for (key_id, rows) in state.keys_to_reencrypt() {
-        if sealer.has(key_id) {
+        if key_id == UNENCRYPTED || sealer.has(key_id) {
             key_ids.push(key_id);
         } else {
             batch.damaged += rows as usize;
             batch.why = DecryptError::NoKey(key_id.to_owned()).to_string();
         }
+    }
+    secrets::reseal(most, &key_ids, state, sealer, &mut batch);
+    if !batch.secrets.is_empty() {
+        return batch;
     }
     let mut bytes = 0;
     for (nth, var) in (0u64..).zip(state.vars_under_keys(&key_ids, most)) {
@@ -203,17 +212,16 @@ impl Reencryption {
         }
         let before = self.damaged;
         self.damaged = before.max(batch.damaged).min(DAMAGED_MAX);
-        if !batch.items.is_empty() {
+        let ReencryptedBatch { items, keys, secrets, damaged, why } = batch;
+        let commands = [
+            (!secrets.is_empty()).then_some(Command::SecretsReseal { copies: secrets }),
+            (!items.is_empty()).then_some(Command::VarReseal { items }),
+            (!keys.is_empty()).then_some(Command::KvReseal { items: keys }),
+        ];
+        if let Some(command) = commands.into_iter().flatten().next() {
             self.step = Step::Proposing;
-            return actions
-                .push_back(TaskAction::Propose(Command::VarReseal { items: batch.items }, WritePurpose::Reseal));
+            return actions.push_back(TaskAction::Propose(command, WritePurpose::Reseal));
         }
-        if !batch.keys.is_empty() {
-            self.step = Step::Proposing;
-            return actions
-                .push_back(TaskAction::Propose(Command::KvReseal { items: batch.keys }, WritePurpose::Reseal));
-        }
-        let ReencryptedBatch { damaged, why, .. } = batch;
         if damaged > before && damaged < DAMAGED_MAX {
             // Every variable in this batch is damaged, but others may follow them.
             self.step = Step::Waiting(now);

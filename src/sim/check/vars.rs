@@ -214,7 +214,7 @@ fn is_of(op: &VarOp, asked: &VarWrite) -> bool {
         && sealed_nonce(&op.path, op.sealed.as_ref()) == Some(asked.nonce)
         && op.check_index == asked.check
         && op.fence == asked.fence
-        && op.lock_id == asked.lock_id
+        && crate::state::secret::is_secret(&asked.lock_id, &op.lock_id)
         && (!is_lock || (op.ttl, op.lock_delay) == (nanos(asked.ttl), nanos(asked.delay)))
 }
 

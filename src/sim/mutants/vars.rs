@@ -48,7 +48,11 @@ impl VarMutants {
         super::services::proposals(ground, proposals);
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
-            match &mut proposal.command {
+            let command = match &mut proposal.command {
+                Command::WithSecrets(with) => &mut *with.command,
+                command => command,
+            };
+            match command {
                 Command::VarApply(body) => {
                     if body.ops.len() > 1 && ground.fault(Mutant::HalfTransaction, 50) {
                         self.halved.insert(proposal.id, body.ops.len());

@@ -24,7 +24,7 @@ use self::rules::Rules;
 /// A stored token, with its expiration time parsed.
 #[derive(Clone, Default, PartialEq)]
 pub struct Token {
-    /// The token as written, including its secret, with indexes and hash set.
+    /// The token as written, including its secret or the digest of that, with indexes and hash set.
     pub body: AclToken,
     /// Expiration time in nanoseconds since the Unix epoch; `None` if the token never expires.
     pub expires_unix_nanos: Option<i64>,

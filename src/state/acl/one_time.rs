@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::secret::{SecretIndex, same_secret};
+use crate::state::secret::conversion::Conversion;
+use crate::state::secret::copies::Holder;
+use crate::state::secret::{Presented, SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::OneTimeToken;
@@ -47,6 +49,14 @@ impl OneTimeTokens {
         }
     }
 
+    pub(super) fn convert_secrets(&mut self, conversion: &mut Conversion) {
+        self.table.rewrite(|accessor, token| {
+            let one_time_secret_id = conversion.digest(&token.one_time_secret_id, Some(Holder::OneTime(accessor)))?;
+            Some(OneTimeToken { one_time_secret_id, ..token.clone() })
+        });
+    }
+
+    /// Returns the token whose row has this secret or digest.
     fn by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
         let candidates = self.secrets.candidates(secret_id).iter().filter_map(|id| self.table.row(id));
         candidates.into_iter().find(|token| same_secret(&token.one_time_secret_id, secret_id))
@@ -93,7 +103,9 @@ impl State {
     /// Returns the one-time token with this secret, even if it has expired. Looks it up by hash and compares in
     /// constant time.
     pub fn one_time_token_by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
-        self.acl.one_time.by_secret(secret_id)
+        let presented = Presented::new(secret_id);
+        let candidates = self.acl.one_time.secrets.candidates_for(&presented).iter();
+        candidates.filter_map(|id| self.one_time_token(id)).find(|token| presented.is(&token.one_time_secret_id))
     }
 
     /// Returns the index of the last change to the one-time tokens, or 0 if there was none.

@@ -12,7 +12,9 @@ use crate::base::id::Index;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
 use crate::state::events::{self, Event};
-use crate::state::secret::{SecretIndex, same_secret};
+use crate::state::secret::conversion::Conversion;
+use crate::state::secret::copies::Holder;
+use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
@@ -43,6 +45,15 @@ impl AclTables {
             self.expirations.insert((at, Arc::clone(&accessor)));
         }
         self.tokens.put(index, accessor, token);
+    }
+
+    /// Replaces the secrets of tokens and one-time tokens with digests.
+    pub(in crate::state) fn convert_secrets(&mut self, conversion: &mut Conversion) {
+        self.tokens.rewrite(|accessor, token| {
+            let secret_id = conversion.digest(&token.body.secret_id, Some(Holder::Token(accessor)))?;
+            Some(Token { body: AclToken { secret_id, ..token.body.clone() }, ..*token })
+        });
+        self.one_time.convert_secrets(conversion);
     }
 
     /// Removes a token from the secondary indexes.
@@ -229,8 +240,9 @@ impl State {
 
     /// Returns the token with this secret, even if it has expired. Looks it up by hash and compares in constant time.
     pub fn token_by_secret(&self, secret_id: &str) -> Option<&Arc<Token>> {
-        let candidates = self.acl.secrets.candidates(secret_id).iter();
-        candidates.filter_map(|id| self.token(id)).find(|token| same_secret(&token.body.secret_id, secret_id))
+        let presented = Presented::new(secret_id);
+        let candidates = self.acl.secrets.candidates_for(&presented).iter();
+        candidates.filter_map(|id| self.token(id)).find(|token| presented.is(&token.body.secret_id))
     }
 
     /// Returns the tokens in accessor order, starting at the first accessor at or after `from`.

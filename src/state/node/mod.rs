@@ -49,7 +49,7 @@ impl NodeStatus {
 pub struct Node {
     /// The node's ID.
     pub id: Arc<str>,
-    /// Secret that authenticates the node. Never leaves the server.
+    /// Secret that authenticates the node or, once the state is converted, its digest. Never leaves the server.
     pub secret_id: Arc<str>,
     /// The node's name.
     pub name: Arc<str>,

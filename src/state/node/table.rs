@@ -15,7 +15,8 @@ use crate::state::events::{self, Event};
 use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::restore::Restoring;
-use crate::state::secret::{SecretIndex, same_secret};
+use crate::state::secret::conversion::Conversion;
+use crate::state::secret::{Presented, SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::tombstones::Tombstones;
 use crate::state::watch::WatchKey;
@@ -84,8 +85,16 @@ impl Nodes {
     }
 
     pub(in crate::state) fn by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
-        let candidates = self.secrets.candidates(secret_id).iter();
-        candidates.filter_map(|id| self.table.row(id)).find(|node| same_secret(&node.secret_id, secret_id))
+        let presented = Presented::new(secret_id);
+        let candidates = self.secrets.candidates_for(&presented).iter();
+        candidates.filter_map(|id| self.table.row(id)).find(|node| presented.is(&node.secret_id))
+    }
+
+    /// Replaces the nodes' secrets with digests. The API never returns them, so there are no copies.
+    pub(in crate::state) fn convert_secrets(&mut self, conversion: &mut Conversion) {
+        self.table.rewrite(|_, node| {
+            Some(Node { secret_id: conversion.digest(&node.secret_id, None)?.into(), ..node.clone() })
+        });
     }
 
     /// Inserts a node read from a snapshot.

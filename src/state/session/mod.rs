@@ -15,7 +15,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
-use crate::state::secret::same_secret_bytes;
+use crate::state::secret::conversion::Conversion;
+use crate::state::secret::{is_key, is_key_digest, key_digest, was_key_stored};
 use crate::state::session::results::StoredResult;
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, ApplyResult, State};
@@ -104,7 +105,12 @@ impl Session {
 
     /// Returns whether `key` is the session's key, comparing in constant time.
     pub fn has_key(&self, key: &[u8]) -> bool {
-        same_secret_bytes(key, &self.open.key.0)
+        is_key(key, &self.open.key.0)
+    }
+
+    /// Returns whether the session's key was stored before the conversion to digests, and so may be in a backup.
+    pub(crate) fn was_key_stored(&self) -> bool {
+        was_key_stored(&self.open.key.0)
     }
 
     /// Returns the number of stored results and their size in bytes.
@@ -300,6 +306,23 @@ impl Sessions {
         for session in std::mem::take(self).by_id.values().filter(|_| restore.is_ahead) {
             self.put(Arc::new(Session { active: restore.at.time_unix_nanos, ..Session::clone(session) }));
         }
+    }
+
+    /// Replaces the sessions' keys, and the lock IDs in their results, with digests.
+    pub(super) fn convert_secrets(&mut self, conversion: &mut Conversion) {
+        let index = self.index;
+        for session in std::mem::take(self).by_id.values() {
+            let mut open = SessionOpen::clone(&session.open);
+            if !is_key_digest(&open.key.0) {
+                open.key.0 = key_digest(&open.key.0, true);
+            }
+            let answers = session.answers.iter().map(|(sequence, bytes)| {
+                (*sequence, StoredResult::converted(bytes, conversion).map_or_else(|| Arc::clone(bytes), Arc::from))
+            });
+            let (times, answers) = ((session.opened, session.active), answers.collect());
+            self.put(Arc::new(Session::restored(session.id, open.into(), times, session.acknowledged_below, answers)));
+        }
+        self.index = index;
     }
 
     pub(super) fn set_index(&mut self, index: Index) {

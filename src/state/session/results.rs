@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::ApplyResult;
+use crate::state::secret::conversion::Conversion;
 use crate::state::section::fields;
 use crate::state::var::rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::state::var::{Var, VarOutcome};
-use crate::wire::entry::Command;
 use crate::wire::entry::var::EncryptedItems;
+use crate::wire::entry::{Command, CommandTag};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 /// Maximum size of encrypted items that are stored with a result.
@@ -51,13 +52,30 @@ mod var_kind {
 impl StoredResult {
     /// Encodes a result for storage.
     pub(in crate::state) fn encode(index: Index, command: &Command, result: &ApplyResult, finish: &[u8]) -> Vec<u8> {
-        let mut e = Encoder { out: Vec::with_capacity(64 + finish.len()) };
-        e.array(4);
-        e.u64(index.0);
-        e.u64(command.tag());
-        encode_result(&mut e, command, result);
-        e.bytes(finish);
-        e.out
+        let keeps_items = |nth: usize| match command {
+            Command::VarApply(apply) => apply.ops.get(nth).is_some_and(|op| op.keep_items),
+            _ => false,
+        };
+        encode((index, command.tag()), result, finish, &keeps_items)
+    }
+
+    /// Returns an encoded result without its lock IDs, or `None` if it has none.
+    pub(super) fn converted(bytes: &[u8], conversion: &mut Conversion) -> Option<Vec<u8>> {
+        let mut stored = StoredResult::decode(bytes).ok()?;
+        if stored.tag == CommandTag::LockRenew as u64 {
+            // The continuation repeats the lock's ID, and can be rebuilt from the request.
+            stored.finish = Arc::default();
+        } else {
+            let ApplyResult::Vars(outcomes) = &mut stored.result else { return None };
+            for outcome in outcomes {
+                if let VarOutcome::Ok(Some(var)) | VarOutcome::Conflict(Some(var)) = outcome
+                    && let Some(lock) = var.lock.as_ref().and_then(|lock| lock.converted(conversion, None))
+                {
+                    Arc::make_mut(var).lock = Some(lock);
+                }
+            }
+        }
+        Some(encode((stored.index, stored.tag), &stored.result, &stored.finish, &|_| true))
     }
 
     /// Decodes the output of [`StoredResult::encode`].
@@ -77,7 +95,20 @@ impl StoredResult {
     }
 }
 
-fn encode_result(e: &mut Encoder, command: &Command, result: &ApplyResult) {
+/// Whether the items of the variable that the write at a position has left are stored with the result.
+type KeepsItems<'a> = &'a dyn Fn(usize) -> bool;
+
+fn encode((index, tag): (Index, u64), result: &ApplyResult, finish: &[u8], keeps_items: KeepsItems<'_>) -> Vec<u8> {
+    let mut e = Encoder { out: Vec::with_capacity(64 + finish.len()) };
+    e.array(4);
+    e.u64(index.0);
+    e.u64(tag);
+    encode_result(&mut e, keeps_items, result);
+    e.bytes(finish);
+    e.out
+}
+
+fn encode_result(e: &mut Encoder, keeps_items: KeepsItems<'_>, result: &ApplyResult) {
     let mut kind = |kind| {
         e.array(2);
         e.u64(kind);
@@ -92,26 +123,22 @@ fn encode_result(e: &mut Encoder, command: &Command, result: &ApplyResult) {
         }
         ApplyResult::Vars(outcomes) => {
             kind(kind::VARS);
-            return encode_outcomes(e, command, outcomes);
+            return encode_outcomes(e, keeps_items, outcomes);
         }
         ApplyResult::KvTxn(outcome) => {
             kind(kind::KV_TXN);
             return outcome.encode(e);
         }
         // Only the first result of a write is stored, and that is never `Repeated`.
-        ApplyResult::Repeated(answered) => return encode_result(e, command, &answered.result),
+        ApplyResult::Repeated(answered) => return encode_result(e, keeps_items, &answered.result),
     }
     e.nil();
 }
 
-fn encode_outcomes(e: &mut Encoder, command: &Command, outcomes: &[VarOutcome]) {
+fn encode_outcomes(e: &mut Encoder, keeps_items: KeepsItems<'_>, outcomes: &[VarOutcome]) {
     e.array(outcomes.len());
     for (nth, outcome) in outcomes.iter().enumerate() {
-        let keeps_items = match command {
-            Command::VarApply(apply) => apply.ops.get(nth).is_some_and(|op| op.keep_items),
-            _ => false,
-        };
-        encode_outcome(e, outcome, keeps_items);
+        encode_outcome(e, outcome, keeps_items(nth));
     }
 }
 

@@ -15,7 +15,7 @@ use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
 use crate::state::{
-    State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, servers, service, session, var,
+    State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, secret, servers, service, session, var,
 };
 
 /// Maximum number of sections that a snapshot's header may list.
@@ -54,6 +54,7 @@ sections! {
     retired_keys::SECTION => retired_keys,
     kv::rows::SECTION => kv,
     service::rows::SECTION => services,
+    secret::copies::SECTION => secret_copies,
 }
 
 // Checks the list at compile time.

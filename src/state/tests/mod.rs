@@ -172,6 +172,7 @@ impl World {
         let entry = Entry { time_unix_nanos, session: None, command };
         let applied = self.state.apply(Index(self.state.index().0 + 1), Term(1), &entry);
         self.state.nodes.check_invariants();
+        self.state.check_secret_copies();
         self.state.vars.check_invariants();
         self.state.check_service_invariants();
         applied

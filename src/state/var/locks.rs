@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use crate::state::secret::conversion::Conversion;
+use crate::state::secret::copies::Holder;
 use crate::state::secret::same_secret;
 use crate::state::table::EntryPosition;
 use crate::state::var::table::{Vars, key_of};
@@ -89,6 +91,15 @@ impl VarLock {
     /// Returns the log time at which the lock is due for release, in nanoseconds.
     pub(in crate::state) fn due(&self) -> i64 {
         self.deadline.saturating_add(self.delay.max(0))
+    }
+
+    /// Returns this lock with the digest of its ID, or `None` if it has that already.
+    pub(in crate::state) fn converted(
+        &self,
+        conversion: &mut Conversion,
+        holder: Option<Holder<'_>>,
+    ) -> Option<Arc<VarLock>> {
+        Some(Arc::new(VarLock { id: conversion.digest(&self.id, holder)?.into(), ..self.clone() }))
     }
 }
 
@@ -197,6 +208,17 @@ impl Vars {
             self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
         }
         Applied::default()
+    }
+
+    /// Replaces the IDs of the held locks with digests.
+    pub(in crate::state) fn convert_secrets(&mut self, conversion: &mut Conversion) {
+        for key in self.locks.keys().cloned().collect::<Vec<_>>() {
+            let Some(var) = self.table.row(&key) else { continue };
+            let holder = Holder::Lock(&var.namespace, &var.path);
+            if let Some(lock) = var.lock.as_ref().and_then(|lock| lock.converted(conversion, Some(holder))) {
+                self.replace_lock(&key, Some(lock));
+            }
+        }
     }
 
     /// Replaces a variable's lock without recording a change to the variable.

@@ -73,7 +73,7 @@ impl Var {
 /// A lock that is held.
 #[derive(Clone, Default, PartialEq)]
 pub struct VarLock {
-    /// The lock's ID, a bearer secret.
+    /// The lock's ID, a bearer secret, or its digest once the state is converted.
     pub id: Arc<str>,
     /// Nanoseconds for which the lock lasts without renewal.
     pub ttl: i64,

@@ -26,6 +26,7 @@ use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use holdfast::wire::entry::secret::{SecretCopy, WithSecrets};
 use holdfast::wire::entry::server::ServerRecord;
 use holdfast::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
@@ -131,6 +132,7 @@ pub fn entries() -> Vec<Entry> {
     retired_keys(&mut log);
     consul(&mut log);
     services(&mut log);
+    secrets(&mut log);
     log.entries
 }
 
@@ -487,6 +489,41 @@ fn services(log: &mut Log) {
     });
     log.push(Command::NodeDrainComplete { node_id: "kept".into() });
     log.push(Command::NamespaceDelete { names: names(&["shop"]) });
+}
+
+/// Converts every kind of secret, then writes secrets as they are and as digests, and restores an unconverted snapshot.
+fn secrets(log: &mut Log) {
+    let digest_of = |secret: &str| format!("\u{1}{}", hex(digest(&SHA256, secret.as_bytes()).as_ref()));
+    let copy = |holder: &str, secret: &str, key_id: &str| {
+        let mut copy = SecretCopy::default();
+        (copy.holder, copy.digest, copy.sealed) = (holder.into(), digest_of(secret).into(), sealed(key_id));
+        copy
+    };
+    let renew = |id: &str| {
+        Command::LockRenew(LockName { namespace: "default".into(), path: "converted".into(), lock_id: id.into() })
+    };
+    fill_every_table(log, "before");
+    let id = log.push(open_session(600, ""));
+    let first = || Command::VarApply(VarApply { ops: vec![acquire("converted", "first")] });
+    log.push_in(stamp(id, 1, 1), first());
+    log.push_in(stamp(id, 2, 1).map(|stamp| SessionStamp { finish: [1, 2].into(), ..stamp }), renew("first"));
+    let unconverted = snapshot_bytes(&log.state);
+    log.push(Command::SecretsConvert);
+    log.push_in(stamp(id, 1, 1), first());
+    log.push(renew("first"));
+    log.push(renew(&digest_of("first")));
+    fill_every_table(log, "after");
+    let mut with = WithSecrets::default();
+    *with.command = Command::VarApply(VarApply { ops: vec![acquire("new", &digest_of("second"))] });
+    with.copies = vec![copy("ldefault\0new", "second", "key-a"), copy("ldefault\0free", "second", "key-a")];
+    log.push(Command::WithSecrets(with));
+    let copies = vec![copy("ldefault\0converted", "first", "key-z"), copy("ldefault\0new", "another", "key-z")];
+    log.push(Command::SecretsReseal { copies });
+    log.push(Command::RestoreBegin(RestoreBegin { id: 60, total_bytes: unconverted.len() as u64 }));
+    let sha256 = Bytes(digest(&SHA256, &unconverted).as_ref().into());
+    log.push(Command::RestoreChunk(RestoreChunk { id: 60, offset: 0, bytes: Bytes(unconverted) }));
+    log.push(Command::RestoreFinish { end: RestoreEnd { id: 60, sha256 }, min_index: 0 });
+    log.push(Command::LockBreak { namespace: "default".into(), path: "new".into() });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

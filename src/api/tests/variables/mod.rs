@@ -301,9 +301,10 @@ fn what_is_written_by_hand_is_what_clients_read() {
         modify_time: NOW + 1,
         ..Var::default()
     };
-    for view in [LockView::Whole, LockView::WithoutId, LockView::Hidden, LockView::Whole] {
+    let empty = world();
+    for view in [LockView::Whole(&empty.state, &empty.ctx), LockView::WithoutId, LockView::Hidden, LockView::Own(ID)] {
         let shown = match view {
-            LockView::Whole => lock(ID),
+            LockView::Whole(..) | LockView::Own(_) => lock(ID),
             LockView::WithoutId => lock(""),
             LockView::Hidden => None,
         };
@@ -332,7 +333,7 @@ fn what_is_written_by_hand_is_what_clients_read() {
         push_metadata(&mut e, &var, view);
         push_var(&mut f, &var, view, &items(&[("k", "v"), ("l", "")]).to_bytes());
         assert_eq!((e.out, f.out), (metadata.to_bytes(), whole.to_bytes()));
-        if view == LockView::Hidden {
+        if matches!(view, LockView::Hidden) {
             var.lock = None;
         }
     }

@@ -41,7 +41,9 @@ impl Forwarding {
                         server_id: settings.server_id.clone(),
                         accessor_id: String::new(),
                     };
-                    (Command::SessionOpen(open), OwnProposal::OwnSession(key))
+                    let command =
+                        api::auth::stored::for_log(Command::SessionOpen(open), &cx.current_state.load(), cx.ctx);
+                    (command, OwnProposal::OwnSession(key))
                 }
                 SessionAction::Close(id, _) => (Command::SessionClose { id }, OwnProposal::Other),
                 SessionAction::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, OwnProposal::Other),

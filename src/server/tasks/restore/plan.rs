@@ -100,8 +100,8 @@ impl Plan {
         let (leader, missing) = (&self.leader, missing.join(", "));
         if !missing.is_empty() && !force {
             return Err(format!(
-                "the leader, {leader}, lacks keys that encrypt the snapshot's variables: {missing}. Copy the file \
-                 ID.pk8 of each into the directory keyring of its data directory (a removed key is ID.pk8.deleted)"
+                "the leader, {leader}, lacks keys that encrypt the snapshot's variables or secrets: {missing}. Copy \
+                 the file ID.pk8 of each into the directory keyring of its data directory (a removed key is ID.pk8.deleted)"
             ));
         }
         let warning = || {

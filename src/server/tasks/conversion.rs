@@ -1,0 +1,31 @@
+//! The leader task that converts the stored secrets to digests, as soon as every member supports that.
+
+use log::Level;
+
+use crate::consensus::Resolution;
+use crate::wire::entry::Command;
+
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
+
+/// The progress of the conversion.
+#[derive(Debug, Default)]
+pub(super) struct SecretConversion {
+    is_in_flight: bool,
+}
+
+impl SecretConversion {
+    /// Proposes the conversion if it is due. A proposal that fails is repeated after the next entry.
+    pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        if at.may_convert && at.leads() && !std::mem::replace(&mut self.is_in_flight, true) {
+            actions.push_back(TaskAction::Propose(Command::SecretsConvert, WritePurpose::Conversion));
+        }
+    }
+
+    pub(super) fn on_settled(&mut self, resolution: &Resolution, actions: &mut TaskActions) {
+        self.is_in_flight = false;
+        if matches!(resolution, Resolution::Applied { .. }) {
+            let text = "secrets are stored as digests from now on: earlier versions cannot join this cluster";
+            actions.push_back(TaskAction::Log(Level::Info, text.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Re-encrypts the copies of secrets. They come before the variables, because some may not be encrypted at all.
+
+use crate::api::var::encryption::VariableCipher;
+use crate::state::State;
+use crate::wire::entry::secret::SecretCopy;
+
+use super::{BATCH_BYTES, BATCH_VARS, ReencryptedBatch};
+
+/// Adds to a batch as many of the next `most` copies under these keyring keys as fit into one entry.
+pub(super) fn reseal(
+    most: usize,
+    key_ids: &[&str],
+    state: &State,
+    sealer: &VariableCipher,
+    batch: &mut ReencryptedBatch,
+) {
+    let mut bytes = 0;
+    for copy in state.secret_copies_under(key_ids).take(most) {
+        if batch.secrets.len() == BATCH_VARS || bytes > BATCH_BYTES {
+            break;
+        }
+        match sealer.open_secret(copy).and_then(|secret| sealer.seal_secret(&copy.digest, &secret)) {
+            Ok(sealed) => {
+                bytes += copy.holder.len() + sealed.bytes.0.len();
+                batch.secrets.push(SecretCopy { sealed, ..copy.clone() });
+            }
+            Err(error) => {
+                batch.damaged += 1;
+                batch.why = format!("secret of {:?}: {error}", copy.holder);
+            }
+        }
+    }
+}

@@ -87,6 +87,12 @@ pub const KEYS: &[Key] = &[
         "the systemd credential cluster.secret, if there is one",
         "The file with the cluster's secret, for a server that is to join",
     ),
+    unset(
+        "cluster.wrapping_key_file",
+        Kind::Path,
+        "the systemd credential cluster.wrapping_key, if there is one",
+        "The file with the key that encrypts the key ring on disk",
+    ),
     key(
         "cluster.election_timeout",
         Kind::Span(Duration::from_millis(100), secs(60)),

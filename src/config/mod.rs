@@ -86,6 +86,8 @@ pub struct Config {
     pub join: Vec<String>,
     /// `cluster.secret_file`; `None`: the credential `cluster.secret`, if the unit has one.
     pub secret_file: Option<PathBuf>,
+    /// `cluster.wrapping_key_file`; `None`: the credential `cluster.wrapping_key`, if the unit has one.
+    pub wrapping_key_file: Option<PathBuf>,
     /// `cluster.election_timeout`
     pub election_timeout: Duration,
     /// `cluster.dead_server_after`; zero: never.
@@ -426,6 +428,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         bootstrap_expect: values.number("cluster.bootstrap_expect"),
         join: values.list("cluster.join"),
         secret_file: values.path("cluster.secret_file"),
+        wrapping_key_file: values.path("cluster.wrapping_key_file"),
         election_timeout: values.span("cluster.election_timeout"),
         dead_server_after: values.span("cluster.dead_server_after"),
         stalled_sync: values.span("cluster.stalled_sync"),

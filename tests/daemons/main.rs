@@ -60,3 +60,4 @@ mod vanished;
 mod variables;
 mod vectors;
 mod watchers;
+mod wrapping_key;

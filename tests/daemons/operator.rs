@@ -565,8 +565,8 @@ fn a_lone_server_without_its_data_directory_serves_only_reads_and_snapshots() {
     let (moved, archive) = (folder.join("moved"), folder.join("state.snap"));
     let archive = archive.to_str().unwrap();
     daemon.holdfast(&["var", "put", "before", "k=v"]).ok();
-    std::fs::rename(&data, &moved).unwrap();
-    crate::rig::eventually("the condition", || (daemon.http("GET /readyz").0 == 503).then_some(()));
+    fs::rename(&data, &moved).unwrap();
+    eventually("the condition", || (daemon.http("GET /readyz").0 == 503).then_some(()));
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "before"]).ok(), "v");
     daemon.holdfast(&["operator", "snapshot", "save", archive]).ok();
     let writes: [&[&str]; 4] = [
@@ -579,6 +579,6 @@ fn a_lone_server_without_its_data_directory_serves_only_reads_and_snapshots() {
         let ran = daemon.holdfast(write);
         assert!(ran.status != Some(0) && ran.err.contains("was moved or deleted"), "{write:?}: {ran:?}");
     }
-    std::fs::rename(&moved, &data).unwrap();
-    crate::rig::eventually("a write", || daemon.holdfast(writes[0]).status.filter(|status| *status == 0));
+    fs::rename(&moved, &data).unwrap();
+    eventually("a write", || daemon.holdfast(writes[0]).status.filter(|status| *status == 0));
 }

@@ -141,7 +141,7 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let line = outsider.log.until("health condition began: name=refused");
     assert!(line.contains("secret"), "{line}");
     let body = br#"{"Items":{"by":"outsider"}}"#;
-    let refused = crate::rig::http::Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
+    let refused = Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
     assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").0), (500, 404), "{}", refused.text());
     pair.database.halt();
     pair.servers[0].log.until("health condition began: name=database_unreachable");

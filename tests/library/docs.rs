@@ -169,7 +169,7 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     assert!(whole.tls.rpc && whole.tls.http && whole.advertise_rpc.is_some() && whole.advertise_http.is_some());
     assert_eq!((whole.bootstrap_expect, whole.join.len(), whole.regions.len()), (3, 2, 1));
     (whole.bootstrap_expect, whole.join, whole.regions) = (1, Vec::new(), Vec::new());
-    assert!(whole.secret_file.take().is_some());
+    assert!(whole.secret_file.take().is_some() && whole.wrapping_key_file.take().is_some());
     assert!(whole.listen_consul.take().is_some());
     whole.tls = as_it_is.tls.clone();
     (whole.advertise_rpc, whole.advertise_http) = (None, None);

@@ -41,6 +41,9 @@ pub struct ExportArgs {
     /// Key ring directory for decrypting the snapshot's variables
     #[arg(long, value_name = "DIR", requires = "snapshot")]
     pub keyring: Option<PathBuf>,
+    /// File with the wrapping key, if the key ring is encrypted
+    #[arg(long, value_name = "FILE", requires = "keyring")]
+    pub wrapping_key: Option<PathBuf>,
     /// Export only the variable at PREFIX, and none below it
     #[arg(long, requires = "prefix")]
     pub exact: bool,

@@ -83,6 +83,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         bootstrap_expect: 1,
         join: Vec::new(),
         secret_file: None,
+        wrapping_key_file: None,
         election_timeout: Duration::from_millis(500),
         dead_server_after: secs(72 * 3600),
         stalled_sync: secs(10),
@@ -160,6 +161,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         bootstrap_expect = 3
         join = ["hf2.example.org:4647", "[fd00::3]:4647"]
         secret_file = "/etc/holdfast/cluster-secret"
+        wrapping_key_file = "/etc/holdfast/wrapping-key"
         election_timeout = "250ms"
         dead_server_after = "0s"
         stalled_sync = "2s"
@@ -244,6 +246,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         bootstrap_expect: 3,
         join: vec!["hf2.example.org:4647".to_owned(), "[fd00::3]:4647".to_owned()],
         secret_file: Some("/etc/holdfast/cluster-secret".into()),
+        wrapping_key_file: Some("/etc/holdfast/wrapping-key".into()),
         election_timeout: Duration::from_millis(250),
         dead_server_after: Duration::ZERO,
         stalled_sync: secs(2),

@@ -70,8 +70,15 @@ mod tests {
     use crate::config::tests::keys::changes;
 
     /// Keys of a server that are not shown. The advertised addresses are shown as resolved, not as configured.
-    const NOT_SHOWN: &[&str] =
-        &["role", "advertise.rpc", "advertise.http", "cluster.engine", "cluster.secret_file", "audit.file"];
+    const NOT_SHOWN: &[&str] = &[
+        "role",
+        "advertise.rpc",
+        "advertise.http",
+        "cluster.engine",
+        "cluster.secret_file",
+        "cluster.wrapping_key_file",
+        "audit.file",
+    ];
 
     #[test]
     fn clients_find_what_they_read() {

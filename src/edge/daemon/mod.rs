@@ -48,6 +48,7 @@ use super::storage::members::Members;
 use super::storage::owner::OwnerGuard;
 use super::storage::secret_file;
 use super::storage::snapshots::SnapshotFiles;
+use super::storage::wrapping::{self, WrappingKeys};
 use super::sys::clock::SystemClock;
 use super::sys::entropy;
 use super::sys::signals::Signals;
@@ -153,6 +154,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         Some(path) => DataFolder::open(path)?,
         None => DataFolder::temporary()?,
     };
+    let keyring = Keyring::new(folder.path()).wrapped_with(wrapping_keys(config)?)?;
     let owner = OwnerGuard::new(folder.path());
     let server_id = folder.server_id()?;
     let remembered = match config.postgres {
@@ -171,6 +173,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &bell, &mut signals)? else {
         return Ok(STOPPED);
     };
+    keyring.rewrap()?;
     let threads = handler_pool::thread_count(config.handler_threads);
     let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &consensus.root, &post).map_err(system)?;
     let cluster = match consensus.cluster_id.take() {
@@ -208,7 +211,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
         consensus: consensus.channel.take().ok_or("the consensus thread has no lane")?,
-        files: Some(FileWorker::start(folder.path(), &post).map_err(system)?),
+        files: Some(FileWorker::with_keyring(folder.path(), keyring.clone(), &post).map_err(system)?),
         snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &post).map_err(system)?),
         disk: Some(
             DiskSpace::new(folder.path(), config.min_free_bytes).of(consensus.snapshots.take(), &consensus.root),
@@ -217,7 +220,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         audit,
         backups: Some(BackupFolder::new(config, folder.path())),
         notifier: Notifier::from_environment(),
-        keyring: Some(Keyring::new(folder.path())),
+        keyring: Some(keyring),
         reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,
         succession: None,
@@ -241,6 +244,13 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     }
     info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)
+}
+
+/// Reads the keys that encrypt the files of the key ring, if any are given.
+fn wrapping_keys(config: &Config) -> Result<WrappingKeys, String> {
+    let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
+    let path = secret_file::source(config.wrapping_key_file.as_deref(), wrapping::CREDENTIAL, credentials);
+    path.map_or_else(|| Ok(WrappingKeys::default()), |path| WrappingKeys::read(&path))
 }
 
 /// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.

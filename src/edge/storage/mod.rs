@@ -14,3 +14,4 @@ mod prealloc;
 pub(crate) mod secret_file;
 mod snapshot_file;
 pub(crate) mod snapshots;
+pub(crate) mod wrapping;

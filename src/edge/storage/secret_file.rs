@@ -106,9 +106,9 @@ pub fn keep(data_dir: &Path, file: &SecretFile) -> Result<(), String> {
     write_whole(&path, whole(file).as_bytes()).map_err(|error| unusable("writing", &path, &error))
 }
 
-/// Returns the path of the operator-supplied secret: the configured file, or else the systemd credential.
-fn source(named: Option<&Path>, credentials: Option<OsString>) -> Option<PathBuf> {
-    let credential = || credentials.map(|folder| PathBuf::from(folder).join(CREDENTIAL)).filter(|path| path.exists());
+/// Returns the path of an operator-supplied secret: the configured file, or else the systemd credential `name`.
+pub(in crate::edge) fn source(named: Option<&Path>, name: &str, credentials: Option<OsString>) -> Option<PathBuf> {
+    let credential = || credentials.map(|folder| PathBuf::from(folder).join(name)).filter(|path| path.exists());
     named.map(Path::to_owned).or_else(credential)
 }
 
@@ -117,7 +117,7 @@ fn source(named: Option<&Path>, credentials: Option<OsString>) -> Option<PathBuf
 /// # Errors
 /// The file is unreadable or holds no secret. The message names it.
 pub fn given(named: Option<&Path>) -> Result<KeyFile, String> {
-    match source(named, std::env::var_os("CREDENTIALS_DIRECTORY")) {
+    match source(named, CREDENTIAL, std::env::var_os("CREDENTIALS_DIRECTORY")) {
         Some(path) => read_given(&path),
         None => Ok(KeyFile::default()),
     }
@@ -178,8 +178,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (named, credentials) = (folder.path().join("named"), folder.path().join("credentials"));
         fs::create_dir(&credentials).unwrap();
-        let found = |file: Option<&Path>| source(file, Some(credentials.clone().into_os_string()));
-        assert_eq!((found(None), source(None, None)), (None, None));
+        let found = |file: Option<&Path>| source(file, CREDENTIAL, Some(credentials.clone().into_os_string()));
+        assert_eq!((found(None), source(None, CREDENTIAL, None)), (None, None));
         let text = to_text(&sample().secret);
         fs::write(credentials.join(CREDENTIAL), format!("{text}\n")).unwrap();
         assert_eq!(found(None), Some(credentials.join(CREDENTIAL)));

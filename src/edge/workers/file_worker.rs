@@ -54,10 +54,18 @@ impl FileWorker {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<FileWorker> {
+        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), post)
+    }
+
+    /// Like [`FileWorker::start`], for a keyring whose files may be encrypted.
+    pub(in crate::edge) fn with_keyring(
+        data_dir: &Path,
+        keyring: Keyring,
+        post: &InboxSender,
+    ) -> io::Result<FileWorker> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
-        let worker =
-            Worker { data_dir: data_dir.to_owned(), keyring: Keyring::new(data_dir), post: post.clone(), stopped };
+        let worker = Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped };
         thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
         Ok(FileWorker { requests, _stop: stop })
     }

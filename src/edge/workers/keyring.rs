@@ -16,6 +16,7 @@ use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable, write_whole};
+use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::sys::entropy;
 
 const LOG_TARGET: &str = "holdfast::edge::keyring";
@@ -31,12 +32,61 @@ const LAID_ASIDE: &str = "pk8.deleted";
 #[derive(Clone, Debug)]
 pub struct Keyring {
     folder: PathBuf,
+    wrapping: Arc<WrappingKeys>,
 }
 
 impl Keyring {
     /// The keyring of a data folder. Touches no file.
     pub fn new(data_folder: &Path) -> Keyring {
-        Keyring { folder: data_folder.join(FOLDER) }
+        Keyring { folder: data_folder.join(FOLDER), wrapping: Arc::default() }
+    }
+
+    /// Returns this keyring with keys that encrypt its files. Changes no file.
+    ///
+    /// # Errors
+    /// The keys do not open every file. The message names one.
+    pub(in crate::edge) fn wrapped_with(self, wrapping: WrappingKeys) -> Result<Keyring, String> {
+        let keyring = Keyring { wrapping: Arc::new(wrapping), ..self };
+        // A file that cannot be read is reported when its key is loaded.
+        for (key_id, path) in key_files(&keyring.folder).unwrap_or_default() {
+            if let Ok(Some(file)) = read_file(&path) {
+                keyring.wrapping.unwrap(&key_id, &file).map_err(|why| {
+                    format!(
+                        "{}: {why}. Give its wrapping key in cluster.wrapping_key_file or in the systemd credential \
+                         cluster.wrapping_key. Nothing was changed",
+                        path.display()
+                    )
+                })?;
+            }
+        }
+        Ok(keyring)
+    }
+
+    /// Writes again each file that is not as the first wrapping key makes it. Needs the lock on the data directory.
+    ///
+    /// # Errors
+    /// A file cannot be written. The message names it.
+    pub(in crate::edge) fn rewrap(&self) -> Result<(), String> {
+        for (key_id, path) in key_files(&self.folder).unwrap_or_default() {
+            let Ok(Some(file)) = read_file(&path) else { continue };
+            let key = self.wrapping.unwrap(&key_id, &file).map_err(|why| format!("{}: {why}", path.display()))?;
+            if self.wrapping.wrap(&key_id, &key)? != file {
+                self.write(&key_id, &path, &key)?;
+                log::info!(target: LOG_TARGET, "key file written for the first wrapping key: key_id={key_id}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads and decrypts a key's file. Returns `None` if it does not exist.
+    fn read_key(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
+        let path = self.path_of(key_id);
+        let key = read_file(&path)?.map(|file| self.wrapping.unwrap(key_id, &file));
+        key.transpose().map_err(|why| format!("{}: {why}", path.display()))
+    }
+
+    fn write(&self, key_id: &str, path: &Path, key: &[u8]) -> Result<(), String> {
+        write_whole(path, &self.wrapping.wrap(key_id, key)?).map_err(|error| unusable("writing", path, &error))
     }
 
     /// Loads the key `wanted` or, if none is named, the first one on disk. Generates a key if that does not exist.
@@ -151,7 +201,7 @@ impl Keyring {
             return Err("its id is no UUID".to_owned());
         }
         let path = self.path_of(key_id);
-        let Some(bytes) = read_file(&path)? else { return Ok(None) };
+        let Some(bytes) = self.read_key(key_id)? else { return Ok(None) };
         Signer::new(key_id, &bytes).map_err(|error| damaged(&path, &error))?;
         Ok(Some(bytes))
     }
@@ -172,7 +222,7 @@ impl Keyring {
             None => {}
         }
         self.make_folder()?;
-        write_whole(&path, bytes).map_err(|error| unusable("writing", &path, &error))
+        self.write(key_id, &path, bytes)
     }
 
     fn rename_deleted(&self, key_id: &str) -> Result<PathBuf, String> {
@@ -192,7 +242,7 @@ impl Keyring {
 
     fn load(&self, key_id: &str) -> Result<Option<Signer>, String> {
         let path = self.path_of(key_id);
-        let Some(bytes) = read_file(&path)? else { return Ok(None) };
+        let Some(bytes) = self.read_key(key_id)? else { return Ok(None) };
         Signer::new(key_id, &bytes).map(Some).map_err(|error| damaged(&path, &error))
     }
 
@@ -206,8 +256,12 @@ impl Keyring {
         for key_id in self.ids()? {
             let path = self.path_of(&key_id);
             // Skip a key that was deleted since the listing.
-            let Some(bytes) = read_file(&path)? else { continue };
-            keys.push(EncryptionKey::derive(&key_id, &bytes)?);
+            let Some(file) = read_file(&path)? else { continue };
+            match self.wrapping.unwrap(&key_id, &file) {
+                Ok(key) => keys.push(EncryptionKey::derive(&key_id, &key)?),
+                // A file that was copied in from another server must not cost this one its other keys.
+                Err(why) => log::error!(target: LOG_TARGET, "key not loaded: file={} error={why:?}", path.display()),
+            }
         }
         VariableCipher::new(keys, active).ok_or_else(|| format!("{}: key {active} is missing", self.folder.display()))
     }
@@ -236,8 +290,7 @@ impl Keyring {
         let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new())
             .map_err(|_| "the system's random number generator failed".to_owned())?;
         let signer = Signer::new(&key_id, key.as_ref())?;
-        let path = self.path_of(&key_id);
-        write_whole(&path, key.as_ref()).map_err(|error| unusable("writing", &path, &error))?;
+        self.write(&key_id, &self.path_of(&key_id), key.as_ref())?;
         Ok(signer)
     }
 }
@@ -247,22 +300,33 @@ impl Keyring {
 ///
 /// # Errors
 /// The folder cannot be read, has no key, or has a damaged one.
-pub(crate) fn read_copy(folder: &Path) -> Result<VariableCipher, String> {
+pub(crate) fn read_copy(folder: &Path, wrapping: &WrappingKeys) -> Result<VariableCipher, String> {
     let folder = Some(folder.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| folder.to_owned());
-    let wrong = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    let wrong = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     let (mut keys, mut any_id) = (Vec::new(), String::new());
-    for entry in fs::read_dir(&folder).map_err(|error| wrong(&folder, error))? {
-        let path = entry.map_err(|error| wrong(&folder, error))?.path();
-        let Some((id, extension)) = path.file_name().and_then(|name| name.to_str()?.split_once('.')) else { continue };
-        if is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension) {
-            let bytes = fs::read(&path).map_err(|error| wrong(&path, error))?;
-            Signer::new(id, &bytes).map_err(|error| damaged(&path, &error))?;
-            keys.push(EncryptionKey::derive(id, &bytes)?);
-            id.clone_into(&mut any_id);
-        }
+    for (id, path) in key_files(&folder).map_err(|error| wrong(&folder, &error))? {
+        let file = fs::read(&path).map_err(|error| wrong(&path, &error))?;
+        let bytes =
+            wrapping.unwrap(&id, &file).map_err(|why| wrong(&path, &format_args!("{why}; see --wrapping-key")))?;
+        Signer::new(&id, &bytes).map_err(|error| damaged(&path, &error))?;
+        keys.push(EncryptionKey::derive(&id, &bytes)?);
+        any_id = id;
     }
     let empty = || format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", folder.display());
     VariableCipher::new(keys, &any_id).ok_or_else(empty)
+}
+
+/// Returns the ID and the path of each key in a folder, deleted ones included.
+fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let Some((id, extension)) = path.file_name().and_then(|name| name.to_str()?.split_once('.')) else { continue };
+        if is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension) {
+            files.push((id.to_owned(), path));
+        }
+    }
+    Ok(files)
 }
 
 /// Reads a key's file. Returns `None` if it does not exist.

@@ -15,6 +15,7 @@ use crate::cli::var::tree::format::{Checksum, NamespaceRecord, Record, VariableR
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
 use crate::cli::{Context, Exit, Failure, output, read_bytes};
 use crate::console::log_line;
+use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
 use crate::state;
 use crate::wire::archive;
@@ -157,7 +158,8 @@ fn from_snapshot(
             keys.display()
         )));
     }
-    let cipher = keyring::read_copy(keys).map_err(Failure::Usage)?;
+    let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
+    let cipher = keyring::read_copy(keys, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let state = {
         let (_, bytes) = archive::read(&read_bytes(file)?).map_err(|error| wrong(error.to_string()))?;

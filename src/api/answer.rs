@@ -144,5 +144,7 @@ pub(super) fn blocking_on_part(
         let wait = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
         return Ok(Outcome::Park(Park { keys: keys(), max_query_time: wait, effects: Vec::new() }));
     }
-    answer(query_meta(ctx, index))
+    // No row has the index that the reply above gives out, and the next reply must not fall below it.
+    let is_given_out = ctx.skipped_indexes.iter().any(|skipped| skipped.end == seen);
+    answer(query_meta(ctx, if is_given_out { index.max(seen) } else { index }))
 }

@@ -301,7 +301,9 @@ impl Applier {
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
         self.round.root_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
-        if matches!(entry.command, Command::IndexRaise { .. }) && self.state.index_offset() > offset {
+        if matches!(entry.command, Command::IndexRaise { .. } | Command::IndexSkip { .. })
+            && self.state.index_offset() > offset
+        {
             self.round.applied.push(Notice::SkippedIndexes(index.0 + offset..self.state.api_index().0));
         }
         let applied = Resolution::Applied { index: self.state.api_index(), result: done.result };

@@ -162,9 +162,10 @@ impl Server {
         };
         let keys = KeyManager::new(&root.load());
         let peers = Peers::new(&settings, &root.load(), now, wall);
+        let skipped_indexes = Arc::clone(root.load().skipped_indexes());
         Server {
             current_state: root,
-            ctx: calls::handlers::initial_ctx(&settings, wall),
+            ctx: Ctx { skipped_indexes, ..calls::handlers::initial_ctx(&settings, wall) },
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),
             conns: Connections::new(&settings),

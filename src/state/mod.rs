@@ -283,6 +283,11 @@ impl State {
             Command::RestoreEnd(end) => self.end_restore(end),
             Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index),
             Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
+            Command::IndexSkip { min_index } => {
+                let applied = self.raise_index(at, *min_index);
+                self.offsets.record_skipped(at.index.0..self.api_index().0);
+                applied
+            }
             Command::CalendarSet { offset } => self.offsets.set_calendar(at, *offset),
 
             Command::ServerUpsert(record) => self.servers.put(at, record),

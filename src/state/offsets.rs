@@ -4,11 +4,15 @@
 //! indexes that jump at a restore, and dates that follow a clock in both directions. Both offsets are 0 until a command
 //! sets one, so earlier logs replay unchanged.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use crate::base::id::Index;
 use crate::state::section::{Rows, Section, encode, fields, tag};
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State};
 use crate::wire::entry::CommandTag;
+use crate::wire::msgpack::Result as Decoded;
 
 const HOUR: i64 = 3_600_000_000_000;
 
@@ -17,8 +21,11 @@ pub(crate) const LARGE_STEP: i64 = HOUR;
 /// Log time after which a large step of the calendar is trusted, in nanoseconds.
 const PROBATION: i64 = 24 * HOUR;
 
+/// Number of ranges of skipped indexes that are remembered.
+pub(crate) const SKIPS_KEPT: usize = 16;
+
 /// The two offsets.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Offsets {
     /// API index minus log index. Never decreases.
     index: u64,
@@ -30,6 +37,8 @@ pub(super) struct Offsets {
     stepped_at: i64,
     /// API index of the last change, or 0 if there was none.
     changed: Index,
+    /// The API indexes that `IndexSkip` has skipped, newest first. Lost entries may have had them.
+    skipped: Arc<[Range<u64>]>,
 }
 
 impl Offsets {
@@ -50,6 +59,12 @@ impl Offsets {
         self.changed = to;
     }
 
+    pub(super) fn record_skipped(&mut self, skipped: Range<u64>) {
+        if !skipped.is_empty() {
+            self.skipped = std::iter::once(skipped).chain(self.skipped.iter().cloned()).take(SKIPS_KEPT).collect();
+        }
+    }
+
     fn trusted_at(&self, time: i64) -> i64 {
         if time.saturating_sub(self.stepped_at) < PROBATION { self.trusted } else { self.calendar }
     }
@@ -59,6 +74,11 @@ impl State {
     /// Returns the index of the last applied entry as clients see it. Every index in a table is of this kind.
     pub fn api_index(&self) -> Index {
         Index(self.index.0.saturating_add(self.offsets.index))
+    }
+
+    /// Returns the recorded ranges of API indexes that lost entries may have had, newest first.
+    pub(crate) fn skipped_indexes(&self) -> &Arc<[Range<u64>]> {
+        &self.offsets.skipped
     }
 
     /// Returns the API index minus the log index.
@@ -89,7 +109,7 @@ impl State {
     }
 }
 
-/// Number of fields in the row.
+/// Number of fields in the row before the skipped ranges, of which each has two.
 const FIELDS: usize = 4;
 
 /// Snapshot section of the offsets: one row, once either has been set.
@@ -100,16 +120,18 @@ pub(super) const SECTION: Section = Section {
     index: |state| state.offsets.changed,
     rows,
     restore_row: |state, d| {
-        state.offsets = fields(d, FIELDS, |d| {
+        let ranges = (d.clone().array()?.unwrap_or(0).saturating_sub(FIELDS) / 2).min(SKIPS_KEPT);
+        state.offsets = fields(d, FIELDS + 2 * ranges, |d| {
             let (index, calendar, trusted, stepped_at) = (d.u64()?, d.i64()?, d.i64()?, d.i64()?);
-            Ok(Offsets { index, calendar, trusted, stepped_at, changed: Index(0) })
+            let skipped = (0..ranges).map(|_| Ok(d.u64()?..d.u64()?)).collect::<Decoded<_>>()?;
+            Ok(Offsets { index, calendar, trusted, stepped_at, changed: Index(0), skipped })
         })?;
         Ok(())
     },
     restore_index: |state, index| state.offsets.changed = index,
     reconcile: |_, _, _| {},
     // The offsets relate to this cluster's log.
-    on_restore: |restored, current, _| restored.offsets = current.offsets,
+    on_restore: |restored, current, _| restored.offsets = current.offsets.clone(),
     lower_indexes: |_, _| {},
     listed_rows: |_| 0,
     nomad_rows: None,
@@ -119,9 +141,10 @@ fn rows(state: &State) -> Rows<'_> {
     let Offsets { index, calendar, trusted, stepped_at, .. } = state.offsets;
     let row = state.calendar_offset().map(|_| {
         encode(|e| {
-            e.array(FIELDS);
+            e.array(FIELDS + 2 * state.offsets.skipped.len());
             e.u64(index);
             [calendar, trusted, stepped_at].into_iter().for_each(|nanos| e.i64(nanos));
+            state.offsets.skipped.iter().flat_map(|range| [range.start, range.end]).for_each(|index| e.u64(index));
         })
     });
     Box::new(row.into_iter())

@@ -356,7 +356,7 @@ commands! {
     /// Removes an instance of a service (ServiceRegistration.DeleteByID).
     59 "ServiceRegistrationDeleteByIDRequestType" ServiceDelete(body: InstanceName),
     /// Replaces every stored secret with its digest, and keeps a copy of those that the API returns. Later entries carry
-    /// digests in place of secrets; one that was already on its way is converted when it is applied.
+    /// digests in place of secrets; one that has a secret all the same is converted when it is applied.
     60 "SecretsRequestType" SecretsConvert,
     /// Replaces copies of secrets with copies that are encrypted under another key.
     61 "SecretsRequestType" SecretsReseal {
@@ -365,6 +365,21 @@ commands! {
     },
     /// Applies a command that creates secrets, and stores their encrypted copies.
     62 "SecretsRequestType" WithSecrets(body: WithSecrets),
+    /// Like [`Command::IndexRaise`], but also records the skipped indexes, so that a server which starts from a later
+    /// snapshot knows them.
+    63 "NoopRequestType" IndexSkip {
+        /// Least API index of this entry.
+        min_index: u64,
+    },
+}
+
+impl Command {
+    /// Returns the newest command that raises the API index among those up to the tag `newest`, if there is one.
+    pub(crate) fn raise_index(min_index: u64, newest: u64) -> Option<Command> {
+        [Command::IndexSkip { min_index }, Command::IndexRaise { min_index }]
+            .into_iter()
+            .find(|one| one.tag() <= newest)
+    }
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

@@ -7,7 +7,7 @@
 use crate::base::time::Instant;
 use crate::consensus::{Leadership, Notice, Output};
 use crate::wire::entry::server::split_build;
-use crate::wire::entry::{Command, CommandTag, Entry};
+use crate::wire::entry::{Command, Entry, NEWEST_COMMAND};
 use crate::wire::raft::Timeline;
 
 use super::history::{DatabaseStatus, Fault, Memory};
@@ -135,13 +135,14 @@ impl LeaseReplica {
         }
     }
 
-    /// Whether every other member is recorded as supporting [`Command::IndexRaise`].
-    fn all_support_raise(&self) -> bool {
-        let supports = |replica: u64| {
+    /// Returns the tag of the newest command that every other member is recorded as supporting.
+    fn newest_common_command(&self) -> u64 {
+        let newest = |replica: u64| {
             let record = self.applier.state().servers().find(|record| record.replica == replica);
-            record.is_some_and(|record| split_build(&record.build).1 >= CommandTag::IndexRaise as u64)
+            record.map_or(0, |record| split_build(&record.build).1)
         };
-        self.members.iter().all(|member| *member == self.id || supports(member.0))
+        let others = self.members.iter().filter(|member| **member != self.id);
+        others.map(|member| newest(member.0)).min().unwrap_or(NEWEST_COMMAND)
     }
 
     /// Returns the index that the API index has yet to exceed, if any.
@@ -152,11 +153,11 @@ impl LeaseReplica {
 
     /// Queues the raise of the API index, if this replica leads and one is due and possible.
     pub(super) fn raise_index(&mut self) {
-        let floor = self.pending_floor().filter(|_| self.role == Role::Leading && self.all_support_raise());
-        let Some(floor) = floor else { return };
-        self.continuity.raised = floor;
+        let Some(floor) = self.pending_floor().filter(|_| self.role == Role::Leading) else { return };
         let (time_unix_nanos, min_index) = (self.applier.state().time_unix_nanos(), floor.saturating_add(1));
-        let entry = Entry { time_unix_nanos, session: None, command: Command::IndexRaise { min_index } };
+        let Some(command) = Command::raise_index(min_index, self.newest_common_command()) else { return };
+        self.continuity.raised = floor;
+        let entry = Entry { time_unix_nanos, session: None, command };
         self.tail.push(self.epoch, 0, entry.encode());
         self.applier.notify(Notice::Warning(format!(
             "the database was promoted or restored, or has lost entries; indexes and fences continue higher: from={} \

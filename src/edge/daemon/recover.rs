@@ -20,7 +20,7 @@ use crate::server::io::ClusterFile;
 use crate::server::tasks::restore::plan::first_index;
 use crate::state::State;
 use crate::wire::entry::server::split_build;
-use crate::wire::entry::{Command, CommandTag, Entry};
+use crate::wire::entry::{Command, Entry};
 
 use crate::edge::daemon;
 use crate::edge::storage::data_dir::DataDir;
@@ -126,7 +126,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
         warnings.push("this server has no vote in the group as its log knows it: another may know more".to_owned());
     }
     let dropped = dropped(&members, replica, &state);
-    if !dropped.is_empty() && !can_raise_index(&state, replica) {
+    if !dropped.is_empty() && index_raise(&state, replica, 0).is_none() {
         warnings.push("this server is not known to support a raise of the index: fences may repeat".to_owned());
     }
     let cluster_id = cluster.cluster_id;
@@ -169,10 +169,11 @@ fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result
     Ok(state)
 }
 
-/// Whether the server is recorded as supporting [`Command::IndexRaise`]. It may be older than this program.
-fn can_raise_index(state: &State, own: ReplicaId) -> bool {
-    let record = state.servers().find(|record| record.replica == own.0);
-    record.is_some_and(|record| split_build(&record.build).1 >= CommandTag::IndexRaise as u64)
+/// Returns the command that raises the index, if the server is recorded as supporting one. It may be older than this
+/// program.
+fn index_raise(state: &State, own: ReplicaId, min_index: u64) -> Option<Command> {
+    let record = state.servers().find(|record| record.replica == own.0)?;
+    Command::raise_index(min_index, split_build(&record.build).1)
 }
 
 fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
@@ -211,10 +212,9 @@ pub fn perform(plan: Plan) -> Result<Recovery, String> {
     let meta = SnapshotMeta { index, term: last_term, voters: vec![replica], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &state)?;
     dir.log.compact(index)?;
-    if can_raise_index(&state, replica) {
+    let min_index = first_index(state.api_index().0, state.date_unix_nanos(), clock::wall());
+    if let Some(command) = index_raise(&state, replica, min_index) {
         // The raise is a log entry, so that the server applies it and tells the clients that wait at a lost index.
-        let min_index = first_index(state.api_index().0, state.date_unix_nanos(), clock::wall());
-        let command = Command::IndexRaise { min_index };
         let data = Entry { time_unix_nanos: state.time_unix_nanos(), session: None, command }.encode();
         let entries = vec![LogEntry { index: Index(index.0 + 1), term: last_term, kind: 0, data }];
         dir.log.persist(&Persist { ticket: 0, entries, hard_state: None }).map_err(|error| error.to_string())?;

@@ -15,6 +15,7 @@ use crate::server::context::{ServerContext, context};
 use crate::server::tables::calls::{Call, Phase};
 use crate::server::waiting::lock_queue::LockQueue;
 use crate::server::waiting::parking::{self, Fanout};
+use crate::state::offsets::SKIPS_KEPT;
 use crate::state::watch::{Touched, WatchKey};
 
 impl Server {
@@ -94,17 +95,27 @@ impl Server {
 
     /// Tells the queries and subscribers that wait at a skipped index. They have seen writes that are lost.
     pub(super) fn on_skipped_indexes(&mut self, skipped: std::ops::Range<u64>) {
-        const RANGES_KEPT: usize = 16;
         self.sources.events.skip_indexes(skipped.clone());
         self.sources.notify_subscribers();
         let earlier = self.ctx.skipped_indexes.iter().cloned();
-        self.ctx.skipped_indexes = std::iter::once(skipped).chain(earlier).take(RANGES_KEPT).collect();
+        self.ctx.skipped_indexes = std::iter::once(skipped).chain(earlier).take(SKIPS_KEPT).collect();
         self.parking.touch(&Touched { everything: true, ..Touched::default() }, Index(self.notified_index));
+    }
+
+    /// Takes the skipped indexes from a state that has come as a snapshot, unless its own are newer.
+    fn recall_skipped_indexes(&mut self) {
+        let recorded = self.current_state.load().skipped_indexes().clone();
+        if recorded.first().map(|newest| newest.end) > self.ctx.skipped_indexes.first().map(|newest| newest.end) {
+            self.ctx.skipped_indexes = recorded;
+        }
     }
 
     /// Wakes the queries, lock queues and permission checks that the entry at `index` affects.
     pub(super) fn on_touched(&mut self, now: Instant, index: Index, touched: &Touched) {
         self.notified_index = self.notified_index.max(index.0);
+        if touched.everything {
+            self.recall_skipped_indexes();
+        }
         self.parking.touch(touched, index);
         self.with_lock_queue(now, |lines, cx| lines.step_lines(cx, &touched.vars, touched.everything));
         if touched.everything {

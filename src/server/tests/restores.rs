@@ -9,7 +9,7 @@ use crate::consensus::{Leadership, Membership, Notice};
 use crate::server::io::Input;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreBegin;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
@@ -123,4 +123,23 @@ fn a_new_leader_drops_the_chunks_of_an_unfinished_restore() {
     let next = Leadership { term: crate::base::id::Term(known.term.0 + 1), ..known };
     rig.feed(Input::Notices(vec![Notice::Leadership(Leadership::default()), Notice::Leadership(next)]));
     assert_eq!(rig.root.load().restore_under_way(), None);
+}
+
+#[test]
+fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls() {
+    let mut before = leader(false);
+    before.put("a", &before.newest(), NO_ITEMS);
+    let kept = before.root.load().api_index().0;
+    before.apply(Command::IndexSkip { min_index: 1 << 40 });
+    let snapshot: Vec<u8> = crate::state::snapshot::write(&before.root.load()).flatten().collect();
+    let mut rig = Rig::on(crate::state::snapshot::read(&snapshot).unwrap(), before.keys.clone());
+    let mut watch = |min_query_index: u64| {
+        let (region, max_query_time) = ("global".to_owned(), 1_000_000_000);
+        let query = QueryOptions { region, min_query_index, max_query_time, ..QueryOptions::default() };
+        let conn = rig.call("Variables.Read", &VariablesReadRequest { path: "a".to_owned(), query });
+        let has_waited = rig.server.parking.parked.waiters() == 1;
+        rig.wait(std::time::Duration::from_secs(2));
+        (has_waited, rig.answer::<VariablesReadResponse>(conn).unwrap().meta.index)
+    };
+    assert_eq!([watch(kept + 10), watch(1 << 40), watch(kept)], [(false, 1 << 40), (true, 1 << 40), (true, kept)]);
 }

@@ -245,6 +245,16 @@ pub enum Finish {
     Decided(ReplyResult),
 }
 
+impl Finish {
+    /// Whether the reply has a secret that the request does not contain.
+    pub(crate) fn hands_out_secret(&self) -> bool {
+        match self {
+            Finish::VarApply(write) => write.generates_lock_id,
+            _ => matches!(self, Finish::AclTokens(_) | Finish::OneTimeToken(_) | Finish::Exchanged(_)),
+        }
+    }
+}
+
 /// A secret that `Debug` does not print.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Redacted(pub String);
@@ -276,6 +286,8 @@ pub struct VarFinish {
     pub management: bool,
     /// The lock ID that the caller presented or was assigned.
     pub lock_id: String,
+    /// Whether the server has assigned that ID.
+    pub generates_lock_id: bool,
     /// The fence that was demanded; 0 for none.
     pub fence: u64,
     /// Maximum time for which a lock-acquire queues; zero means that it is refused if the lock is held.

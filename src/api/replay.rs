@@ -10,9 +10,11 @@
 
 use std::sync::Arc;
 
+use ring::hmac;
+
 use crate::state::secret::{digest_of, is_secret};
 use crate::state::session::results::StoredResult;
-use crate::state::session::{SequenceStatus, another_write};
+use crate::state::session::{SequenceStatus, Session, another_write};
 use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::operator::WriteOnly;
@@ -20,7 +22,7 @@ use crate::wire::body::session::WriteStamp;
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::entry::{Command, CommandTag};
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, shared};
 
 use super::acl::begin;
 use super::answer::into_outcome;
@@ -69,6 +71,7 @@ kinds! {
     Unchanged = 18,
     KvWrite = 19,
     KvSessionCreated = 20,
+    Fingerprint = 21,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -148,15 +151,52 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
     e.out.into()
 }
 
-/// Like [`kept`], but with the digest of a lock's ID once the state is converted.
-pub(crate) fn kept_in(state: &State, finish: &Finish) -> Arc<[u8]> {
+/// Like [`kept`], for a write with this stamp. Once the state is converted, a lock's ID is stored as a digest, and a
+/// client's write of variables leaves a fingerprint.
+pub(crate) fn kept_in(state: &State, stamp: &WriteStamp, finish: &Finish) -> Arc<[u8]> {
+    // With a key from a backup, a fingerprint would confirm guesses of the items.
+    let has_secret_key = |session: &Arc<Session>| session.open.server_id.is_empty() && !session.was_key_stored();
     match finish {
-        Finish::LockRenew { namespace, path, lock_id } if state.stores_digests() => {
+        _ if !state.stores_digests() => kept(finish),
+        Finish::VarApply(_) | Finish::VarTxn(_) if state.session(stamp.id).is_some_and(has_secret_key) => {
+            fingerprint(stamp, finish)
+        }
+        Finish::LockRenew { namespace, path, lock_id } => {
             let (namespace, path) = (Arc::clone(namespace), Arc::clone(path));
             kept(&Finish::LockRenew { namespace, path, lock_id: Redacted(digest_of(&lock_id.0)) })
         }
         _ => kept(finish),
     }
+}
+
+/// Returns a continuation that identifies what a write of variables asks for. Only the session's owner can compute it.
+fn fingerprint(stamp: &WriteStamp, finish: &Finish) -> Arc<[u8]> {
+    const BYTES: usize = 8;
+    let writes = match finish {
+        Finish::VarApply(write) => std::slice::from_ref(&**write),
+        Finish::VarTxn(writes) => writes,
+        _ => &[],
+    };
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &stamp.key.0));
+    mac.update(b"fingerprint");
+    mac.update(&stamp.sequence.to_be_bytes());
+    for write in writes {
+        let numbers = [write.fence, write.keep_items.into()].map(u64::to_be_bytes);
+        for part in [write.kind.as_word().as_bytes(), numbers.as_flattened(), &write.input] {
+            mac.update(&(part.len() as u64).to_be_bytes());
+            mac.update(part);
+        }
+    }
+    shared(|e| {
+        e.array(2);
+        e.u64(Kind::Fingerprint as u64);
+        e.bytes(&mac.sign().as_ref()[..BYTES]);
+    })
+}
+
+/// Whether a write has the fingerprint that its number has stored, if there is one.
+fn has_fingerprint(finish: &Finish, answered: &StoredResult, ctx: &Ctx) -> bool {
+    answered.finish.is_empty() || ctx.stamp.as_ref().is_none_or(|stamp| fingerprint(stamp, finish) == answered.finish)
 }
 
 /// Decodes the output of [`kept`]. Returns `None` if the continuation must be rebuilt from the request.
@@ -171,6 +211,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         return Err(lacking);
     }
     Ok(Some(match Kind::from_tag(d.u64()?).ok_or(lacking)? {
+        Kind::Fingerprint => return Ok(None),
         Kind::Nothing => Finish::Nothing,
         Kind::NodeRegister => {
             Finish::NodeRegister { node_id: Msg::decode(d)?, direct: Msg::decode(d)?, sign: Msg::decode(d)? }
@@ -238,7 +279,9 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, s
             finish(&kept, &resolved, state, ctx)
         }
         Ok(None) => match run_again() {
-            Outcome::Propose { command, finish: how } if is_same_write(&command, answered) => {
+            Outcome::Propose { command, finish: how }
+                if is_same_write(&command, answered) && has_fingerprint(&how, answered, ctx) =>
+            {
                 finish(&how, &resolved, state, ctx)
             }
             Outcome::Propose { .. } => refuse_as_another(ctx),

@@ -18,6 +18,7 @@ mod failures;
 pub(crate) mod history;
 mod holding;
 pub(crate) mod io;
+mod purge;
 mod reads;
 mod renewals;
 mod succession;
@@ -32,13 +33,14 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::applier::Applier;
 use crate::consensus::raft;
 use crate::consensus::tail::Tail;
-use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica, SnapshotMeta};
+use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica};
 use crate::state::State;
 
 use self::continuity::Continuity;
 use self::failures::{Failures, PROBE_TICKET};
 use self::history::Position;
 use self::io::LeaseTimes;
+use self::purge::Purge;
 use self::reads::Reads;
 use self::renewals::Renewals;
 use self::succession::Succession;
@@ -109,6 +111,7 @@ pub struct LeaseReplica {
     failures: Failures,
     succession: Succession,
     renewals: Renewals,
+    purge: Purge,
     outputs: VecDeque<Output>,
     stopping: bool,
     ended: bool,
@@ -140,6 +143,7 @@ impl LeaseReplica {
             failures: Failures::default(),
             succession: Succession::default(),
             renewals: Renewals::default(),
+            purge: Purge::default(),
             outputs: VecDeque::new(),
             stopping: false,
             ended: false,
@@ -239,11 +243,7 @@ impl LeaseReplica {
             self.outputs.push_back(Output::Lease(io::Output::Read { after, epoch, sum }));
         }
         self.claim(now);
-        if self.role == Role::Leading && self.leadership.ready && !self.stopping && self.applier.is_snapshot_due() {
-            let (index, term, voters) = (self.applier.index(), self.last.epoch, self.members.clone());
-            let meta = SnapshotMeta { index, term, voters, learners: Vec::new() };
-            self.outputs.push_back(Output::WriteSnapshot(meta, self.applier.begin_snapshot()));
-        }
+        self.begin_due_snapshot();
     }
 }
 

@@ -34,3 +34,4 @@ mod service_watch;
 mod sessions;
 mod slow_disks;
 mod space;
+mod stored_secrets;

@@ -8,14 +8,6 @@ use std::fmt;
 use ring::hmac;
 
 use crate::api::Ctx;
-use crate::api::answer::HandlerError;
-use crate::state::secret::copies::Holder;
-use crate::state::secret::is_secret;
-use crate::state::var::VarOutcome;
-use crate::state::{ApplyResult, State};
-use crate::wire::class::OUTCOME_UNKNOWN;
-
-use super::stored::reveal;
 
 /// Random key material that a server draws at startup; never printed.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -46,31 +38,13 @@ pub(in crate::api) fn secret_uuid(ctx: &Ctx, nth: u64) -> String {
     uuid_of(secret_bits(ctx, nth))
 }
 
-/// Returns the ID of the lock that this request acquires.
-///
-/// In a session it derives from the key that the caller presents, because the reply to a retried acquire is built from
-/// the request, on any server and by any release. If that key may be in a backup, the ID is random, and a retry gets
-/// the stored copy.
-///
-/// # Errors
-/// The request is such a retry, and its lock has ended or cannot be decrypted.
-pub(in crate::api) fn lock_id(state: &State, ctx: &Ctx) -> Result<String, HandlerError> {
-    let Some(stamp) = &ctx.stamp else { return Ok(secret_uuid(ctx, 0)) };
-    let derived = uuid_of(mac(&stamp.key.0, stamp.sequence, 0));
-    let Some(session) = state.session(stamp.id).filter(|session| session.was_key_stored()) else { return Ok(derived) };
-    if let Some(answered) = session.answer(stamp.sequence)
-        && let ApplyResult::Vars(outcomes) = &answered.result
-        && let [VarOutcome::Ok(Some(var))] = outcomes.as_slice()
-        && let Some(lock) = &var.lock
-    {
-        if is_secret(&derived, &lock.id) {
-            return Ok(derived);
-        }
-        let copy = reveal(Holder::Lock(&var.namespace, &var.path), &lock.id, state, ctx);
-        let lost = || format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index).into();
-        return copy.ok().filter(|id| !id.is_empty()).ok_or_else(lost);
+/// Returns the ID of the lock that this request acquires. In a session it derives from the key that the caller presents,
+/// because the reply to a retried acquire is built from the request, on any server and by any release.
+pub(in crate::api) fn lock_id(ctx: &Ctx) -> String {
+    match &ctx.stamp {
+        Some(stamp) => uuid_of(mac(&stamp.key.0, stamp.sequence, 0)),
+        None => secret_uuid(ctx, 0),
     }
-    Ok(secret_uuid(ctx, 0))
 }
 
 fn uuid_of(mut bits: u128) -> String {
@@ -106,9 +80,9 @@ mod tests {
         let mut ctx = World::new().ctx;
         ctx.stamp =
             Some(Arc::new(WriteStamp { id: 1, key: SessionKey(vec![1; 16]), sequence: 1, acknowledged_below: 1 }));
-        let (secret, lock) = (secret_uuid(&ctx, 0), lock_id(&State::new(), &ctx).unwrap());
+        let (secret, lock) = (secret_uuid(&ctx, 0), lock_id(&ctx));
         Arc::make_mut(&mut ctx.server).entropy = Entropy([8; 32]);
         assert_ne!(secret_uuid(&ctx, 0), secret);
-        assert_eq!(lock_id(&State::new(), &ctx).unwrap(), lock);
+        assert_eq!(lock_id(&ctx), lock);
     }
 }

@@ -69,7 +69,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         wait: if request.last_run { Duration::ZERO } else { wait },
         keep_items: args.keep_items,
     };
-    let (op, finish) = prepare(asked, &args.write.namespace, &access, state, ctx)?;
+    let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
     ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
@@ -85,7 +85,6 @@ fn prepare(
     asked: RequestedWrite,
     namespace: &str,
     access: &Authorization,
-    state: &State,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
     let mut var = asked.var.ok_or("variable must not be nil")?;
@@ -103,7 +102,8 @@ fn prepare(
     let may_read = allows(VarCapability::Read);
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
     let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
-    fill_lock(kind, &mut var, || lock_id(state, ctx))?;
+    let generates_lock_id = kind == VarOpKind::LockAcquire && var.lock.as_ref().is_none_or(|lock| lock.id.is_empty());
+    fill_lock(kind, &mut var, || lock_id(ctx));
 
     let given = var.items.as_ref().filter(|items| !items.is_empty());
     let items: Arc<[u8]> = given.map_or_else(Arc::default, Msg::to_shared);
@@ -125,6 +125,7 @@ fn prepare(
         may_read,
         management: access.acl.management,
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
+        generates_lock_id,
         fence: asked.fence,
         wait: if kind == VarOpKind::LockAcquire { asked.wait } else { Duration::ZERO },
     };
@@ -159,26 +160,21 @@ fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> 
 
 /// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
 /// writes, a lock without an ID means no lock.
-fn fill_lock(
-    kind: VarOpKind,
-    var: &mut Variable,
-    new_id: impl FnOnce() -> Result<String, HandlerError>,
-) -> Result<(), HandlerError> {
+fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> String) {
     match kind {
         VarOpKind::LockAcquire => {
             let lock = var.lock.get_or_insert_with(VariableLock::default);
             if lock.id.is_empty() {
-                lock.id = new_id()?;
+                lock.id = new_id();
             }
         }
         VarOpKind::Set | VarOpKind::Cas => var.lock = var.lock.take().filter(|lock| !lock.id.is_empty()),
-        VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas => return Ok(()),
+        VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas => return,
     }
     if let Some(lock) = &mut var.lock {
         lock.ttl = or_default(lock.ttl);
         lock.lock_delay = or_default(lock.lock_delay);
     }
-    Ok(())
 }
 
 /// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
@@ -319,7 +315,7 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
             wait: Duration::ZERO,
             keep_items: false,
         };
-        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, state, ctx);
+        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);
@@ -339,14 +335,13 @@ fn prepare_of_txn(
     asked: RequestedWrite,
     namespace: &str,
     access: &Authorization,
-    state: &State,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
     match VarOpKind::from_word(&asked.op) {
         Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
             Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
         }
-        _ => prepare(asked, namespace, access, state, ctx),
+        _ => prepare(asked, namespace, access, ctx),
     }
 }
 

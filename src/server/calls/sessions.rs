@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::Class;
+use crate::wire::class::{Class, SESSION_EXPIRED};
 use crate::wire::entry::session::SessionStamp;
 
 use crate::server::context::{Next, ServerContext};
@@ -40,6 +40,19 @@ pub(in crate::server) fn before_run(
         Ok(SequenceStatus::Refused(text)) => Some(Next::fail(text)),
         Err(text) => Some(stamps.on_refused(cx, id, text)),
     }
+}
+
+/// Refuses a write that would hand out a secret in a session whose key may be in a backup, because that key would get
+/// the secret by a replay. The session counts as expired, so its owner opens another and repeats the write there.
+pub(in crate::server) fn refuse_secret(
+    cx: &mut ServerContext<'_>,
+    stamps: &mut OwnSessions,
+    id: CallId,
+    finish: &Finish,
+) -> Option<Next> {
+    let stamp = cx.calls.active(id)?.stamp.as_ref().filter(|_| finish.hands_out_secret())?;
+    let is_exposed = cx.current_state.load().session(stamp.id)?.was_key_stored();
+    is_exposed.then(|| stamps.on_refused(cx, id, SESSION_EXPIRED))
 }
 
 /// Returns whether a handler's reply to a write must wait for a log entry that takes the write's sequence number.
@@ -80,7 +93,7 @@ pub(super) fn entry_stamp(stamp: &WriteStamp, finish: &Finish, state: &State) ->
         session: stamp.id,
         sequence: stamp.sequence,
         acknowledged_below: stamp.acknowledged_below,
-        finish: kept_in(state, finish),
+        finish: kept_in(state, stamp, finish),
         forgets_refusal: matches!(finish, Finish::VarApply(of) if !of.wait.is_zero()),
     }
 }

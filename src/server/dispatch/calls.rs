@@ -34,6 +34,7 @@ use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::waiting::holding;
+use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
 use crate::wire::class::Class;
 use crate::wire::entry::Command;
@@ -215,7 +216,16 @@ impl Server {
             }
             Outcome::Reply(reply) => self.forward(now, id, |forwarding, cx| forwarding.on_reply(cx, id, reply)),
             Outcome::Park(park) => self.park(now, id, park),
+            // The entry would follow the conversion in the log, and still have its secret.
+            Outcome::Propose { command, .. } if self.tasks.conversion.is_in_flight && has_secret(&command) => {
+                self.advance_call(now, id, Next::Hold)
+            }
             Outcome::Propose { command, finish } => {
+                if let Some(next) =
+                    sessions::refuse_secret(context!(self, now), &mut self.forwarding.stamps, id, &finish)
+                {
+                    return self.advance_call(now, id, next);
+                }
                 let may_free = self.tasks.expiry.ends_locks();
                 if self.with_lock_queue(now, |lines, cx| lines.must_wait(cx, id, &finish, may_free)) {
                     return;

@@ -106,7 +106,8 @@ impl Server {
         }
         self.watch_health(now, effect);
         self.process_all_conn_events(now);
-        while self.forwarding.stamps.has_action() {
+        // The key of a session that is opened now would follow the conversion of secrets in the log.
+        while self.forwarding.stamps.has_action() && !self.tasks.conversion.is_in_flight {
             self.drive_own_sessions(now);
             self.process_all_conn_events(now);
         }

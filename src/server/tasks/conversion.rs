@@ -9,8 +9,9 @@ use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// The progress of the conversion.
 #[derive(Debug, Default)]
-pub(super) struct SecretConversion {
-    is_in_flight: bool,
+pub(in crate::server) struct SecretConversion {
+    /// Whether the conversion has been proposed and is not resolved yet. Writes with secrets wait meanwhile.
+    pub(in crate::server) is_in_flight: bool,
 }
 
 impl SecretConversion {

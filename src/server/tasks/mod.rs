@@ -138,7 +138,7 @@ pub(super) struct LeaderTasks {
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     pub(super) resealing: Reencryption,
-    conversion: SecretConversion,
+    pub(super) conversion: SecretConversion,
     pub(super) backups: Backups,
     actions: TaskActions,
 }

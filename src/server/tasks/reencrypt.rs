@@ -146,7 +146,7 @@ impl Reencryption {
         if remaining == 0 {
             return self.stop();
         }
-        if self.step == Step::Idle || self.keys_index != keys_index {
+        if self.step == Step::Idle || self.keys_index != keys_index || at.state.has_unencrypted_copies() {
             let text = format!("re-encrypting variables with the newest key: remaining={remaining}");
             actions.push_back(TaskAction::Log(Level::Info, text));
             self.keys_index = keys_index;

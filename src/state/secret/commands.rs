@@ -85,7 +85,7 @@ pub(crate) fn with_digests(
 }
 
 /// Returns whether [`with_digests`] would change a command from the log.
-fn has_secret(command: &Command) -> bool {
+pub(crate) fn has_secret(command: &Command) -> bool {
     let is_secret = |text: &str| !text.is_empty() && !is_digest(text);
     match command {
         Command::VarApply(apply) => apply.ops.iter().any(|op| is_secret(&op.lock_id)),
@@ -99,6 +99,20 @@ fn has_secret(command: &Command) -> bool {
         Command::SessionOpen(open) => !is_key_digest(&open.key.0),
         _ => false,
     }
+}
+
+/// Converts the continuation of a renewal, an array that ends with the lock's ID. Anything else becomes empty, and is
+/// then rebuilt from the request.
+pub(in crate::state) fn renewal_with_digest(finish: &[u8]) -> Arc<[u8]> {
+    let mut d = Decoder::new(finish);
+    let mut convert = || {
+        (0..d.array().ok()??.checked_sub(1)?).try_for_each(|_| d.skip()).ok()?;
+        let (start, id) = (d.position(), d.str().ok()?);
+        let mut e = Encoder { out: finish[..start].to_vec() };
+        e.str(&if is_digest(id) { id.to_owned() } else { digest_of(id) });
+        Some(e.out)
+    };
+    convert().unwrap_or_default().into()
 }
 
 /// Returns the position and the text of each SecretID in an encoded node, as far as the node is well-formed.
@@ -118,16 +132,15 @@ fn node_secrets(node: &[u8]) -> impl Iterator<Item = (std::ops::Range<usize>, &s
 }
 
 impl State {
-    /// Returns an entry with digests in place of its secrets, if it was proposed before the leader saw the conversion
-    /// and follows it in the log.
+    /// Returns an entry with digests in place of its secrets, if its leader did not know that the state is
+    /// converted: the conversion's outcome was unknown, or a restore has brought it.
     pub(in crate::state) fn converted_entry(&self, entry: &Entry) -> Option<Entry> {
         if !self.stores_digests() || !has_secret(&entry.command) {
             return None;
         }
         let mut entry = entry.clone();
-        // The continuation of a renewal repeats the lock's ID, and can be rebuilt from the request.
         if let (Command::LockRenew(_), Some(stamp)) = (&entry.command, &mut entry.session) {
-            stamp.finish = Arc::default();
+            stamp.finish = renewal_with_digest(&stamp.finish);
         }
         Some(Entry { command: with_digests(entry.command, Source::Log, |_, _| None), ..entry })
     }

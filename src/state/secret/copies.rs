@@ -90,6 +90,20 @@ impl State {
         self.secret_copies.index != Index(0)
     }
 
+    /// Returns whether a copy awaits its encryption.
+    pub(crate) fn has_unencrypted_copies(&self) -> bool {
+        self.secret_copies.key_uses.all().next().is_some_and(|(first, _)| first == UNENCRYPTED)
+    }
+
+    /// Returns whether a snapshot of this state may show a secret.
+    pub(crate) fn has_readable_secrets(&self) -> bool {
+        if self.stores_digests() {
+            // The archive of a restore may be from before the conversion.
+            return self.has_unencrypted_copies() || self.restore_under_way().is_some();
+        }
+        self.node_count() + self.lock_count() + self.session_count() > 0 || self.tokens_index() != Index(0)
+    }
+
     /// Returns the copy of a holder's secret, if that secret has this digest.
     pub(crate) fn secret_copy(&self, holder: Holder<'_>, digest: &str) -> Option<&SecretCopy> {
         self.secret_copies.rows.get(&*holder.key()).filter(|copy| *copy.digest == *digest)
@@ -171,7 +185,7 @@ impl State {
 
     /// Panics unless exactly the secrets that the API returns have copies.
     #[cfg(test)]
-    pub(in crate::state) fn check_secret_copies(&self) {
+    pub(crate) fn check_secret_copies(&self) {
         let one_time = self.tokens_from("").filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
         let holders = self.tokens_from("").count() + one_time.count() + self.lock_count();
         let copies = &self.secret_copies;

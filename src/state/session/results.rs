@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::ApplyResult;
+use crate::state::secret::commands::renewal_with_digest;
 use crate::state::secret::conversion::Conversion;
 use crate::state::section::fields;
 use crate::state::var::rows::{VAR_FIELDS, decode_var, encode_var};
@@ -59,12 +60,11 @@ impl StoredResult {
         encode((index, command.tag()), result, finish, &keeps_items)
     }
 
-    /// Returns an encoded result without its lock IDs, or `None` if it has none.
+    /// Returns an encoded result with digests in place of its lock IDs, or `None` if it cannot have any.
     pub(super) fn converted(bytes: &[u8], conversion: &mut Conversion) -> Option<Vec<u8>> {
         let mut stored = StoredResult::decode(bytes).ok()?;
         if stored.tag == CommandTag::LockRenew as u64 {
-            // The continuation repeats the lock's ID, and can be rebuilt from the request.
-            stored.finish = Arc::default();
+            stored.finish = renewal_with_digest(&stored.finish);
         } else {
             let ApplyResult::Vars(outcomes) = &mut stored.result else { return None };
             for outcome in outcomes {

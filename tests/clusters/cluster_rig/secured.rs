@@ -321,6 +321,11 @@ impl SecuredCluster {
         self
     }
 
+    #[cfg(feature = "postgres")]
+    pub fn database(&self) -> &Postgres {
+        self.database.as_ref().unwrap()
+    }
+
     /// Makes the servers use the revocation lists in `crl.pem` of [`SecuredCluster::folder`], from their next start on.
     pub fn use_revocation_lists(&mut self) {
         let line = format!("crl_file = {:?}\n", self.folder().join("crl.pem"));

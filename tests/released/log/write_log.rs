@@ -133,6 +133,9 @@ pub fn entries() -> Vec<Entry> {
     consul(&mut log);
     services(&mut log);
     secrets(&mut log);
+    for gap in [1_000, 0, 5] {
+        log.push(Command::IndexSkip { min_index: log.state.api_index().0 + gap });
+    }
     log.entries
 }
 
@@ -506,7 +509,8 @@ fn secrets(log: &mut Log) {
     let id = log.push(open_session(600, ""));
     let first = || Command::VarApply(VarApply { ops: vec![acquire("converted", "first")] });
     log.push_in(stamp(id, 1, 1), first());
-    log.push_in(stamp(id, 2, 1).map(|stamp| SessionStamp { finish: [1, 2].into(), ..stamp }), renew("first"));
+    let continuation = &b"\x94\x07\xa7default\xa9converted\xa5first"[..];
+    log.push_in(stamp(id, 2, 1).map(|stamp| SessionStamp { finish: continuation.into(), ..stamp }), renew("first"));
     let unconverted = snapshot_bytes(&log.state);
     log.push(Command::SecretsConvert);
     log.push_in(stamp(id, 1, 1), first());

@@ -237,6 +237,7 @@ fn results_that_are_no_answer_are_an_error() {
         may_read: true,
         management: true,
         lock_id: ID.to_owned(),
+        generates_lock_id: false,
         fence: 0,
         wait: Duration::ZERO,
     };

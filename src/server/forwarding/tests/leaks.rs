@@ -104,6 +104,7 @@ impl World {
         let mut leader = Rig::with(settings, State::new(), Default::default());
         let members = Membership { voters: vec![leader.server.settings.replica], ..Membership::default() };
         leader.feed(Input::Notices(vec![Notice::Members(members)]));
+        leader.lead(3);
         let (mut blocks, mut readable) = (String::new(), Vec::new());
         for path in PATHS {
             let granted: Vec<&str> = CAPABILITIES.into_iter().filter(|_| rng.below(5) < 3).collect();
@@ -229,6 +230,7 @@ fn run(seed: u64) -> usize {
     for _ in 0..SESSIONS {
         let session: SessionReply = world.must(CALLER, "Session.Open", json!({}));
         keys.push(session.key.to_hex());
+        assert!(world.pair.leader.root.load().stores_digests());
         let mut requests = Vec::new();
         world.plant();
         for _ in 0..REQUESTS_PER_SESSION {
@@ -248,9 +250,10 @@ fn run(seed: u64) -> usize {
         }
     }
     let logs = |rig: &Rig| [rig.lines.join("\n"), rig.audited.join("\n")].concat();
-    let logged = logs(&world.pair.leader) + &logs(world.pair.entry());
+    let state: Vec<u8> = crate::state::snapshot::write(&world.pair.leader.root.load()).flatten().collect();
+    let logged = logs(&world.pair.leader) + &logs(world.pair.entry()) + &String::from_utf8_lossy(&state);
     let mut secrets = hidden.iter().chain(&readable).chain(&keys).map(String::as_str).chain([CALLER]);
-    assert_eq!(secrets.find(|secret| logged.contains(secret)), None, "seed {seed}: in a log");
+    assert_eq!(secrets.find(|secret| logged.contains(secret)), None, "seed {seed}: in a log or the state");
     shown
 }
 

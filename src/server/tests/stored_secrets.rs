@@ -1,0 +1,247 @@
+//! Tests of the conversion of secrets to digests: what the log and a snapshot contain, and what callers still get.
+
+use serde_json::{Value, json};
+
+use super::large_bodies::{request, response};
+use super::restores::force;
+use super::rig::{Log, Rig, settings};
+use crate::consensus::{Membership, Notice};
+use crate::server::io::{Input, Settings};
+use crate::state::secret::digest_of;
+use crate::state::{State, snapshot};
+use crate::wire::body::session::SessionKey;
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
+use crate::wire::entry::{Command, Entry};
+
+/// Returns a leader that does not know its members, and so does not convert.
+fn leader_on(state: State, rig: Option<&Rig>) -> Rig {
+    let keys = rig.map(|rig| rig.keys.clone()).unwrap_or_default();
+    Rig::with(Settings { acl_enabled: true, ..settings() }, state, keys)
+}
+
+fn learn_members(rig: &mut Rig) {
+    let members = Membership { voters: vec![rig.server.settings.replica], ..Membership::default() };
+    rig.feed(Input::Notices(vec![Notice::Members(members)]));
+}
+
+fn convert(rig: &mut Rig) {
+    learn_members(rig);
+    rig.lead(3);
+}
+
+fn ask(rig: &mut Rig, line: &str, token: &str, body: &Value) -> (u16, Value) {
+    let conn = rig.dial_http();
+    rig.say(conn, request(line, token, &body.to_string()).as_bytes());
+    let (status, text) = response(rig, conn);
+    (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
+}
+
+fn text_at(reply: (u16, Value), pointer: &str) -> String {
+    reply.1.pointer(pointer).and_then(Value::as_str).unwrap_or_else(|| panic!("{reply:?}")).to_owned()
+}
+
+/// One secret of every kind.
+struct Secrets {
+    token: String,
+    accessor: String,
+    one_time: String,
+    /// The value of the session header.
+    session: String,
+    path: String,
+    lock: String,
+}
+
+impl Secrets {
+    fn create(rig: &mut Rig, root: &str, path: &str) -> Secrets {
+        let made = ask(rig, "POST /v1/acl/token", root, &json!({ "Type": "management" }));
+        let (token, accessor) = (text_at(made.clone(), "/SecretID"), text_at(made, "/AccessorID"));
+        let one_time = ask(rig, "POST /v1/acl/token/onetime", &token, &json!({}));
+        let one_time = text_at(one_time, "/OneTimeToken/OneTimeSecretID");
+        let opened = ask(rig, "POST /v1/holdfast/session", &token, &json!({}));
+        let session = format!("{}:{}", opened.1["ID"], text_at(opened.clone(), "/Key"));
+        let mut secrets = Secrets { token, accessor, one_time, session, path: path.to_owned(), lock: String::new() };
+        secrets.lock = secrets.acquire(rig, 1, path);
+        assert_eq!(secrets.renew(rig, 2, &secrets.lock), 200);
+        secrets
+    }
+
+    fn numbered(&self, rig: &mut Rig, sequence: u64, line: &str, body: &Value) -> (u16, Value) {
+        let headers = format!("\r\nX-Holdfast-Session: {}\r\nX-Holdfast-Sequence: {sequence}", self.session);
+        let acknowledged = "\r\nX-Holdfast-Acknowledged-Below: 1";
+        ask(rig, line, &[&*self.token, &headers, acknowledged].concat(), body)
+    }
+
+    fn acquire(&self, rig: &mut Rig, sequence: u64, path: &str) -> String {
+        text_at(self.numbered(rig, sequence, &format!("PUT /v1/var/{path}?lock-acquire"), &json!({})), "/Lock/ID")
+    }
+
+    fn renew(&self, rig: &mut Rig, sequence: u64, id: &str) -> u16 {
+        self.numbered(rig, sequence, &format!("PUT /v1/var/{}?lock-renew", self.path), &json!({ "Lock": { "ID": id } }))
+            .0
+    }
+
+    fn key(&self) -> Vec<u8> {
+        SessionKey::from_hex(self.session.split_once(':').unwrap().1).unwrap().0
+    }
+
+    /// Returns how many of the four secrets are in `bytes`.
+    fn found_in(&self, bytes: &[u8]) -> usize {
+        let all = [self.token.as_bytes(), self.one_time.as_bytes(), self.lock.as_bytes(), &self.key()];
+        all.iter().filter(|secret| bytes.windows(secret.len()).any(|part| part == **secret)).count()
+    }
+
+    /// Uses the token and the lock, and retries the writes that `create` made in the session.
+    fn assert_usable(&self, rig: &mut Rig, root: &str) {
+        let read = ask(rig, &format!("GET /v1/acl/token/{}", self.accessor), root, &Value::Null);
+        assert_eq!(text_at(read, "/SecretID"), self.token);
+        let read = ask(rig, &format!("GET /v1/var/{}", self.path), root, &Value::Null);
+        assert_eq!(text_at(read, "/Lock/ID"), self.lock);
+        assert_eq!(self.acquire(rig, 1, &self.path), self.lock);
+        assert_eq!([2, 3].map(|sequence| self.renew(rig, sequence, &self.lock)), [200; 2]);
+        assert_eq!(self.renew(rig, 4, &digest_of(&self.lock)), 409, "a digest is no credential");
+        assert!(rig.root.load().token_by_secret(&digest_of(&self.token)).is_none());
+    }
+
+    fn assert_exchanged(&self, rig: &mut Rig) {
+        let exchange = |rig: &mut Rig, secret: &str| {
+            ask(rig, "POST /v1/acl/token/onetime/exchange", "", &json!({ "OneTimeSecretID": secret }))
+        };
+        assert_eq!(exchange(rig, &digest_of(&self.one_time)).0, 403);
+        assert_eq!(text_at(exchange(rig, &self.one_time), "/Token/SecretID"), self.token);
+    }
+}
+
+fn bootstrap(rig: &mut Rig) -> String {
+    text_at(ask(rig, "POST /v1/acl/bootstrap", "", &json!({})), "/SecretID")
+}
+
+fn logged(rig: &Rig) -> Vec<u8> {
+    let encode = |command: &Command| Entry { time_unix_nanos: 0, session: None, command: command.clone() }.encode();
+    rig.proposed.iter().flat_map(encode).collect()
+}
+
+fn saved(rig: &Rig) -> Vec<u8> {
+    snapshot::write(&rig.root.load()).flatten().collect()
+}
+
+#[test]
+fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_entry() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    assert_eq!(old.found_in(&saved(&rig)), 4);
+    rig.proposed.clear();
+    convert(&mut rig);
+    let new = Secrets::create(&mut rig, &root, "new");
+    let bytes = saved(&rig);
+    assert_eq!((old.found_in(&bytes), new.found_in(&bytes)), (0, 0));
+    let mut restarted = leader_on(snapshot::read(&bytes).unwrap(), Some(&rig));
+    for rig in [&mut rig, &mut restarted] {
+        for secrets in [&old, &new] {
+            secrets.assert_usable(rig, &root);
+            secrets.assert_exchanged(rig);
+        }
+        let written = [logged(rig), saved(rig)].concat();
+        assert_eq!((old.found_in(&written), new.found_in(&written)), (0, 0));
+        rig.root.load().check_secret_copies();
+    }
+}
+
+#[test]
+fn a_session_from_before_the_conversion_hands_out_no_more_secrets() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    convert(&mut rig);
+    for (line, body) in [
+        ("PUT /v1/var/later?lock-acquire", json!({})),
+        ("POST /v1/acl/token", json!({ "Type": "management" })),
+        ("POST /v1/acl/token/onetime/exchange", json!({ "OneTimeSecretID": old.one_time })),
+    ] {
+        let (_, refusal) = old.numbered(&mut rig, 3, line, &body);
+        assert!(refusal.to_string().contains("session expired"), "{line}: {refusal}");
+    }
+    assert_eq!(old.numbered(&mut rig, 3, "PUT /v1/var/later?lock-acquire", &json!({ "Lock": { "ID": "own" } })).0, 200);
+    let other = old.numbered(&mut rig, 2, "PUT /v1/var/later?lock-renew", &json!({ "Lock": { "ID": "own" } }));
+    assert_ne!(other.0, 200, "the number has renewed another lock");
+}
+
+#[test]
+fn a_write_with_a_secret_waits_for_the_conversion() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    rig.log = Log::Waits;
+    convert(&mut rig);
+    let (conn, body) = (rig.dial_http(), json!({ "Lock": { "ID": old.lock } }).to_string());
+    rig.say(conn, request("PUT /v1/var/old?lock-renew", &root, &body).as_bytes());
+    rig.proposed.clear();
+    rig.agree();
+    rig.wait(std::time::Duration::from_secs(1));
+    assert_eq!((response(&mut rig, conn).0, old.found_in(&logged(&rig))), (200, 0));
+}
+
+#[test]
+fn secrets_are_encrypted_although_a_variable_cannot_be() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    let sealed = Some(EncryptedItems { key_id: "lost".into(), ..EncryptedItems::default() });
+    let ops = vec![VarOp { namespace: "default".into(), path: "lost".into(), sealed, ..VarOp::default() }];
+    rig.apply(Command::VarApply(VarApply { ops }));
+    rig.lead(3);
+    rig.wait(std::time::Duration::from_secs(1));
+    assert!(rig.server.tasks.resealing.condition().is_some());
+    learn_members(&mut rig);
+    assert_eq!(old.renew(&mut rig, 3, &old.lock), 200);
+    rig.wait(std::time::Duration::from_secs(1));
+    assert_eq!(old.found_in(&saved(&rig)), 0);
+}
+
+#[test]
+fn a_full_rotation_frees_the_old_key_and_a_server_without_the_key_still_authenticates() {
+    let mut rig = leader_on(State::new(), None);
+    convert(&mut rig);
+    let (first, root) = (rig.newest(), bootstrap(&mut rig));
+    let secrets = Secrets::create(&mut rig, &root, "lock");
+
+    let mut keyless = Rig::with(rig.server.settings.clone(), snapshot::read(&saved(&rig)).unwrap(), Default::default());
+    // The rig derives a key from its ID, so a new key needs another one.
+    keyless.keys = [("00000000-0000-4000-8000-0000000000ff".to_owned(), [9; 32])].into();
+    keyless.server.ctx.sealer = Some(keyless.sealer("00000000-0000-4000-8000-0000000000ff").into());
+    assert_eq!(text_at(ask(&mut keyless, "GET /v1/acl/token/self", &root, &Value::Null), "/SecretID"), root);
+    let (_, error) = ask(&mut keyless, &format!("GET /v1/acl/token/{}", secrets.accessor), &root, &Value::Null);
+    assert!(error.as_str().is_some_and(|error| error.contains(&first)), "{error}");
+
+    assert!(rig.root.load().is_key_used(&first));
+    assert_eq!(ask(&mut rig, "PUT /v1/operator/keyring/rotate?full=true", &root, &Value::Null).0, 200);
+    assert!(!rig.root.load().is_key_used(&first));
+    secrets.assert_usable(&mut rig, &root);
+}
+
+#[test]
+fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    let mut target = Rig::on(State::new(), rig.keys.clone());
+    convert(&mut target);
+    let archive = Rig::on(State::clone(&rig.root.load()), rig.keys.clone()).save();
+    force(&mut target, &archive);
+    let bytes = saved(&target);
+    assert_eq!(old.found_in(&bytes), 0);
+    target.root.load().check_secret_copies();
+    old.assert_usable(&mut leader_on(snapshot::read(&bytes).unwrap(), Some(&target)), &root);
+}
+
+#[test]
+fn another_write_of_the_same_variable_under_a_used_number_is_refused() {
+    let mut rig = leader_on(State::new(), None);
+    convert(&mut rig);
+    let root = bootstrap(&mut rig);
+    let secrets = Secrets::create(&mut rig, &root, "lock");
+    let mut put = |value: &str| secrets.numbered(&mut rig, 3, "PUT /v1/var/a", &json!({ "Items": { "k": value } }));
+    let first = put("one");
+    assert_eq!((first.0, put("one")), (200, first.clone()));
+    assert!(put("two").1.as_str().is_some_and(|error| error.contains("was another one")));
+}

@@ -10,8 +10,10 @@ use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Caller, Ctx, methods};
 
-/// Maximum number of objects that one line names; any others are only counted.
+/// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
+/// The same for a request that was applied.
+const MAX_WRITTEN_OBJECTS: usize = 65_536;
 /// Maximum length of a name in bytes; longer names are truncated.
 const MAX_NAME_BYTES: usize = 256;
 /// Maximum length of an error text in bytes; longer texts are truncated.
@@ -151,6 +153,8 @@ pub struct Subject {
     /// Number of objects omitted from `objects`.
     pub more: usize,
     secrets: Vec<String>,
+    /// Whether [`MAX_WRITTEN_OBJECTS`] applies.
+    is_in_full: bool,
 }
 
 /// Whether every call of a method is recorded, also one that succeeds without a log entry.
@@ -185,8 +189,18 @@ pub(crate) struct Extract {
 impl Extract {
     /// Reads a request's body.
     pub(crate) fn of(method: &str, body: &[u8]) -> Extract {
+        Extract::read(method, body, false)
+    }
+
+    /// Returns this extract with the objects that it has only counted, for a request that was applied.
+    pub(crate) fn in_full(self, method: &str, body: &[u8]) -> Extract {
+        if self.subject.more == 0 { self } else { Extract::read(method, body, true) }
+    }
+
+    fn read(method: &str, body: &[u8], is_in_full: bool) -> Extract {
         let audit = Audit::of(method);
         let mut read = Extract::default();
+        read.subject.is_in_full = is_in_full;
         // Fields before the malformed part are kept.
         let _ = read_top(&mut Decoder::new(body), audit.fields, &mut read.subject, &mut read.token);
         if read.subject.namespace.is_empty() && audit.namespaced {
@@ -229,7 +243,7 @@ impl Subject {
 
     fn add(&mut self, name: &str) {
         if name.is_empty() {
-        } else if self.objects.len() < MAX_OBJECTS {
+        } else if self.objects.len() < if self.is_in_full { MAX_WRITTEN_OBJECTS } else { MAX_OBJECTS } {
             self.objects.push(cut(name, MAX_NAME_BYTES));
         } else {
             self.more += 1;

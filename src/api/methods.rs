@@ -159,7 +159,7 @@ methods! {
     "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
-    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]);
+    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]).always();
     "Holdfast.Reload" Light => agent::reload, "agent:write", ALWAYS;
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
@@ -262,7 +262,7 @@ macro_rules! streaming_methods {
 
 streaming_methods! {
     "Agent.Monitor" AnyServer => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
-    "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), COMMON;
+    "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
     // An open subscription is authorized by `event::still_allowed` instead.
     "Event.Stream" AnyServer => event::stream, |_, _, _| true, "node:read and others", COMMON;
     "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;

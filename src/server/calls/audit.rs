@@ -35,6 +35,8 @@ struct AuditRecord<'a> {
     result: &'static str,
     error: &'a str,
     index: u64,
+    /// IDs of the tokens, roles or Consul session that the write concerns, which the request may not contain.
+    ids: &'a [String],
 }
 
 impl<'a> AuditRecord<'a> {
@@ -54,16 +56,16 @@ impl<'a> AuditRecord<'a> {
         }
         let result = match (error, written) {
             ("", Some(Written { conflict: true, .. })) => "conflict",
-            ("", _) => "ok",
-            (text, _) if text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN) => "unknown",
-            _ => "refused",
+            _ => result_of_error(error),
         };
         let via = match call.origin {
             Origin::Rpc { .. } => "rpc",
             Origin::Http { .. } => "http",
         };
         let index = written.map_or(0, |written| written.index);
+        let ids = if let Phase::Active(active) = &call.phase { &*active.written_ids } else { &[] };
         Some(AuditRecord {
+            ids,
             method: query.method.name,
             via,
             body: &query.body,
@@ -93,6 +95,9 @@ impl<'a> AuditRecord<'a> {
         if !subject.objects.is_empty() {
             let objects = serde_json::Value::from(subject.objects.clone());
             let _ = write!(line, ",\"objects\":{objects}");
+        }
+        if !self.ids.is_empty() {
+            let _ = write!(line, ",\"ids\":{}", serde_json::Value::from(self.ids));
         }
         if subject.more > 0 {
             let _ = write!(line, ",\"more_objects\":{}", subject.more);
@@ -141,16 +146,33 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
     }
 }
 
-/// Audits a reload that a signal has started. `error` is empty if it succeeded.
-pub(in crate::server) fn reload_by_signal(cx: &mut ServerContext<'_>, error: &str) {
+/// Audits a result that belongs to no call: that of a reload by signal, or of a restore, which outlives its stream.
+/// `Ok` has the index of the log entry, or 0.
+pub(in crate::server) fn without_caller(
+    cx: &mut ServerContext<'_>,
+    method: &str,
+    via: &str,
+    result: Result<u64, &str>,
+) {
     if !cx.settings.audit {
         return;
     }
-    let mut line = line_start(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, "Holdfast.Reload");
-    text(&mut line, "via", "signal");
-    text(&mut line, "result", if error.is_empty() { "ok" } else { "refused" });
-    text(&mut line, "error", error);
+    let mut line = line_start(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, method);
+    text(&mut line, "via", via);
+    text(&mut line, "result", result_of_error(result.err().unwrap_or_default()));
+    text(&mut line, "error", &Subject::default().without_secrets(result.err().unwrap_or_default()));
+    if let Ok(index @ 1..) = result {
+        let _ = write!(line, ",\"index\":{index}");
+    }
     emit(cx, line + "}");
+}
+
+fn result_of_error(error: &str) -> &'static str {
+    match error {
+        "" => "ok",
+        _ if error == LEADERSHIP_LOST || error.starts_with(OUTCOME_UNKNOWN) => "unknown",
+        _ => "refused",
+    }
 }
 
 /// Audits a command that a relay has carried out or refused. Without an audit log, the line goes to the ordinary log.
@@ -198,8 +220,17 @@ pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, sources: &S
 fn write_of_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, result: &'static str, error: &str) {
     let Some((conn, via, method, body)) = sources.starting(key).filter(|_| cx.settings.audit) else { return };
     let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
-    let record =
-        AuditRecord { method: method.name, via, body: &body, extract: None, caller: &caller, result, error, index: 0 };
+    let record = AuditRecord {
+        method: method.name,
+        via,
+        body: &body,
+        extract: None,
+        caller: &caller,
+        result,
+        error,
+        index: 0,
+        ids: &[],
+    };
     write(cx, &record);
 }
 
@@ -210,6 +241,8 @@ fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
 
 fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     let extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
+    let is_applied = record.index > 0 && record.error.is_empty();
+    let extract = if is_applied { extract.in_full(record.method, record.body) } else { extract };
     let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
     record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject)
 }

@@ -54,6 +54,14 @@ pub(in crate::server) fn settle(
                 _ => result,
             };
             active.written = Some(Written::of(index, &result));
+            if cx.settings.audit && !result.is_refusal() {
+                active.written_ids = match &finish {
+                    Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),
+                    Finish::OneTimeToken(id) | Finish::Exchanged(id) => [id.clone()].into(),
+                    Finish::KvSessionCreated(id) => [id.to_string()].into(),
+                    _ => Box::default(),
+                };
+            }
             active.decided_at = index.0;
             let resolved = Resolved { index, result };
             if cx.outputs.log_enabled(Level::Debug) {

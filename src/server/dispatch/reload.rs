@@ -33,7 +33,8 @@ impl Server {
     pub(super) fn on_reload_ended(&mut self, now: Instant, result: Result<Vec<String>, String>) {
         self.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
         if self.reload_calls.is_empty() {
-            audit::reload_by_signal(context!(self, now), result.as_ref().err().map_or("", String::as_str));
+            let result = result.as_ref().map(|_| 0).map_err(String::as_str);
+            audit::without_caller(context!(self, now), "Holdfast.Reload", "signal", result);
         }
         let result = match result {
             Ok(needs_restart) => ReplyResult::Body(ReloadResponse { reloaded: true, needs_restart }.to_shared()),

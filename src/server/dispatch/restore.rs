@@ -10,8 +10,10 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{self, RestoreResult, Restored, Restores, Unpacked};
@@ -56,6 +58,10 @@ impl Server {
 
     fn apply_restore_actions(&mut self, now: Instant) {
         while let Some(action) = self.restores.poll_action() {
+            if let restore::RestoreAction::Ended(_, result) | restore::RestoreAction::Tell(_, result) = &action {
+                let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
+                audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
+            }
             match action {
                 restore::RestoreAction::Unpack { run, archive } => {
                     self.run_own(Work::Restore { archive }, JobPurpose::Restore(run))

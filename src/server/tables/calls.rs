@@ -59,6 +59,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) decided_at: u64,
     /// Outcome of the call's log entry, for the audit log.
     pub(in crate::server) written: Option<Written>,
+    /// IDs of the objects that the entry concerns, for the audit log.
+    pub(in crate::server) written_ids: Box<[String]>,
     /// Budget that limits how long the call is held and retried.
     pub(in crate::server) retries: RetryBudget,
     /// Deadline of a blocking query, once it has been fixed.
@@ -135,6 +137,7 @@ impl ActiveCall {
             lock_wait: None,
             decided_at: 0,
             written: None,
+            written_ids: Box::default(),
             retries: RetryBudget::new(since),
             until: None,
             answered_remotely: false,

@@ -48,12 +48,3 @@ fn a_write_is_audited_although_its_caller_has_left() {
     let [line] = rig.audited.as_slice() else { panic!("{:?}", rig.audited) };
     assert!(line.contains(&node_id(1)) && line.contains(r#""result":"unknown""#), "{line}");
 }
-
-#[test]
-fn a_reload_by_signal_is_audited() {
-    let settings = crate::server::io::Settings { audit: true, ..super::rig::settings() };
-    let mut rig = Rig::with(settings, crate::state::State::new(), Default::default());
-    rig.feed(Input::ReloadEnded(Ok(Vec::new())));
-    let [line] = rig.audited.as_slice() else { panic!("{:?}", rig.audited) };
-    assert!(line.ends_with(r#""method":"Holdfast.Reload","via":"signal","result":"ok"}"#), "{line}");
-}

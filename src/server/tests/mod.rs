@@ -1,5 +1,6 @@
 //! Tests of a whole server whose I/O is simulated in memory.
 
+mod audit;
 mod departed_writers;
 mod downloads;
 mod events;
@@ -20,3 +21,4 @@ mod restores;
 pub(super) mod rig;
 mod routes;
 mod sessions;
+mod stored_secrets;

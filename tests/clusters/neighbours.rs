@@ -232,3 +232,18 @@ fn the_database_of_the_version_before_is_opened() {
         assert_data_is_opened(&program, &database.tables(""));
     }
 }
+
+#[test]
+fn a_released_server_is_not_added_to_a_cluster_whose_data_it_cannot_read() {
+    let mut cluster = Cluster::three();
+    let is_converted = |at: usize| cluster.daemon(at).log.count("secrets are stored as digests") > 0;
+    eventually("the conversion", || (0..3).any(is_converted).then_some(()));
+    let leader = cluster.until_leader();
+    let late = cluster.more();
+    run(&mut cluster, late, Some(&released::latest()));
+    cluster.daemon(leader).log.until("a server is not added until it is upgraded to this version: name=s4");
+    assert_eq!(cluster.peers(leader).len(), 3);
+    cluster.kill(late);
+    run(&mut cluster, late, None);
+    eventually("a fourth member", || (cluster.peers(leader).len() == 4).then_some(()));
+}

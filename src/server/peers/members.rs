@@ -6,8 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use log::Level;
+
 use crate::base::id::ReplicaId;
 use crate::base::time::{Instant, WallTime};
+use crate::conn::report::Cause;
 use crate::consensus::Membership;
 use crate::consensus::raft::{MemberChange, Progress};
 use crate::server::context::ServerContext;
@@ -16,12 +19,13 @@ use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
-use crate::wire::entry::{Command, NEWEST_COMMAND};
+use crate::wire::entry::{Command, NEWEST_COMMAND, is_known_to};
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
 use super::identity::REMOVED;
+use super::table::Peer;
 
 /// Interval between the leader's membership checks.
 pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,6 +86,11 @@ pub(super) fn dead_member(members: &[Health], after: Duration, alive_below: Dura
 fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Option<&'a ServerRecord> {
     let named: Vec<&ServerRecord> = voters.iter().copied().filter(|record| record.name == name).collect();
     named.iter().copied().find(|record| record.rpc_addr == address || named.len() == 1)
+}
+
+/// Whether a server's build can read a state.
+fn can_read(peer: &Peer, state: &State) -> bool {
+    peer.told.as_ref().is_some_and(|told| is_known_to(told.newest_command, state.newest_command()))
 }
 
 fn record_of(server: &ServerHello, newest_command: u64) -> ServerRecord {
@@ -184,24 +193,28 @@ impl Peers {
     /// Returns the next change to raft's configuration, if any, with a description for the log.
     fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
-        self.joining(at.settings)
+        let joining = self.joining(at.settings).find(|peer| can_read(peer, at.state)).map(|peer| {
+            let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
+            (MemberChange::AddLearner(ReplicaId(peer.server.replica)), what)
+        });
+        joining
             .or_else(|| self.promotion(at, &config))
             .or_else(|| self.superseded(at))
             .or_else(|| if config.cleanup_dead_servers { self.removal(at) } else { None })
     }
 
-    fn joining(&self, settings: &Settings) -> Option<(MemberChange, String)> {
+    /// Returns the servers that wait to be added.
+    fn joining(&self, settings: &Settings) -> impl Iterator<Item = &Peer> {
         let machine = &self.machine;
-        let (_, peer) = machine.peer_table.peers().find(|(id, peer)| {
+        let waiting = machine.peer_table.peers().filter(move |(id, peer)| {
             let replica = peer.server.replica;
             let joins = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
             let is_new = peer.beat.number > 0 && peer.beat.last_index == 0 && !self.is_member(replica);
             // A server on a copy of the database never sees this leader renew its lease, and so does not follow it.
             let shares_database = !settings.shares_log || peer.beat.leader == settings.replica.0;
             joins && is_new && shares_database && !self.changes.removed.contains(&replica) && machine.may_join(id)
-        })?;
-        let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
-        Some((MemberChange::AddLearner(ReplicaId(peer.server.replica)), what))
+        });
+        waiting.map(|(_, peer)| peer)
     }
 
     fn promotion(&self, at: &MemberCheck<'_>, config: &AutopilotConfig) -> Option<(MemberChange, String)> {
@@ -341,6 +354,10 @@ impl Peers {
         let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
         self.note_stability(&look);
         let change = self.next_change(&look);
+        if let Some(peer) = self.joining(cx.settings).find(|peer| !can_read(peer, &state)) {
+            let text = format!("a server is not added until it is upgraded to this version: name={}", peer.server.name);
+            cx.outputs.log_limited(now, Cause::RaftLink, Level::Warn, text);
+        }
         // With a shared log, a new member may read of its addition before this server learns that it was written.
         if self.unsettled.is_empty() {
             self.tell_removed();

@@ -21,7 +21,7 @@ use crate::wire::rpc::RequestHead;
 
 const SEEDS: u64 = 12;
 const SESSIONS: usize = 12;
-const REQUESTS_PER_SESSION: usize = 10;
+const NUMBERS_PER_SESSION: u64 = 6;
 
 /// Paths of the variables, and names of the Consul keys.
 const PATHS: [&str; 3] = ["a/secret", "b/secret", "c/secret"];
@@ -92,6 +92,8 @@ fn body(token: &str, mut fields: Value) -> Raw {
 struct World {
     pair: Pair,
     rng: Rng,
+    /// Added to the position of each path that is drawn.
+    path_shift: usize,
     /// The paths that the caller's policy lets it read.
     readable: Vec<&'static str>,
 }
@@ -129,7 +131,7 @@ impl World {
         leader.apply(Command::AclBootstrap { token: Box::new(token("root", ROOT, "management")), reset_index: 0 });
         leader.apply(Command::AclUpsertTokens { tokens: vec![token("caller", CALLER, "client")] });
         let via = if seed % 3 == 2 { Via::Relay } else { Via::Leader };
-        let mut world = World { pair: Pair::with_leader(via, leader), rng, readable };
+        let mut world = World { pair: Pair::with_leader(via, leader), rng, path_shift: 0, readable };
         let node = json!({ "ID": NODE, "SecretID": NODE_SECRET, "Datacenter": "dc1", "Name": "n", "Status": "ready",
             "Attributes": { "nomad.version": "2.0.5" } });
         world.must::<Raw>("", "Node.Register", json!({ "Node": node }));
@@ -154,7 +156,8 @@ impl World {
     }
 
     fn any_path(&mut self) -> &'static str {
-        if self.rng.below(8) == 0 { LOCKED } else { pick(&mut self.rng, &PATHS) }
+        let position = (self.rng.below(3) as usize + self.path_shift) % PATHS.len();
+        if self.rng.below(8) == 0 { LOCKED } else { PATHS[position] }
     }
 
     /// Calls any method, with the fields that all methods with secrets take.
@@ -233,13 +236,17 @@ fn run(seed: u64) -> usize {
         assert!(world.pair.leader.root.load().stores_digests());
         let mut requests = Vec::new();
         world.plant();
-        for _ in 0..REQUESTS_PER_SESSION {
-            // Few numbers, so that most requests repeat one.
-            let sequence = 1 + world.rng.below(3);
+        for newest in 1..=NUMBERS_PER_SESSION {
+            let sequence = if world.rng.below(4) == 0 { 1 + world.rng.below(newest) } else { newest };
             let stamp = WriteStamp { id: session.id, key: session.key.clone(), sequence, acknowledged_below: 1 };
-            let (name, conn) = if world.rng.below(4) == 0 { world.http(&stamp) } else { world.rpc(&stamp) };
-            world.pair.exchange();
-            requests.push((format!("{sequence}: {name}"), conn));
+            // The same request goes to every path under one number, which random draws alone would rarely do.
+            let draws = world.rng.clone();
+            for path_shift in 0..PATHS.len() {
+                (world.rng, world.path_shift) = (draws.clone(), path_shift);
+                let (name, conn) = if world.rng.below(4) == 0 { world.http(&stamp) } else { world.rpc(&stamp) };
+                world.pair.exchange();
+                requests.push((format!("{sequence}: {name}"), conn));
+            }
         }
         for (nth, (_, conn)) in requests.iter().enumerate() {
             let received = String::from_utf8_lossy(&world.pair.entry().heard(*conn)).into_owned();

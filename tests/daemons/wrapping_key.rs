@@ -51,6 +51,7 @@ fn the_key_ring_opens_only_with_its_wrapping_key() {
         assert_eq!(daemon.exit().code(), Some(2));
         assert!(files(&plain.data_dir()) == before);
     }
+    assert!(Ran::of(named.command().arg("-t").output().unwrap()).failed(1).contains("another wrapping key"));
 
     assert_eq!(serve(&by_credential, &format!("{SECOND}\r\n{FIRST}\r\n")), [true; 3]);
     assert_eq!(serve(&named, SECOND), [true; 4]);

@@ -117,12 +117,13 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     let instances: usize = Status::ALL.into_iter().map(|status| held.instance_count(status)).sum();
     figures.extend((instances > 0).then_some(("Service instances", instances)));
     let keys: Vec<String> = held.signing_keys().iter().map(|key| key.key_id.clone()).collect();
+    let is_readable = held.has_readable_secrets();
     if context.json {
         let counts: serde_json::Map<String, serde_json::Value> =
             figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
         let value = json!({
             "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": state.len(),
-            "archive_bytes": bytes.len(), "holds": counts, "keys": keys,
+            "archive_bytes": bytes.len(), "holds": counts, "keys": keys, "readable_secrets": is_readable,
         });
         output::json(out, &value)?;
         return Ok(Exit::Done);
@@ -134,8 +135,9 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         ("Bytes", format!("{} ({} compressed)", state.len(), bytes.len())),
     ];
     pairs.extend(figures.iter().map(|(name, count)| (*name, count.to_string())));
-    // Without these keys its variables cannot be read.
-    pairs.push(("Required keys", output::or_dash(&keys.join(", "))));
+    pairs.push(("Secrets", if is_readable { "readable" } else { "protected" }.to_owned()));
+    let required: Vec<&str> = keys.iter().map(String::as_str).filter(|key_id| held.is_key_used(key_id)).collect();
+    pairs.push(("Required keys", output::or_dash(&required.join(", "))));
     output::pairs(out, &pairs)?;
     Ok(Exit::Done)
 }

@@ -48,7 +48,7 @@ use super::storage::members::Members;
 use super::storage::owner::OwnerGuard;
 use super::storage::secret_file;
 use super::storage::snapshots::SnapshotFiles;
-use super::storage::wrapping::{self, WrappingKeys};
+use super::storage::wrapping::WrappingKeys;
 use super::sys::clock::SystemClock;
 use super::sys::entropy;
 use super::sys::signals::Signals;
@@ -154,7 +154,8 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         Some(path) => DataFolder::open(path)?,
         None => DataFolder::temporary()?,
     };
-    let keyring = Keyring::new(folder.path()).wrapped_with(wrapping_keys(config)?)?;
+    let wrapping = WrappingKeys::given(config.wrapping_key_file.as_deref())?;
+    let keyring = Keyring::new(folder.path()).wrapped_with(wrapping.unwrap_or_default())?;
     let owner = OwnerGuard::new(folder.path());
     let server_id = folder.server_id()?;
     let remembered = match config.postgres {
@@ -244,13 +245,6 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     }
     info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)
-}
-
-/// Reads the keys that encrypt the files of the key ring, if any are given.
-fn wrapping_keys(config: &Config) -> Result<WrappingKeys, String> {
-    let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
-    let path = secret_file::source(config.wrapping_key_file.as_deref(), wrapping::CREDENTIAL, credentials);
-    path.map_or_else(|| Ok(WrappingKeys::default()), |path| WrappingKeys::read(&path))
 }
 
 /// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.

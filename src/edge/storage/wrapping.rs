@@ -21,13 +21,22 @@ const KEY_CHARS_MIN: usize = 32;
 /// The line that stands for no encryption.
 const NONE: &str = "none";
 /// The systemd credential that gives the keys, where `cluster.wrapping_key_file` names no file.
-pub(crate) const CREDENTIAL: &str = "cluster.wrapping_key";
+const CREDENTIAL: &str = "cluster.wrapping_key";
 
 /// The lines of a wrapping key file. The first encrypts, and all decrypt. The default leaves files as they are.
 #[derive(Debug, Default)]
 pub(crate) struct WrappingKeys(Vec<Option<VariableCipher>>);
 
 impl WrappingKeys {
+    /// Reads the file that the configuration names, or else the systemd credential. Returns `None` without either.
+    ///
+    /// # Errors
+    /// As [`WrappingKeys::read`].
+    pub(in crate::edge) fn given(named: Option<&Path>) -> Result<Option<WrappingKeys>, String> {
+        let path = super::secret_file::source(named, CREDENTIAL, std::env::var_os("CREDENTIALS_DIRECTORY"));
+        path.as_deref().map(WrappingKeys::read).transpose()
+    }
+
     /// Reads a wrapping key file.
     ///
     /// # Errors
@@ -38,7 +47,7 @@ impl WrappingKeys {
         WrappingKeys::parse(&text).map_err(|why| wrong(&why))
     }
 
-    pub(in crate::edge) fn parse(text: &str) -> Result<WrappingKeys, String> {
+    fn parse(text: &str) -> Result<WrappingKeys, String> {
         const ADVICE: &str = "\"openssl rand -hex 32\" prints a key";
         let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty());
         let keys = lines.map(|(number, line)| match line {

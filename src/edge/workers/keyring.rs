@@ -72,7 +72,7 @@ impl Keyring {
             let key = self.wrapping.unwrap(&key_id, &file).map_err(|why| format!("{}: {why}", path.display()))?;
             if self.wrapping.wrap(&key_id, &key)? != file {
                 self.write(&key_id, &path, &key)?;
-                log::info!(target: LOG_TARGET, "key file written for the first wrapping key: key_id={key_id}");
+                log::info!(target: LOG_TARGET, "key file rewritten as the first line of the wrapping key file asks: key_id={key_id}");
             }
         }
         Ok(())

@@ -50,6 +50,8 @@ pub(in crate::server) struct Reencryption {
     is_blocked: bool,
     /// Index of the keyring when the last pass began.
     keys_index: Index,
+    /// Whether that pass had only unencrypted copies of secrets before it, and so says nothing about variables.
+    is_for_secrets: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,7 +149,9 @@ impl Reencryption {
             return self.stop();
         }
         if self.step == Step::Idle || self.keys_index != keys_index || at.state.has_unencrypted_copies() {
-            let text = format!("re-encrypting variables with the newest key: remaining={remaining}");
+            self.is_for_secrets = at.state.keys_to_reencrypt().all(|(key_id, _)| key_id == UNENCRYPTED);
+            let what = if self.is_for_secrets { "encrypting secrets" } else { "re-encrypting variables" };
+            let text = format!("{what} with the newest key: remaining={remaining}");
             actions.push_back(TaskAction::Log(Level::Info, text));
             self.keys_index = keys_index;
             self.start(actions);
@@ -167,7 +171,8 @@ impl Reencryption {
             (false, 0) => return None,
             (true, 0) => (
                 "re-encryption cannot finish because some variables cannot be decrypted",
-                "see the log; put missing key files back and reload, or write those variables again or delete them",
+                "see the log; put missing key files back and reload, or write those variables again or delete \
+                 them, and the tokens and locks from the time of a lost key",
             ),
             _ => (
                 "re-encryption is paused because its work is refused",
@@ -230,6 +235,7 @@ impl Reencryption {
         (self.failures, self.is_blocked) = (0, damaged > 0);
         self.step = if self.is_blocked { Step::Blocked } else { Step::Idle };
         actions.push_back(match damaged {
+            0 if self.is_for_secrets => TaskAction::Log(Level::Info, "all secrets are encrypted".to_owned()),
             0 => TaskAction::Log(Level::Info, "all variables are encrypted with the newest key".to_owned()),
             _ => {
                 let text = format!("variables not encrypted again with the newest key: count={damaged} error={why:?}");

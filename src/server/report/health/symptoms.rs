@@ -36,7 +36,8 @@ const EXPIRY_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 const SEE_SERVERS: &str = "run \"holdfast server health\" and read the log";
 const RESTORE_KEYS: &str = "start a server that has the keys or copy their files from a backup and reload; if they \
-                            are lost, write the variables again and remove the keys with \"holdfast operator keyring remove\"";
+                            are lost, write the variables again, replace the tokens and release the locks from \
+                            their time, and remove the keys with \"holdfast operator keyring remove\"";
 
 /// Something that is wrong at this moment.
 #[derive(Debug)]
@@ -421,8 +422,9 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     let needed = keys.iter().rev().enumerate().filter(|(age, key)| *age == 0 || state.is_key_used(&key.key_id));
     let (all, missing) = (keys.len(), needed.filter(|(_, key)| !has(&key.key_id)).count());
     (missing > 0).then(|| {
-        let cause =
-            format!("this server lacks {missing} of {all} keys and cannot read the variables that they encrypt");
+        let cause = format!(
+            "this server lacks {missing} of {all} keys and cannot read the variables or secrets that they encrypt"
+        );
         Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, RESTORE_KEYS))
     })
 }

@@ -106,8 +106,8 @@ impl Plan {
         }
         let warning = || {
             format!(
-                "variables cannot be read until these keys are copied in and reloaded, except that a server which \
-                 still has ID.pk8.deleted takes that key into use again: {missing}"
+                "variables cannot be read until these keys are copied in and reloaded, nor can secrets, except that a \
+                 server which still has ID.pk8.deleted takes that key into use again: {missing}"
             )
         };
         self.warnings.extend((!missing.is_empty()).then(warning));

@@ -35,7 +35,7 @@ struct AuditRecord<'a> {
     result: &'static str,
     error: &'a str,
     index: u64,
-    /// IDs of the tokens, roles or Consul session that the write concerns, which the request may not contain.
+    /// IDs of the tokens, roles, key or Consul session that the write concerns, which the request may not contain.
     ids: &'a [String],
 }
 

@@ -211,11 +211,21 @@ impl Server {
                 }
                 keyring::KeyringAction::Finish(call, finish, resolved) => {
                     if self.waits_for_key(call) {
+                        self.note_new_key(call, resolved.index);
                         self.finish(now, call, &finish, &resolved);
                     }
                 }
                 keyring::KeyringAction::Log(level, text) => self.outputs.log(level, text),
             }
+        }
+    }
+
+    /// Gives a rotation's audit line the ID of the key that the entry at `index` has added.
+    fn note_new_key(&mut self, call: CallId, index: Index) {
+        let state = self.current_state.load();
+        let added = state.signing_keys().iter().filter(|key| key.create_index == index.0);
+        if let Some(active) = self.calls.active(call) {
+            active.written_ids = added.map(|key| key.key_id.clone()).collect();
         }
     }
 

@@ -43,10 +43,12 @@ fn an_applied_write_names_every_object_and_a_refused_one_only_the_first() {
 }
 
 #[test]
-fn a_new_token_is_named_by_its_accessor() {
+fn a_new_token_and_a_new_key_are_named_by_their_ids() {
     let (mut rig, root) = audited();
     let conn = rig.dial_http();
     rig.say(conn, request("POST /v1/acl/token", &root, r#"{"Type":"management"}"#).as_bytes());
     let token: Value = serde_json::from_str(&response(&mut rig, conn).1).unwrap();
     assert_eq!(last_line(&rig)["ids"], json!([token["AccessorID"]]));
+    rig.say(conn, request("PUT /v1/operator/keyring/rotate", &root, "").as_bytes());
+    assert_eq!(last_line(&rig)["ids"], json!([rig.newest()]));
 }

@@ -8,13 +8,13 @@
 //! since. Variables, locks, roles and created tokens are therefore shown only to a request that may see them now. For a
 //! bootstrap, an exchange and a node's registration, the session's key is the only credential that is checked.
 
-use std::sync::Arc;
+mod fingerprint;
 
-use ring::hmac;
+use std::sync::Arc;
 
 use crate::state::secret::{digest_of, is_secret};
 use crate::state::session::results::StoredResult;
-use crate::state::session::{SequenceStatus, Session, another_write};
+use crate::state::session::{SequenceStatus, another_write};
 use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::operator::WriteOnly;
@@ -71,7 +71,7 @@ kinds! {
     Unchanged = 18,
     KvWrite = 19,
     KvSessionCreated = 20,
-    Fingerprint = 21,
+    Fingerprinted = 21,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -151,56 +151,44 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
     e.out.into()
 }
 
-/// Like [`kept`], for a write with this stamp. Once the state is converted, a lock's ID is stored as a digest, and a
-/// client's write of variables leaves a fingerprint.
-pub(crate) fn kept_in(state: &State, stamp: &WriteStamp, finish: &Finish) -> Arc<[u8]> {
-    // With a key from a backup, a fingerprint would confirm guesses of the items.
-    let has_secret_key = |session: &Arc<Session>| session.open.server_id.is_empty() && !session.was_key_stored();
-    match finish {
-        _ if !state.stores_digests() => kept(finish),
-        Finish::VarApply(_) | Finish::VarTxn(_) if state.session(stamp.id).is_some_and(has_secret_key) => {
-            fingerprint(stamp, finish)
-        }
+/// Like [`kept`], for a call of `method` with this stamp. Once the state is converted, a lock's ID is stored as a digest,
+/// and a client's write leaves its fingerprint.
+pub(crate) fn kept_in(state: &State, stamp: &WriteStamp, (method, body): (&str, &[u8]), finish: &Finish) -> Arc<[u8]> {
+    let continuation = match finish {
+        _ if !state.stores_digests() => return kept(finish),
         Finish::LockRenew { namespace, path, lock_id } => {
             let (namespace, path) = (Arc::clone(namespace), Arc::clone(path));
-            kept(&Finish::LockRenew { namespace, path, lock_id: Redacted(digest_of(&lock_id.0)) })
+            return kept(&Finish::LockRenew { namespace, path, lock_id: Redacted(digest_of(&lock_id.0)) });
         }
         _ => kept(finish),
-    }
-}
-
-/// Returns a continuation that identifies what a write of variables asks for. Only the session's owner can compute it.
-fn fingerprint(stamp: &WriteStamp, finish: &Finish) -> Arc<[u8]> {
-    const BYTES: usize = 8;
-    let writes = match finish {
-        Finish::VarApply(write) => std::slice::from_ref(&**write),
-        Finish::VarTxn(writes) => writes,
-        _ => &[],
     };
-    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &stamp.key.0));
-    mac.update(b"fingerprint");
-    mac.update(&stamp.sequence.to_be_bytes());
-    for write in writes {
-        let numbers = [write.fence, write.keep_items.into()].map(u64::to_be_bytes);
-        for part in [write.kind.as_word().as_bytes(), numbers.as_flattened(), &write.input] {
-            mac.update(&(part.len() as u64).to_be_bytes());
-            mac.update(part);
-        }
+    // With a key from a backup, a fingerprint would confirm guesses of the items.
+    let session = state.session(stamp.id).filter(|session| !session.was_key_stored());
+    if session.is_none_or(|session| !session.open.server_id.is_empty()) || body.len() > fingerprint::BODY_BYTES_MAX {
+        return continuation;
     }
     shared(|e| {
-        e.array(2);
-        e.u64(Kind::Fingerprint as u64);
-        e.bytes(&mac.sign().as_ref()[..BYTES]);
+        e.array(3);
+        e.u64(Kind::Fingerprinted as u64);
+        e.u64(fingerprint::of(stamp, method, body));
+        e.bytes(&continuation);
     })
 }
 
-/// Whether a write has the fingerprint that its number has stored, if there is one.
-fn has_fingerprint(finish: &Finish, answered: &StoredResult, ctx: &Ctx) -> bool {
-    answered.finish.is_empty() || ctx.stamp.as_ref().is_none_or(|stamp| fingerprint(stamp, finish) == answered.finish)
+/// Splits the output of [`kept_in`] into the fingerprint, if it has one, and the output of [`kept`].
+fn split(bytes: &[u8]) -> (Option<u64>, &[u8]) {
+    let mut d = Decoder::new(bytes);
+    let mut parts = || {
+        d.array().ok()??;
+        d.u64().ok().filter(|kind| *kind == Kind::Fingerprinted as u64)?;
+        Some((Some(d.u64().ok()?), d.bytes().ok()?))
+    };
+    parts().unwrap_or((None, bytes))
 }
 
 /// Decodes the output of [`kept`]. Returns `None` if the continuation must be rebuilt from the request.
 fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
+    let (_, bytes) = split(bytes);
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -211,7 +199,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         return Err(lacking);
     }
     Ok(Some(match Kind::from_tag(d.u64()?).ok_or(lacking)? {
-        Kind::Fingerprint => return Ok(None),
+        Kind::Fingerprinted => return Err(d.error("fingerprints are nested")),
         Kind::Nothing => Finish::Nothing,
         Kind::NodeRegister => {
             Finish::NodeRegister { node_id: Msg::decode(d)?, direct: Msg::decode(d)?, sign: Msg::decode(d)? }
@@ -261,6 +249,11 @@ pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
 
 /// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
+    if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp)
+        && stored != fingerprint::of(stamp, method.name, request.body)
+    {
+        return refuse_as_another(ctx);
+    }
     let resolved = Resolved { index: answered.index, result: answered.result.clone() };
     let run_again = || (method.run)(&Request { last_run: true, ..request.clone() }, state, ctx);
     match read(&answered.finish) {
@@ -279,9 +272,7 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, s
             finish(&kept, &resolved, state, ctx)
         }
         Ok(None) => match run_again() {
-            Outcome::Propose { command, finish: how }
-                if is_same_write(&command, answered) && has_fingerprint(&how, answered, ctx) =>
-            {
+            Outcome::Propose { command, finish: how } if is_same_write(&command, answered) => {
                 finish(&how, &resolved, state, ctx)
             }
             Outcome::Propose { .. } => refuse_as_another(ctx),

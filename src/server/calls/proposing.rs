@@ -24,7 +24,7 @@ use crate::server::tables::calls::{Step, Written};
 pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command: Command, finish: Finish) {
     let Some(active) = cx.calls.active(id) else { return };
     let state = cx.current_state.load();
-    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &finish, &state));
+    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &active.query, &finish, &state));
     let command = for_log(command, &state, cx.ctx);
     cx.calls.enter(id, Step::Proposing(finish));
     cx.writes.propose(Proposal { id, session, command });

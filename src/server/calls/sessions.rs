@@ -16,6 +16,7 @@ use crate::wire::entry::session::SessionStamp;
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, SequenceGrant};
 use crate::server::tables::calls::ActiveCall;
+use crate::server::tables::parked::Query;
 
 pub use crate::server::forwarding::OWN_TTL;
 
@@ -88,12 +89,12 @@ pub(in crate::server) fn applied_meanwhile(active: &ActiveCall, state: &State) -
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.
-pub(super) fn entry_stamp(stamp: &WriteStamp, finish: &Finish, state: &State) -> SessionStamp {
+pub(super) fn entry_stamp(stamp: &WriteStamp, query: &Query, finish: &Finish, state: &State) -> SessionStamp {
     SessionStamp {
         session: stamp.id,
         sequence: stamp.sequence,
         acknowledged_below: stamp.acknowledged_below,
-        finish: kept_in(state, stamp, finish),
+        finish: kept_in(state, stamp, (query.method.name, &query.body), finish),
         forgets_refusal: matches!(finish, Finish::VarApply(of) if !of.wait.is_zero()),
     }
 }

@@ -235,7 +235,7 @@ fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
 }
 
 #[test]
-fn another_write_of_the_same_variable_under_a_used_number_is_refused() {
+fn another_write_of_the_same_object_under_a_used_number_is_refused() {
     let mut rig = leader_on(State::new(), None);
     convert(&mut rig);
     let root = bootstrap(&mut rig);
@@ -244,4 +244,8 @@ fn another_write_of_the_same_variable_under_a_used_number_is_refused() {
     let first = put("one");
     assert_eq!((first.0, put("one")), (200, first.clone()));
     assert!(put("two").1.as_str().is_some_and(|error| error.contains("was another one")));
+    let mut describe = |text: &str| {
+        secrets.numbered(&mut rig, 4, "PUT /v1/namespace/a", &json!({ "Name": "a", "Description": text })).0 == 200
+    };
+    assert_eq!(["one", "one", "two"].map(&mut describe), [true, true, false]);
 }

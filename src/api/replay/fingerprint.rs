@@ -1,0 +1,95 @@
+//! Computes the fingerprint of a write, which tells its retry from a different write under the same sequence number.
+//!
+//! A retry may be encoded anew and forwarded by other servers. So the order of a map, empty values, and the fields that
+//! route or authenticate the request do not count.
+
+use ring::hmac;
+
+use crate::wire::body::session::WriteStamp;
+use crate::wire::msgpack::{Decoder, Kind, Result};
+
+/// Size of the largest body that leaves a fingerprint, which is computed on the event loop.
+pub(super) const BODY_BYTES_MAX: usize = 256 * 1024;
+/// Depth from which values are skipped.
+const DEPTH_MAX: usize = 16;
+/// The fields of a request that may differ between its attempts, besides those that start with `Holdfast`.
+const ENVELOPE: [&str; 6] = ["AuthToken", "Consistent", "Forwarded", "MaxQueryTime", "Region", "WaitTime"];
+
+/// Returns a write's fingerprint. It is a MAC under the session's key, so that it confirms no guess of the items.
+pub(super) fn of(stamp: &WriteStamp, method: &str, body: &[u8]) -> u64 {
+    let content = hash(&mut Decoder::new(body), 0);
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &stamp.key.0));
+    mac.update(&stamp.sequence.to_be_bytes());
+    mac.update(&content.unwrap_or(0).to_be_bytes());
+    // The method's name also sets this apart from the MAC that gives a lock's ID.
+    mac.update(method.as_bytes());
+    mac.sign().as_ref().iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+}
+
+/// Hashes one value. An empty one gives 0.
+fn hash(d: &mut Decoder<'_>, depth: usize) -> Result<u64> {
+    Ok(match d.kind()? {
+        Kind::Map if depth < DEPTH_MAX => {
+            let mut sum = 0u64;
+            for _ in 0..d.map()?.unwrap_or(0) {
+                let name = d.clone().bytes().ok().filter(|_| depth == 0).unwrap_or_default();
+                let (key, value) = (hash(d, depth + 1)?, hash(d, depth + 1)?);
+                let is_envelope = name.starts_with(b"Holdfast") || ENVELOPE.iter().any(|one| one.as_bytes() == name);
+                let is_default = name == b"Namespace" && value == of_bytes(b"default");
+                if value != 0 && !is_envelope && !is_default {
+                    sum = sum.wrapping_add(mix(mix(0, key), value));
+                }
+            }
+            sum
+        }
+        Kind::Array if depth < DEPTH_MAX => {
+            (0..d.array()?.unwrap_or(0)).try_fold(0, |all, _| hash(d, depth + 1).map(|value| mix(all, value)))?
+        }
+        Kind::Str => of_bytes(d.bytes()?),
+        Kind::Int => d
+            .clone()
+            .u64()
+            .or_else(|_| d.clone().i64().map(i64::cast_unsigned))
+            .and_then(|number| d.skip().map(|()| number))?,
+        Kind::Bool => d.bool()?.into(),
+        Kind::Float | Kind::Ext => of_bytes(d.raw()?),
+        Kind::Nil | Kind::Map | Kind::Array => d.skip().map(|()| 0)?,
+    })
+}
+
+fn of_bytes(bytes: &[u8]) -> u64 {
+    let word = |chunk: &[u8]| chunk.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    bytes.chunks(8).fold(bytes.len() as u64, |all, chunk| mix(all, word(chunk)))
+}
+
+/// Combines two hashes, with the finalizer of SplitMix64.
+fn mix(all: u64, next: u64) -> u64 {
+    let bits = (all.rotate_left(23) ^ next).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::msgpack::owned;
+
+    fn of_pairs(method: &str, pairs: &[(&str, &str)]) -> u64 {
+        let body = owned(|e| {
+            e.map(pairs.len());
+            pairs.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
+        });
+        of(&WriteStamp::default(), method, &body)
+    }
+
+    #[test]
+    fn a_retry_has_the_same_fingerprint_and_another_write_has_not() {
+        let first = of_pairs("A.B", &[("Path", "a"), ("Op", "set"), ("AuthToken", "one")]);
+        let more = [("HoldfastHop", "x"), ("Namespace", "default"), ("Owner", ""), ("Op", "set"), ("Path", "a")];
+        assert_eq!(of_pairs("A.B", &more), first);
+        assert_ne!(of_pairs("A.C", &more), first);
+        assert_ne!(of_pairs("A.B", &[("Path", "set"), ("Op", "a")]), first);
+        assert_ne!(of_pairs("A.B", &[("Path", "a"), ("Op", "set"), ("Namespace", "prod")]), first);
+    }
+}

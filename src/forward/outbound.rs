@@ -307,6 +307,11 @@ impl<P: Clone> Outbound<P> {
         self.forget(now, address, conn, DeadReason::GoneAway.text());
     }
 
+    /// Allows the next dial of an address at once, because its server is known to be back.
+    pub(crate) fn end_backoff(&mut self, address: &str) {
+        self.pool.end_backoff(address);
+    }
+
     /// Adds a dialled connection to the pool and sends the calls that waited for it.
     pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         for ticket in self.pool.ready(now, address, conn) {

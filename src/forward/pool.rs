@@ -153,6 +153,13 @@ impl<W> Pool<W> {
         std::mem::take(&mut place.waiting)
     }
 
+    /// Allows the next dial at once, because the server at this address is known to be back.
+    pub(crate) fn end_backoff(&mut self, address: &str) {
+        if let Some(place) = self.remotes.get_mut(address) {
+            place.refused = None;
+        }
+    }
+
     /// Records that the server has answered a call on a connection, which resets the backoff.
     pub(crate) fn answered(&mut self, address: &str, conn: ConnId) {
         let Some(place) = self.remotes.get_mut(address) else { return };
@@ -387,5 +394,15 @@ mod tests {
                 prop_assert_eq!(pool.waiting(), 0);
             }
         }
+    }
+
+    #[test]
+    fn a_server_that_is_known_to_be_back_is_dialled_at_once() {
+        let (mut pool, address, now) = (Pool::new(MAX_BACKOFF), Arc::from("a:1"), Instant::ZERO);
+        assert_eq!(pool.wait(now, &address, 1), Wait::Dial);
+        pool.dial_failed(now, &address, "refused");
+        assert_eq!(pool.wait(now, &address, 2), Wait::Refused(2, "refused".into()));
+        pool.end_backoff(&address);
+        assert_eq!(pool.wait(now, &address, 3), Wait::Dial);
     }
 }

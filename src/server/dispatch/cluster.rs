@@ -36,6 +36,8 @@ impl Server {
     fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
         match news {
             PeerEvent::Servers => self.refresh_servers(now),
+            // A search for a node asks each server once, and would miss one that has just restarted.
+            PeerEvent::Linked(address) => self.forwarding.outbound.end_backoff(&address),
             PeerEvent::Regions(regions) => self.learn_regions(&regions),
             PeerEvent::Waits(text) => {
                 self.health.observations.waits_for.clone_from(&text);

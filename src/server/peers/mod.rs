@@ -69,6 +69,8 @@ const SERVER_SILENCE: Duration = Duration::from_secs(2);
 pub(super) enum PeerEvent {
     /// The result of [`Peers::entries`] may have changed.
     Servers,
+    /// A link to the server with this RPC address has come up.
+    Linked(String),
     /// Another server reported these regions and their servers.
     Regions(Vec<(String, Vec<String>)>),
     /// The cluster has not been bootstrapped, for the given reason.
@@ -340,6 +342,8 @@ impl Peers {
                 self.unreachable.remove(&replica);
                 self.transfers(cx, |transfers, lines| transfers.begin(lines, replica));
                 self.warn_of_clear_keys(cx);
+                let peer = self.machine.peer_table.by_replica(replica);
+                self.news.extend(peer.map(|peer| PeerEvent::Linked(peer.server.rpc_addr.clone())));
                 self.news.push_back(PeerEvent::Servers);
                 self.schedule_member_check(cx);
             }

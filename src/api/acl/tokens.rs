@@ -34,7 +34,7 @@ use crate::api::{Ctx, Request};
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
 
 /// Returns a token as replies show it: roles have their current names, and deleted roles are omitted.
-pub(in crate::api) fn token_for_reply(token: &Token, secret_id: String, state: &State) -> AclToken {
+fn token_for_reply(token: &Token, secret_id: String, state: &State) -> AclToken {
     AclToken { secret_id, roles: shown_roles(&token.body, state), ..AclToken::clone(&token.body) }
 }
 

@@ -5,6 +5,7 @@
 
 use ring::hmac;
 
+use crate::base::rng::Rng;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
@@ -62,12 +63,9 @@ fn of_bytes(bytes: &[u8]) -> u64 {
     bytes.chunks(8).fold(bytes.len() as u64, |all, chunk| mix(all, word(chunk)))
 }
 
-/// Combines two hashes, with the finalizer of SplitMix64.
+/// Combines two hashes. Fingerprints are stored, so the result must be the same in every version.
 fn mix(all: u64, next: u64) -> u64 {
-    let bits = (all.rotate_left(23) ^ next).wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ bits >> 31
+    Rng::from_seed(all.rotate_left(23) ^ next).next_u64()
 }
 
 #[cfg(test)]

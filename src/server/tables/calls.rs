@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** a call has a timer exactly while its step has a pending deadline, and is in the held set exactly
 //! while it waits for a leader. The table maintains both whenever a call changes its step.
+//!
+//! The call and its table share this long file because that invariant spans both.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -188,11 +188,10 @@ impl State {
 
     /// Returns the keys whose values are encrypted under one of these keyring keys, from where re-encryption stopped.
     pub(crate) fn kv_under_keys<'a>(&'a self, key_ids: &'a [&str]) -> impl Iterator<Item = &'a Arc<KvRow>> {
-        let counts = self.kv.key_uses.all().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
         let rows = self.kv.keys.rows_from(&self.kv.reencrypted_to).chain(self.kv.keys.rows());
         let is_under = |row: &&Arc<KvRow>| row.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
         // The count ends the search before it meets a key for the second time.
-        rows.filter(is_under).take(usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX))
+        rows.filter(is_under).take(self.kv.key_uses.total_under(key_ids))
     }
 
     /// Returns the index of the last change to any key, or 0 if there was none.

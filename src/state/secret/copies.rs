@@ -112,8 +112,7 @@ impl State {
     /// Returns the copies that are encrypted under one of these keys, which may include [`UNENCRYPTED`].
     pub(crate) fn secret_copies_under<'a>(&'a self, key_ids: &'a [&str]) -> impl Iterator<Item = &'a SecretCopy> {
         // The count ends the search at once if there is nothing to find, as in most batches of a rotation.
-        let counts = self.secret_copies.key_uses.all().filter(|(key_id, _)| key_ids.contains(key_id));
-        let count = usize::try_from(counts.map(|(_, count)| count).sum::<u64>()).unwrap_or(usize::MAX);
+        let count = self.secret_copies.key_uses.total_under(key_ids);
         self.secret_copies.rows.values().filter(|copy| key_ids.contains(&&*copy.sealed.key_id)).take(count)
     }
 

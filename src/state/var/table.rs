@@ -55,6 +55,12 @@ impl KeyUseCounts {
         self.counts.iter().map(|(key_id, count)| (&**key_id, *count))
     }
 
+    /// Returns the sum of the counts of these keys.
+    pub(in crate::state) fn total_under(&self, key_ids: &[&str]) -> usize {
+        let counts = self.all().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
+        usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX)
+    }
+
     /// Returns the bytes to store when `new` replaces `old`, and updates the counts.
     pub(in crate::state) fn replace(
         &mut self,
@@ -310,8 +316,7 @@ impl State {
 
     /// Returns up to `most` variables that are encrypted under one of these keys, ordered by namespace and path.
     pub(crate) fn vars_under_keys(&self, key_ids: &[&str], most: usize) -> Vec<Arc<Var>> {
-        let counts = self.vars.key_uses().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
-        let there = usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX);
+        let there = self.vars.key_uses.total_under(key_ids);
         let is_under = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
         // Stop once all of them are found, instead of scanning the rest of the table.
         self.vars.table.rows().filter(is_under).take(most.min(there)).cloned().collect()

@@ -1,7 +1,7 @@
 //! Tests of the consensus thread in a cluster: a stalled disk, a flood of writes, and proposals that waited too long.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
@@ -47,6 +47,10 @@ impl HangingLog {
         self.1.lock().unwrap().clone()
     }
 
+    fn hangs(&self) -> bool {
+        *self.0.0.lock().unwrap()
+    }
+
     fn hang(&self, hangs: bool) {
         *self.0.0.lock().unwrap() = hangs;
         self.0.1.notify_all();
@@ -67,6 +71,41 @@ impl Log for HangingLog {
 
     fn begin_anew(&mut self, _hard_state: HardState) -> Result<(), String> {
         Ok(())
+    }
+}
+
+/// A replica that shows whether it waits for a write to its log.
+struct WatchedReplica {
+    replica: RaftReplica,
+    is_writing: Arc<AtomicBool>,
+}
+
+impl Replica for WatchedReplica {
+    fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input) {
+        if matches!(input, Input::Persisted { .. }) {
+            self.is_writing.store(false, Ordering::SeqCst);
+        }
+        self.replica.handle_input(now, wall, input);
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        let output = self.replica.poll_output();
+        if matches!(output, Some(Output::Raft(raft::Output::Persist(_)))) {
+            self.is_writing.store(true, Ordering::SeqCst);
+        }
+        output
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        self.replica.poll_timeout()
+    }
+
+    fn root(&self) -> Arc<State> {
+        self.replica.root()
+    }
+
+    fn leadership(&self) -> &Leadership {
+        self.replica.leadership()
     }
 }
 
@@ -108,6 +147,9 @@ struct Others {
     to_first: VecDeque<RaftMessage>,
     /// Passes with each step.
     stride: Duration,
+    /// The log of the thread's replica, and whether that replica waits for it.
+    log: HangingLog,
+    is_writing: Arc<AtomicBool>,
 }
 
 impl Others {
@@ -134,7 +176,10 @@ impl Others {
 
     /// Time passes; what was said is heard. Only the thread's replica counts time, so that it leads.
     fn step(&mut self, running: &Running) {
-        running.clock.pass(self.stride);
+        // A write takes no time unless it hangs, however long its thread waits for the processor.
+        if self.log.hangs() || !self.is_writing.load(Ordering::SeqCst) {
+            running.clock.pass(self.stride);
+        }
         let now = running.clock.now();
         for _ in 0..2 {
             // The second one is taken when all of the first is done.
@@ -156,16 +201,34 @@ impl Others {
         self.settle(now);
     }
 
+    /// Proposes a write, and waits until it is both committed and in the leader's own log.
     fn write(&mut self, running: &Running, nth: u64) {
         running.commands.send(ConsensusCommand::Propose(running.clock.now(), vec![proposal(nth)])).unwrap();
         self.until(running, |notice| matches!(notice, Notice::Resolved { id, .. } if id.0 == nth));
+        self.until_synced(running);
+    }
+
+    fn until_synced(&mut self, running: &Running) {
+        // The end of one write may start the next, so the flag counts only if a whole step has left it clear.
+        let mut was_clear = false;
+        self.step_until(running, |others| {
+            let is_clear = !others.is_writing.load(Ordering::SeqCst);
+            (std::mem::replace(&mut was_clear, is_clear) && is_clear).then_some(())
+        });
     }
 
     fn until(&mut self, running: &Running, what: impl Fn(&Notice) -> bool) -> Notice {
+        self.step_until(running, |others| {
+            let at = others.told.iter().position(&what)?;
+            others.told.drain(..=at).next_back()
+        })
+    }
+
+    fn step_until<T>(&mut self, running: &Running, mut found: impl FnMut(&mut Others) -> Option<T>) -> T {
         let began = std::time::Instant::now();
         while began.elapsed() < Duration::from_secs(60) {
-            if let Some(at) = self.told.iter().position(&what) {
-                return self.told.drain(..=at).next_back().unwrap();
+            if let Some(found) = found(self) {
+                return found;
             }
             self.step(running);
         }
@@ -181,14 +244,17 @@ fn hanging_in(writer: &str) -> (Running, Others, HangingLog) {
         RaftReplica::new(ReplicaId(id), id, limits(), Recovered::default(), voters, Instant::ZERO).unwrap()
     };
     let log = HangingLog::default();
-    let running = start(Box::new(replica(1)), Box::new(log.clone()), 0);
-    let mut others =
-        Others { replicas: vec![replica(2), replica(3)], told: Vec::new(), to_first: VecDeque::new(), stride: STRIDE };
+    let is_writing = Arc::<AtomicBool>::default();
+    let leader = WatchedReplica { replica: replica(1), is_writing: Arc::clone(&is_writing) };
+    let running = start(Box::new(leader), Box::new(log.clone()), 0);
+    let (replicas, told, to_first) = (vec![replica(2), replica(3)], Vec::new(), VecDeque::new());
+    let mut others = Others { replicas, told, to_first, stride: STRIDE, log: log.clone(), is_writing };
     others.settle(Instant::ZERO);
     let ready = others.until(&running, |notice| matches!(notice, Notice::Leadership(known) if known.ready));
     assert!(matches!(ready, Notice::Leadership(known) if known.term > Term(0)));
     // While no time passes the disk is fast.
     others.stride = Duration::ZERO;
+    others.until_synced(&running);
     for id in (100..5_000).take_while(|_| log.writer() != writer) {
         others.write(&running, id);
     }

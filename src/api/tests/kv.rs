@@ -334,6 +334,16 @@ fn a_refused_transaction_does_not_tell_a_writer_whether_it_guessed_the_value() {
 }
 
 #[test]
+fn the_index_of_a_write_does_not_tell_a_writer_whether_it_guessed_the_value() {
+    let (mut world, token) = world_with_hidden_key(r#""write""#);
+    for _ in 0..2 {
+        let index = world.entry("hidden/a").unwrap().modify_index;
+        world.kv_as(&token, "Holdfast.KVTxn", vec![op("set", "hidden/a", "right", "")]);
+        assert!(world.entry("hidden/a").unwrap().modify_index > index);
+    }
+}
+
+#[test]
 fn the_index_of_a_list_does_not_reveal_hidden_keys() {
     let (mut world, token) = world_with_hidden_key(r#""write""#);
     for token in [token.as_str(), ""] {

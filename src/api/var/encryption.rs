@@ -147,7 +147,12 @@ impl VariableCipher {
     /// Encrypts the value of a Consul key. With a fixed seed the nonce is a keyed digest of the key and the value, so
     /// the state can tell from equal bytes that a write changes nothing.
     pub(crate) fn seal_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
-        self.seal(KV_NAMESPACE, key, 0, plain)
+        self.seal_value_with(0, key, plain)
+    }
+
+    /// Encrypts the value of a Consul key to bytes that differ for each seed.
+    pub(crate) fn seal_value_with(&self, seed: u64, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+        self.seal(KV_NAMESPACE, key, seed, plain)
     }
 
     /// Decrypts the value of a Consul key.

@@ -296,8 +296,8 @@ pub struct ServerEntry {
     pub lax: Option<String>,
     /// The health conditions that another server last reported; see [`Ctx::conditions`] for this one.
     pub conditions: Vec<HealthCondition>,
-    /// Whether the address is known only from a data directory that may be a copy. It may then lead to the original
-    /// cluster, and is not given to relays and agents.
+    /// Whether the address is known only from a data directory or database that may be a copy. It may then lead to the
+    /// original cluster, and is not given to relays and agents.
     pub may_be_foreign: bool,
 }
 

@@ -180,7 +180,7 @@ impl Server {
             index_offset,
             sources: ServedStreams::new(events),
             stalls: StallDetector::default(),
-            leader: Leader::default(),
+            leader: Leader::new(settings.shares_log),
             tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
             quotas: QuotaMonitor::default(),
             keys,

@@ -7,7 +7,8 @@ use rustix::process::Signal;
 
 use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::postgres::Postgres;
-use crate::rig::{Daemon, Setup, Web, eventually};
+use crate::rig::talk::call_once;
+use crate::rig::{Daemon, Setup, Web, eventually, json};
 
 const LEADS: &str = "cluster leadership acquired";
 
@@ -143,6 +144,14 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let body = br#"{"Items":{"by":"outsider"}}"#;
     let refused = Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
     assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").0), (500, 404), "{}", refused.text());
+    // Neither a client nor a relay may learn the way to the other cluster from it.
+    let names_leader = |server: &Daemon| {
+        let query = json!({ "Region": "global", "AllowStale": true });
+        ["Status.Leader", "Holdfast.Servers"].map(|method| {
+            call_once(server.rpc, method, &query).ok().to_string().contains(&pair.servers[0].rpc.to_string())
+        })
+    };
+    assert_eq!([&pair.servers[1], &outsider].map(names_leader), [[true; 2], [false; 2]]);
     pair.database.halt();
     pair.servers[0].log.until("health condition began: name=database_unreachable");
     assert_eq!(pair.servers[0].http("GET /readyz").0, 503);

@@ -467,6 +467,8 @@ fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
     let servers = Web::dial(first.http).get("/v1/operator/raft/configuration").json();
     assert_eq!(servers["Servers"].as_array().unwrap().len(), 2, "{servers}");
     assert_eq!(first.log.count("old_timeline"), 0);
+    let for_relays = call_once(drill.rpc, "Holdfast.Servers", &json!({ "Region": "global" })).ok();
+    assert_eq!(for_relays["Servers"].as_array().unwrap().len(), 1, "{for_relays}");
 }
 
 #[test]

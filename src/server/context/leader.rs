@@ -23,6 +23,9 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
+    /// Whether this server has neither led nor been linked to a leader since it started with a database. That database
+    /// may be a copy, which names the original's servers, so this server sends no call and no client to any of them.
+    pub(in crate::server) awaits_admission: bool,
     /// The replica's view of the database, with the postgres engine.
     pub(in crate::server) database: DatabaseStatus,
 }
@@ -39,6 +42,11 @@ pub(in crate::server) struct LeaderChange {
 }
 
 impl Leader {
+    /// Returns the view of a server that has just started.
+    pub(in crate::server) fn new(shares_log: bool) -> Leader {
+        Leader { awaits_admission: shares_log, ..Leader::default() }
+    }
+
     /// Applies a leadership update from the consensus thread, and returns the changes.
     pub(in crate::server) fn on_leadership(&mut self, now: Instant, wall: WallTime, known: Leadership) -> LeaderChange {
         let known = if self.diverged { Leadership { term: known.term, ..Leadership::default() } } else { known };
@@ -52,7 +60,7 @@ impl Leader {
             self.since = Some(wall);
         }
         if known.is_self {
-            self.heard = Some(now);
+            (self.heard, self.awaits_admission) = (Some(now), false);
         }
         self.known = known;
         news

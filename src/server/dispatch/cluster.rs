@@ -61,6 +61,9 @@ impl Server {
 
     /// Refreshes everything derived from the list of servers: the handlers' view, the routes and the leader's address.
     fn refresh_servers(&mut self, now: Instant) {
+        if self.leader.awaits_admission && self.peers.is_linked_to_leader(context!(self, now)) {
+            self.leader.awaits_admission = false;
+        }
         let mut entries = self.peers.entries(context!(self, now));
         let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
         self.note_own_rules(now, lax, is_barred);

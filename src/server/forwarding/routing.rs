@@ -140,6 +140,7 @@ impl Forwarding {
             Decision::Leader if known.is_relay && self.servers.leader_has_failed() => self.forward_to_any(cx, id),
             Decision::Leader => self.forward_to_leader(cx, id),
             Decision::AnyServer => self.forward_to_any(cx, id),
+            Decision::Region if cx.leader.awaits_admission => Next::Hold,
             Decision::Region => self.forward_to_region(cx, id),
             Decision::Hold => Next::Hold,
             Decision::Refuse(text) => Next::fail(text),

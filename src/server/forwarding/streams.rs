@@ -166,6 +166,7 @@ impl Forwarding {
                     None => self.hold_stream(cx, sources, key),
                 }
             }
+            Decision::Region if cx.leader.awaits_admission => self.hold_stream(cx, sources, key),
             Decision::Region if self.servers.knows(&fields.region) => {
                 let mut rest = self.servers.drawn(&fields.region, cx.rng);
                 sources.rank_servers(key, &mut rest);

@@ -42,7 +42,7 @@ impl Peers {
         }
         for record in state.servers() {
             if entries.iter().all(|entry| entry.id != record.id) {
-                entries.push(self.record_entry(record));
+                entries.push(self.record_entry(cx, record));
             }
         }
         entries.sort_by(|a, b| a.id.cmp(&b.id));
@@ -54,6 +54,9 @@ impl Peers {
         let known = &cx.leader.known;
         if known.is_self {
             return cx.settings.advertise_rpc.clone();
+        }
+        if cx.leader.awaits_admission {
+            return String::new();
         }
         let peer = known.leader.and_then(|leader| self.machine.peer_table.by_replica(leader.0));
         peer.map_or_else(|| known.address.clone(), |peer| peer.server.rpc_addr.clone())
@@ -154,7 +157,7 @@ impl Peers {
         }
     }
 
-    fn record_entry(&self, record: &ServerRecord) -> ServerEntry {
+    fn record_entry(&self, cx: &ServerContext<'_>, record: &ServerRecord) -> ServerEntry {
         ServerEntry {
             name: record.name.clone(),
             id: record.id.clone(),
@@ -166,7 +169,8 @@ impl Peers {
             http_addr: record.http_addr.clone(),
             build: split_build(&record.build).0.to_owned(),
             status: ServerStatus::Failed,
-            may_be_foreign: self.machine.ignores_former_peers,
+            // Nothing tells a database from its copy, except that the original's servers accept no link.
+            may_be_foreign: self.machine.ignores_former_peers || cx.settings.shares_log,
             ..ServerEntry::default()
         }
     }

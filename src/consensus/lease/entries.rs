@@ -72,6 +72,7 @@ impl LeaseReplica {
         self.last = Position::of(entry.index, entry.term, &entry.data);
         if entry.kind != MEMBERS {
             let applied = self.applier.apply(entry.index, entry.term, &entry.data);
+            self.purge.observe(self.applier.state());
             return applied.map_err(|why| format!("entry {} of the log cannot be applied: {why}", entry.index));
         }
         let members = Voters::from_bytes(&entry.data).map_err(|why| format!("entry {}: {why}", entry.index))?;
@@ -211,6 +212,7 @@ impl LeaseReplica {
                 return self.on_replaced(now);
             }
             self.applier.install(state);
+            self.purge.on_loaded(state);
             self.last = Position { index: meta.index, epoch: meta.term, sum: None };
             self.set_members(meta.voters.clone());
             self.applier.notify(Notice::Installed { index: meta.index });

@@ -8,6 +8,9 @@ use crate::wire::entry::{Command, Entry};
 
 use super::{LeaseReplica, Role};
 
+/// Number of indexes after a conversion in which a snapshot may be the first of the two.
+const RECENT_INDEXES: u64 = 1_000;
+
 /// The snapshots that are due because of the conversion of secrets. Every replica tracks them, since any may lead next.
 #[derive(Debug, Default)]
 pub(super) struct Purge {
@@ -16,12 +19,25 @@ pub(super) struct Purge {
 }
 
 impl Purge {
-    /// Returns whether a snapshot of this state is due.
-    fn is_due(&mut self, state: &State) -> bool {
+    /// Takes note of a snapshot from the database. Its writer may have stopped before the second one.
+    pub(super) fn on_loaded(&mut self, state: &State) {
+        if state.stores_digests() && state.api_index().0 < state.conversion_index().0 + RECENT_INDEXES {
+            self.snapshots_left = self.snapshots_left.max(1);
+        }
+        self.observe(state);
+    }
+
+    /// Takes note of the state after an entry.
+    pub(super) fn observe(&mut self, state: &State) {
         let had_secrets = std::mem::replace(&mut self.has_secrets, state.has_readable_secrets());
         if had_secrets && state.stores_digests() {
             self.snapshots_left = 2;
         }
+    }
+
+    /// Returns whether a snapshot of this state is due.
+    fn is_due(&mut self, state: &State) -> bool {
+        self.observe(state);
         self.snapshots_left > 0 && !self.has_secrets
     }
 }

@@ -6,9 +6,11 @@ use super::io::{Claim, MEMBERS};
 use super::*;
 use crate::consensus::applier::tests::{limits, lock};
 use crate::consensus::raft::MemberChange;
-use crate::consensus::{Append, AppendError, LogEntry, Proposal, Resolution};
+use crate::consensus::{Append, AppendError, LogEntry, Proposal, Resolution, SnapshotMeta};
 use crate::state::ApplyResult;
+use crate::wire::body::session::SessionKey;
 use crate::wire::entry::server::Voters;
+use crate::wire::entry::session::SessionOpen;
 use crate::wire::entry::{Command, Entry};
 use crate::wire::msgpack::Msg;
 
@@ -30,6 +32,8 @@ struct Rig {
     remembered: u64,
     append: Option<Append>,
     notices: Vec<Notice>,
+    /// The snapshots that are being written.
+    snapshots: Vec<(SnapshotMeta, Arc<State>)>,
 }
 
 impl Rig {
@@ -47,6 +51,7 @@ impl Rig {
             remembered: 0,
             append: None,
             notices: Vec::new(),
+            snapshots: Vec::new(),
         };
         rig.poll();
         rig
@@ -84,7 +89,8 @@ impl Rig {
                 Output::Lease(io::Output::Release { lost, .. }) => {
                     (self.released, self.lost) = (true, self.lost.max(lost))
                 }
-                Output::WriteSnapshot(..) | Output::Lease(io::Output::RememberTimeline(_)) => {}
+                Output::WriteSnapshot(meta, state) => self.snapshots.push((meta, state)),
+                Output::Compact(_) | Output::Lease(io::Output::RememberTimeline(_)) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -282,4 +288,37 @@ fn a_returning_holder_takes_its_time_from_the_log() {
     assert_eq!((state.lock_count(), state.index().0), (1, rig.log.len() as u64));
     let counted = u128::try_from(state.time_unix_nanos() - 2_000).unwrap();
     assert!(counted <= rig.now.since(start).as_nanos(), "{counted} ns");
+}
+
+#[test]
+fn a_restarted_leader_finishes_the_removal_of_readable_secrets() {
+    let mut first = Rig::leading();
+    let open = SessionOpen { key: SessionKey(vec![7; 16]), ttl: 60_000_000_000, ..SessionOpen::default() };
+    for command in [Command::SessionOpen(open), Command::SecretsConvert] {
+        first.input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command }]));
+        first.write();
+    }
+    for (written, due) in [(None, 2), (first.snapshots.pop(), 1)] {
+        let mut rig = Rig::new();
+        rig.log = first.log.clone();
+        if let Some((meta, state)) = written {
+            rig.reads = None;
+            rig.input(Input::Lease(io::Input::Snapshot(meta, state)));
+        }
+        rig.read();
+        rig.claimed(Claim::Nobody);
+        rig.claimed(Claim::Held(Term(2)));
+        rig.read();
+        let mut count = 0;
+        while rig.append.is_some() || !rig.snapshots.is_empty() {
+            match rig.snapshots.pop() {
+                Some((meta, _)) => {
+                    count += 1;
+                    rig.input(Input::SnapshotWritten { index: meta.index });
+                }
+                None => rig.write(),
+            }
+        }
+        assert_eq!(count, due);
+    }
 }

@@ -90,6 +90,11 @@ impl State {
         self.secret_copies.index != Index(0)
     }
 
+    /// Returns the index of the conversion, or of the last restore since; 0 before it.
+    pub(crate) fn conversion_index(&self) -> Index {
+        self.secret_copies.index
+    }
+
     /// Returns whether a copy awaits its encryption.
     pub(crate) fn has_unencrypted_copies(&self) -> bool {
         self.secret_copies.key_uses.all().next().is_some_and(|(first, _)| first == UNENCRYPTED)

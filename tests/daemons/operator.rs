@@ -569,10 +569,11 @@ fn a_lone_server_without_its_data_directory_serves_only_reads_and_snapshots() {
     eventually("the condition", || (daemon.http("GET /readyz").0 == 503).then_some(()));
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "before"]).ok(), "v");
     daemon.holdfast(&["operator", "snapshot", "save", archive]).ok();
-    let writes: [&[&str]; 4] = [
+    let writes: [&[&str]; 5] = [
         &["var", "put", "after", "k=v"],
         &["var", "purge", "before"],
         &["operator", "keyring", "rotate"],
+        &["operator", "secret", "rotate"],
         &["operator", "snapshot", "restore", archive],
     ];
     for write in writes {

@@ -12,6 +12,7 @@ use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Written;
 use crate::wire::class::LEADERSHIP_LOST;
+use crate::wire::raft::disk::Shortage;
 
 use super::PeerEvent;
 use super::Peers;
@@ -104,7 +105,10 @@ impl Peers {
                 self.transfer(cx.writes, None, Change::asked(call, reply, "handing leadership over".to_owned()));
                 return Next::Wait;
             }
-            ClusterChange::RotateSecret => return self.rotate_secret(cx, call, reply),
+            ClusterChange::RotateSecret => {
+                let refusal = cx.space.refusal_from(Shortage::Exhausted);
+                return refusal.map_or_else(|| self.rotate_secret(cx, call, reply), Next::Fail);
+            }
         };
         let server = cx.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
         let replica = server.map(|server| ReplicaId(server.replica));

@@ -112,7 +112,7 @@ pub(in crate::server) fn on_answer(
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) if rejects_token(text) => Err(DENIED.to_owned()),
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => Err(format!(
             "RPC Error:: 503,the servers cannot check the token ({}); root and the relay's user need none on the \
-             relay's Unix socket",
+             relay's Unix socket, and SIGHUP reloads the relay",
             without_prefixes(text)
         )),
     };

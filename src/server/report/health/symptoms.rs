@@ -149,7 +149,8 @@ impl Observations {
         if self.data_dir_is_gone {
             let cause =
                 "the data directory, its log or its keys were moved or deleted, so a restart will not find them";
-            let remedy = "move it back; if it was deleted, save a snapshot if this is the only server, then restart";
+            let remedy = "move it back, or else restart; on the only server, first save a snapshot and, unless you have \
+                          a backup of the key ring, run \"holdfast var export\" and \"holdfast kv export\"";
             certain.push(Condition::unavailable("data_dir_gone", cause, remedy));
         }
         certain.extend(self.log(cx, subjects.peers));
@@ -369,7 +370,7 @@ fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
         if subjects.discovery.refuses_another_cluster() {
             let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
             let remedy = "start the servers; if the other cluster replaces them, list only its servers in \
-                          relay.servers and reload the relay";
+                          relay.servers and send the relay SIGHUP";
             return Some(Condition::unavailable("wrong_cluster", cause, remedy));
         }
         let remedy = "check that the servers run, that relay.servers names their RPC ports, and that region, TLS and \

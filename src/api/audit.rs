@@ -3,6 +3,8 @@
 //! Only known fields of the body are read. Items, SecretIDs, lock IDs and tokens are never returned, and the request's
 //! secrets are redacted from error texts.
 
+mod written;
+
 use crate::state::State;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
@@ -10,10 +12,10 @@ use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Caller, Ctx, methods};
 
+pub(crate) use self::written::WrittenObjects;
+
 /// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
-/// The same for a request that was applied.
-const MAX_WRITTEN_OBJECTS: usize = 65_536;
 /// Maximum length of a name in bytes; longer names are truncated.
 const MAX_NAME_BYTES: usize = 256;
 /// Maximum length of an error text in bytes; longer texts are truncated.
@@ -153,8 +155,6 @@ pub struct Subject {
     /// Number of objects omitted from `objects`.
     pub more: usize,
     secrets: Vec<String>,
-    /// Whether [`MAX_WRITTEN_OBJECTS`] applies.
-    is_in_full: bool,
 }
 
 /// Whether every call of a method is recorded, also one that succeeds without a log entry.
@@ -184,25 +184,16 @@ pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Cal
 pub(crate) struct Extract {
     subject: Subject,
     token: String,
+    is_keys_only: bool,
 }
 
 impl Extract {
     /// Reads a request's body.
     pub(crate) fn of(method: &str, body: &[u8]) -> Extract {
-        Extract::read(method, body, false)
-    }
-
-    /// Returns this extract with the objects that it has only counted, for a request that was applied.
-    pub(crate) fn in_full(self, method: &str, body: &[u8]) -> Extract {
-        if self.subject.more == 0 { self } else { Extract::read(method, body, true) }
-    }
-
-    fn read(method: &str, body: &[u8], is_in_full: bool) -> Extract {
         let audit = Audit::of(method);
         let mut read = Extract::default();
-        read.subject.is_in_full = is_in_full;
         // Fields before the malformed part are kept.
-        let _ = read_top(&mut Decoder::new(body), audit.fields, &mut read.subject, &mut read.token);
+        let _ = read_top(&mut Decoder::new(body), audit.fields, &mut read);
         if read.subject.namespace.is_empty() && audit.namespaced {
             read.subject.namespace = "default".to_owned();
         }
@@ -210,9 +201,19 @@ impl Extract {
         read
     }
 
+    /// Names the objects of the write's log command instead of those of its request.
+    pub(crate) fn set_written(&mut self, written: &WrittenObjects) {
+        written.replace_in(&mut self.subject);
+    }
+
+    /// Whether the request lists Consul's keys without their values.
+    pub(crate) fn is_keys_only(&self) -> bool {
+        self.is_keys_only
+    }
+
     /// Identifies the caller.
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
-        let Extract { mut subject, token } = self;
+        let Extract { mut subject, token, .. } = self;
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
         if method.starts_with("Holdfast.KV") {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
@@ -243,7 +244,7 @@ impl Subject {
 
     fn add(&mut self, name: &str) {
         if name.is_empty() {
-        } else if self.objects.len() < if self.is_in_full { MAX_WRITTEN_OBJECTS } else { MAX_OBJECTS } {
+        } else if self.objects.len() < MAX_OBJECTS {
             self.objects.push(cut(name, MAX_NAME_BYTES));
         } else {
             self.more += 1;
@@ -284,7 +285,8 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
     (accessor.to_owned(), proven)
 }
 
-fn read_top(d: &mut Decoder<'_>, fields: &[Field], subject: &mut Subject, token: &mut String) -> Result<()> {
+fn read_top(d: &mut Decoder<'_>, fields: &[Field], read: &mut Extract) -> Result<()> {
+    let Extract { subject, token, is_keys_only } = read;
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"AuthToken" => *token = text(d)?.unwrap_or_default().to_owned(),
@@ -295,6 +297,7 @@ fn read_top(d: &mut Decoder<'_>, fields: &[Field], subject: &mut Subject, token:
                 }
             }
             b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
+            b"KeysOnly" => *is_keys_only = Decoder::new(d.raw()?).bool().unwrap_or(false),
             b"Var" => read_variable(d, subject)?,
             b"Ops" => each(d, |d| read_op(d, subject))?,
             key => match fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key) {

@@ -141,7 +141,8 @@ methods! {
     "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), ALWAYS;
     "Holdfast.KVApply" Light => kv::write::apply, "variables:write" (nomad "no such call"), COMMON;
-    "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"), Audit::with(&[Name("Prefix")]);
+    "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"),
+        Audit::with(&[Name("Prefix")]).always();
     "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;

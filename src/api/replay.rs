@@ -6,7 +6,8 @@
 //!
 //! The request that asks for a replay is not trusted to be the original one, and its caller may have lost permissions
 //! since. Variables, locks, roles and created tokens are therefore shown only to a request that may see them now. For a
-//! bootstrap, an exchange and a node's registration, the session's key is the only credential that is checked.
+//! bootstrap and an exchange, the session's key is the only credential that is checked. It suffices for a node's
+//! identity only if no backup can have it.
 
 mod fingerprint;
 
@@ -26,9 +27,11 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, shared};
 
 use super::acl::begin;
 use super::answer::into_outcome;
-use super::outcome::{Finish, Outcome, Redacted, ReplyResult, Resolved};
+use super::outcome::{Effect, Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
+
+pub(crate) use self::fingerprint::content_hash;
 
 /// Defines [`Kind`] and its decoder from one list, so that [`read`] has to handle every tag that [`kept`] can write.
 macro_rules! kinds {
@@ -153,7 +156,12 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
 
 /// Like [`kept`], for a call of `method` with this stamp. Once the state is converted, a lock's ID is stored as a digest,
 /// and a client's write leaves its fingerprint.
-pub(crate) fn kept_in(state: &State, stamp: &WriteStamp, (method, body): (&str, &[u8]), finish: &Finish) -> Arc<[u8]> {
+pub(crate) fn kept_in(
+    state: &State,
+    stamp: &WriteStamp,
+    (method, content_hash): (&str, impl FnOnce() -> u64),
+    finish: &Finish,
+) -> Arc<[u8]> {
     let continuation = match finish {
         _ if !state.stores_digests() => return kept(finish),
         Finish::LockRenew { namespace, path, lock_id } => {
@@ -164,13 +172,13 @@ pub(crate) fn kept_in(state: &State, stamp: &WriteStamp, (method, body): (&str, 
     };
     // With a key from a backup, a fingerprint would confirm guesses of the items.
     let session = state.session(stamp.id).filter(|session| !session.was_key_stored());
-    if session.is_none_or(|session| !session.open.server_id.is_empty()) || body.len() > fingerprint::BODY_BYTES_MAX {
+    if session.is_none_or(|session| !session.open.server_id.is_empty()) {
         return continuation;
     }
     shared(|e| {
         e.array(3);
         e.u64(Kind::Fingerprinted as u64);
-        e.u64(fingerprint::of(stamp, method, body));
+        e.u64(fingerprint::of(stamp, method, content_hash()));
         e.bytes(&continuation);
     })
 }
@@ -250,7 +258,7 @@ pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
 /// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
     if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp)
-        && stored != fingerprint::of(stamp, method.name, request.body)
+        && stored != fingerprint::of(stamp, method.name, content_hash(request.body))
     {
         return refuse_as_another(ctx);
     }
@@ -317,7 +325,9 @@ fn may_see(
     let is_original = |create_index: u64| create_index <= answered.index.0;
     match kept {
         Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. } => {
-            state.node(node_id).is_none_or(|node| is_original(node.create_index))
+            state.node(node_id).is_none_or(|node| {
+                is_original(node.create_index) && (has_private_key(state, ctx) || is_by_node(node_id, run_again()))
+            })
         }
         // The exchange has used up its only credential.
         Finish::Exchanged(accessor) => state.token(accessor).is_none_or(|token| is_original(token.body.create_index)),
@@ -329,6 +339,27 @@ fn may_see(
             begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
         }
         _ => true,
+    }
+}
+
+/// Whether the key of the request's session has never been stored, so that no backup has it.
+fn has_private_key(state: &State, ctx: &Ctx) -> bool {
+    let session = ctx.stamp.as_ref().and_then(|stamp| state.session(stamp.id));
+    state.stores_digests() && session.is_some_and(|session| !session.was_key_stored())
+}
+
+/// Whether the outcome of a registration or a heartbeat shows that its caller has proven to be this node.
+fn is_by_node(id: &str, outcome: Outcome) -> bool {
+    match outcome {
+        Outcome::Propose {
+            finish: Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. },
+            ..
+        } => *node_id == *id,
+        Outcome::Reply(reply) => {
+            let is_about_node = |effect: &Effect| matches!(effect, Effect::ResetHeartbeat(node_id) | Effect::ClearHeartbeat(node_id) if **node_id == *id);
+            reply.effects.iter().any(is_about_node)
+        }
+        _ => false,
     }
 }
 
@@ -357,7 +388,8 @@ fn is_same_write(command: &Command, answered: &StoredResult) -> bool {
 /// Returns the error for a write whose sequence number another write has used.
 fn refuse_as_another(ctx: &Ctx) -> Outcome {
     let (session, sequence) = ctx.stamp.as_ref().map_or((0, 0), |stamp| (stamp.id, stamp.sequence));
-    into_outcome(Err(another_write(session, sequence).into()))
+    let text = format!("RPC Error:: 400,each write needs a new number: {}", another_write(session, sequence));
+    into_outcome(Err(text.into()))
 }
 
 /// Returns the error for a write that was applied but whose reply cannot be rebuilt.

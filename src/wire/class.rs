@@ -32,6 +32,16 @@ pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
 /// Error text for a write in an expired session.
 pub const SESSION_EXPIRED: &str = "session expired";
 
+/// Error text for a write that would hand out a secret in a session whose key may be in a backup. No attempt of the write
+/// was applied. Released programs take the text for [`SESSION_EXPIRED`].
+pub(crate) const SESSION_OUTDATED: &str =
+    "session expired: it is older than the conversion of secrets, and nothing was written";
+
+/// Returns whether an error says that no attempt of a write was applied, and that it needs a new session.
+pub(crate) fn says_session_is_outdated(text: &str) -> bool {
+    without_prefixes(text) == SESSION_OUTDATED
+}
+
 /// Part of the error text for a write in a session that cannot store another reply.
 pub(crate) const SESSION_FULL: &str = "unacknowledged answers";
 

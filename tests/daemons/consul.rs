@@ -267,7 +267,8 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
     assert_eq!(Web::dial(nobody.address).ask("GET", "/v1/kv/pg/a", &[&bearer], b"").status, 200);
 
     assert!(own.renew(&own.session(LONG)) == 200 && own.done("DELETE", "kv/pg/?recurse", ""));
-    let text = eventually("audit lines", || fs::read_to_string(&audit).ok().filter(|text| text.contains("[\"pg/\"]")));
+    let text =
+        eventually("audit lines", || fs::read_to_string(&audit).ok().filter(|text| text.contains(r#"["pg/","pg/a"]"#)));
     let line: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
     assert_eq!([&line["operation"], &line["namespace"], &line["result"]], ["delete-tree", "db", "ok"]);
     assert!(!text.contains("top-secret") && !text.contains(&own_token) && !text.contains("KVSessionRenew"), "{text}");

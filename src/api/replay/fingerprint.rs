@@ -1,6 +1,6 @@
 //! Computes the fingerprint of a write, which tells its retry from a different write under the same sequence number.
 //!
-//! A retry may be encoded anew and forwarded by other servers. So the order of a map, empty values, and the fields that
+//! A retry may be encoded anew and forwarded by other servers. So the order of a map, empty fields, and the fields that
 //! route or authenticate the request do not count.
 
 use ring::hmac;
@@ -9,42 +9,47 @@ use crate::base::rng::Rng;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
-/// Size of the largest body that leaves a fingerprint, which is computed on the event loop.
-pub(super) const BODY_BYTES_MAX: usize = 256 * 1024;
 /// Depth from which values are skipped.
 const DEPTH_MAX: usize = 16;
 /// The fields of a request that may differ between its attempts, besides those that start with `Holdfast`.
 const ENVELOPE: [&str; 6] = ["AuthToken", "Consistent", "Forwarded", "MaxQueryTime", "Region", "WaitTime"];
+/// The fields whose values are maps of users' data, in which an empty value differs from none.
+const USER_MAPS: [&str; 3] = ["Attributes", "Items", "Meta"];
+
+/// Hashes the part of a request's body that all its attempts share.
+pub(crate) fn content_hash(body: &[u8]) -> u64 {
+    hash(&mut Decoder::new(body), 0, false).unwrap_or(0)
+}
 
 /// Returns a write's fingerprint. It is a MAC under the session's key, so that it confirms no guess of the items.
-pub(super) fn of(stamp: &WriteStamp, method: &str, body: &[u8]) -> u64 {
-    let content = hash(&mut Decoder::new(body), 0);
+pub(super) fn of(stamp: &WriteStamp, method: &str, content_hash: u64) -> u64 {
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &stamp.key.0));
     mac.update(&stamp.sequence.to_be_bytes());
-    mac.update(&content.unwrap_or(0).to_be_bytes());
+    mac.update(&content_hash.to_be_bytes());
     // The method's name also sets this apart from the MAC that gives a lock's ID.
     mac.update(method.as_bytes());
     mac.sign().as_ref().iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte))
 }
 
 /// Hashes one value. An empty one gives 0.
-fn hash(d: &mut Decoder<'_>, depth: usize) -> Result<u64> {
+fn hash(d: &mut Decoder<'_>, depth: usize, is_user_map: bool) -> Result<u64> {
     Ok(match d.kind()? {
         Kind::Map if depth < DEPTH_MAX => {
             let mut sum = 0u64;
             for _ in 0..d.map()?.unwrap_or(0) {
-                let name = d.clone().bytes().ok().filter(|_| depth == 0).unwrap_or_default();
-                let (key, value) = (hash(d, depth + 1)?, hash(d, depth + 1)?);
-                let is_envelope = name.starts_with(b"Holdfast") || ENVELOPE.iter().any(|one| one.as_bytes() == name);
-                let is_default = name == b"Namespace" && value == of_bytes(b"default");
-                if value != 0 && !is_envelope && !is_default {
+                let name = d.clone().bytes().unwrap_or_default();
+                let is_among = |names: &[&str]| names.iter().any(|one| one.as_bytes() == name);
+                let (key, value) = (hash(d, depth + 1, false)?, hash(d, depth + 1, is_among(&USER_MAPS))?);
+                let is_default = || name == b"Namespace" && value == of_bytes(b"default");
+                let is_envelope = depth == 0 && (name.starts_with(b"Holdfast") || is_among(&ENVELOPE) || is_default());
+                if (value != 0 || is_user_map) && !is_envelope {
                     sum = sum.wrapping_add(mix(mix(0, key), value));
                 }
             }
             sum
         }
         Kind::Array if depth < DEPTH_MAX => {
-            (0..d.array()?.unwrap_or(0)).try_fold(0, |all, _| hash(d, depth + 1).map(|value| mix(all, value)))?
+            (0..d.array()?.unwrap_or(0)).try_fold(0, |all, _| hash(d, depth + 1, false).map(|value| mix(all, value)))?
         }
         Kind::Str => of_bytes(d.bytes()?),
         Kind::Int => d
@@ -78,7 +83,7 @@ mod tests {
             e.map(pairs.len());
             pairs.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
         });
-        of(&WriteStamp::default(), method, &body)
+        of(&WriteStamp::default(), method, content_hash(&body))
     }
 
     #[test]

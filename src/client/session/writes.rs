@@ -12,7 +12,7 @@ use crate::client::error::{Class, Error, Place};
 use crate::client::retry::{Backoff, CallKind, Failed};
 use crate::client::stamp::stamped;
 use crate::wire::body::query::{WriteMeta, route_fields};
-use crate::wire::class::says_session_is_full;
+use crate::wire::class::{says_session_is_full, says_session_is_outdated};
 use crate::wire::msgpack::Msg;
 
 use super::{Session, SessionCore, nameless};
@@ -109,6 +109,12 @@ impl SessionCore {
                 book.settle(session, sequence);
                 book.reserve_for_oldest(session);
                 Attempt::Full(error)
+            }
+            (Err(Failed { error: Error::Answered { text, .. }, .. }), Some(_)) if says_session_is_outdated(&text) => {
+                let mut book = self.book();
+                book.settle(session, sequence);
+                book.end(session);
+                Attempt::Unsent
             }
             (Err(failed), Some(_)) => Attempt::Ended(Err(self.record_failure(place, failed))),
         }

@@ -29,6 +29,8 @@ struct World {
     opened: u64,
     /// Replies that a session can keep.
     room: Option<usize>,
+    /// The session that is from before the conversion of secrets, if any.
+    outdated: Option<u64>,
 }
 
 /// The value of a field of a body.
@@ -87,6 +89,9 @@ impl World {
     fn write(&mut self, body: &[u8]) -> Result<Vec<u8>, &'static str> {
         let stamp = WriteStamp::from_bytes(&field(body, STAMP).expect("a stamp")).unwrap();
         let index = self.index;
+        if self.outdated == Some(stamp.id) {
+            return Err(crate::wire::class::SESSION_OUTDATED);
+        }
         let Some((replies, below)) = self.sessions.get_mut(&stamp.id) else { return Err("session expired") };
         assert!(stamp.sequence >= *below, "write {} was acknowledged: below {below}", stamp.sequence);
         *below = (*below).max(stamp.acknowledged_below);
@@ -188,6 +193,17 @@ fn an_unanswered_write_of_a_session_that_is_over_is_unknown() {
     }
     write(&session).unwrap();
     assert_ne!(session.id(), Some(first));
+}
+
+#[test]
+fn a_write_that_a_session_from_before_the_conversion_refuses_is_made_in_a_new_one() {
+    let (address, world) = server(|nth| nth == 0);
+    let session = muxed(&address).session(options(Duration::from_secs(60))).unwrap();
+    let first = session.id();
+    world.lock().unwrap().outdated = first;
+    write(&session).unwrap();
+    assert_ne!(session.id(), first);
+    assert_eq!(world.lock().unwrap().applied, 1);
 }
 
 // R2.12: a write that no answer came to in time names its place, and can be asked for.

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use log::Level;
 
-use crate::api::audit::{self, Extract, Subject};
+use crate::api::audit::{self, Extract, Subject, WrittenObjects};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Access, Caller};
 use crate::base::id::CallId;
@@ -37,6 +37,8 @@ struct AuditRecord<'a> {
     index: u64,
     /// IDs of the tokens, roles, key or Consul session that the write concerns, which the request may not contain.
     ids: &'a [String],
+    /// The objects of the call's log command, if it has proposed one.
+    objects: Option<&'a WrittenObjects>,
 }
 
 impl<'a> AuditRecord<'a> {
@@ -51,7 +53,14 @@ impl<'a> AuditRecord<'a> {
         // A keepalive does not count as a write.
         let is_sign = matches!(query.method.name, "Session.KeepAlive" | "Holdfast.KVSessionRenew");
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
-        if !is_write && !is_refusal && !audit::is_always_recorded(query.method.name) {
+        let is_keys_only = || match extract {
+            Some(extract) => extract.is_keys_only(),
+            None => Extract::of(query.method.name, &query.body).is_keys_only(),
+        };
+        let is_always = || {
+            audit::is_always_recorded(query.method.name) && !(query.method.name == "Holdfast.KVList" && is_keys_only())
+        };
+        if !is_write && !is_refusal && !is_always() {
             return None;
         }
         let result = match (error, written) {
@@ -63,9 +72,13 @@ impl<'a> AuditRecord<'a> {
             Origin::Http { .. } => "http",
         };
         let index = written.map_or(0, |written| written.index);
-        let ids = if let Phase::Active(active) = &call.phase { &*active.written_ids } else { &[] };
+        let (ids, objects) = match &call.phase {
+            Phase::Active(active) => (&*active.written_ids, active.written_objects.as_deref()),
+            Phase::Parked { .. } => (&[][..], None),
+        };
         Some(AuditRecord {
             ids,
+            objects,
             method: query.method.name,
             via,
             body: &query.body,
@@ -230,6 +243,7 @@ fn write_of_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key
         error,
         index: 0,
         ids: &[],
+        objects: None,
     };
     write(cx, &record);
 }
@@ -240,9 +254,10 @@ fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
 }
 
 fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
-    let extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
-    let is_applied = record.index > 0 && record.error.is_empty();
-    let extract = if is_applied { extract.in_full(record.method, record.body) } else { extract };
+    let mut extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
+    if let Some(objects) = record.objects {
+        extract.set_written(objects);
+    }
     let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
     record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject)
 }

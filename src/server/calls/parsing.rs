@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::api::audit::Extract;
 use crate::api::auth::access::may_be_allowed;
 use crate::api::http::{self as paths, HttpInfo, Plan, RenderOptions};
+use crate::api::replay;
 use crate::api::{Access, Method};
 use crate::base::id::CallId;
 use crate::wire::caller::CallerNote;
@@ -69,6 +70,7 @@ impl LargeRequest {
             fields: read_fields(method, body, base),
             note: CallerNote::find(body).and_then(|note| note.attach(b"", &Patch::default())).unwrap_or_default(),
             audit: self.is_audited.then(|| Box::new(Extract::of(method.name, body))),
+            content_hash: method.takes_stamp().then(|| replay::content_hash(body)),
             refusal: exceeded_limit(body),
             view,
         }
@@ -96,7 +98,7 @@ pub(in crate::server) fn adopt(cx: &mut ServerContext<'_>, id: CallId, parsed: P
     let never_parks = query.method.access != Access::Write && parsed.body.len() > PARKED_BYTES_MAX;
     if let Some(active) = cx.calls.active(id) {
         *active = ActiveCall::new(since, Query { body: parsed.body, caller, ..query }, fields);
-        (active.last_run, active.audit) = (never_parks, parsed.audit);
+        (active.last_run, active.audit, active.content_hash) = (never_parks, parsed.audit, parsed.content_hash);
     }
     if let Some(view) = parsed.view {
         cx.calls.set_view(id, view);

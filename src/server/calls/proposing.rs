@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use log::Level;
 
+use crate::api::audit::WrittenObjects;
 use crate::api::auth::stored::for_log;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::api::replay;
@@ -24,7 +25,10 @@ use crate::server::tables::calls::{Step, Written};
 pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command: Command, finish: Finish) {
     let Some(active) = cx.calls.active(id) else { return };
     let state = cx.current_state.load();
-    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &active.query, &finish, &state));
+    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, active, &finish, &state));
+    if cx.settings.audit {
+        active.written_objects = WrittenObjects::of(&command, &finish, &state).map(Box::new);
+    }
     let command = for_log(command, &state, cx.ctx);
     cx.calls.enter(id, Step::Proposing(finish));
     cx.writes.propose(Proposal { id, session, command });

@@ -10,13 +10,12 @@ use crate::state::State;
 use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::{Class, SESSION_EXPIRED};
+use crate::wire::class::{Class, SESSION_OUTDATED};
 use crate::wire::entry::session::SessionStamp;
 
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, SequenceGrant};
 use crate::server::tables::calls::ActiveCall;
-use crate::server::tables::parked::Query;
 
 pub use crate::server::forwarding::OWN_TTL;
 
@@ -52,8 +51,17 @@ pub(in crate::server) fn refuse_secret(
     finish: &Finish,
 ) -> Option<Next> {
     let stamp = cx.calls.active(id)?.stamp.as_ref().filter(|_| finish.hands_out_secret())?;
-    let is_exposed = cx.current_state.load().session(stamp.id)?.was_key_stored();
-    is_exposed.then(|| stamps.on_refused(cx, id, SESSION_EXPIRED))
+    let state = cx.current_state.load_full();
+    if !state.session(stamp.id)?.was_key_stored() {
+        return None;
+    }
+    // The refusal promises that no attempt was applied. Any later one is refused in the same way.
+    Some(match replay::place(stamp, &state) {
+        Ok(SequenceStatus::Free) => stamps.on_refused(cx, id, SESSION_OUTDATED),
+        Ok(SequenceStatus::Answered(answered)) => Next::Repeat(answered),
+        Ok(SequenceStatus::Refused(text)) => Next::fail(text),
+        Err(text) => stamps.on_refused(cx, id, text),
+    })
 }
 
 /// Returns whether a handler's reply to a write must wait for a log entry that takes the write's sequence number.
@@ -89,12 +97,13 @@ pub(in crate::server) fn applied_meanwhile(active: &ActiveCall, state: &State) -
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.
-pub(super) fn entry_stamp(stamp: &WriteStamp, query: &Query, finish: &Finish, state: &State) -> SessionStamp {
+pub(super) fn entry_stamp(stamp: &WriteStamp, call: &ActiveCall, finish: &Finish, state: &State) -> SessionStamp {
+    let content = || call.content_hash.unwrap_or_else(|| replay::content_hash(&call.query.body));
     SessionStamp {
         session: stamp.id,
         sequence: stamp.sequence,
         acknowledged_below: stamp.acknowledged_below,
-        finish: kept_in(state, stamp, (query.method.name, &query.body), finish),
+        finish: kept_in(state, stamp, (call.query.method.name, content), finish),
         forgets_refusal: matches!(finish, Finish::VarApply(of) if !of.wait.is_zero()),
     }
 }

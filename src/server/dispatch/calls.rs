@@ -199,9 +199,8 @@ impl Server {
         active.is_replayed = true;
         let query = active.query.clone();
         self.outputs.metrics.count(Id::SessionRepeats);
-        // The handler may have to run again. A heartbeat's reply is small, whatever its request is.
-        let is_small = query.method.heartbeat
-            || (!is_heavy(&self.current_state, &query) && cost::is_small_result(&answered.result));
+        // The body is hashed, and the handler may have to run again.
+        let is_small = !is_heavy(&self.current_state, &query) && cost::is_small_result(&answered.result);
         self.reply_to_write(now, id, AppliedWrite::repeated(query, answered), is_small);
     }
 

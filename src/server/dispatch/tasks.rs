@@ -40,9 +40,8 @@ impl Server {
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
             has_acl: self.settings.acl_enabled,
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
-            may_convert: self.leader.known.is_self
-                && !state.stores_digests()
-                && self.peers.check_all_support(&state, CommandTag::WithSecrets as u64).is_ok(),
+            conversion: (self.leader.known.is_self && !state.stores_digests())
+                .then(|| self.peers.check_all_support(&state, CommandTag::WithSecrets as u64)),
         };
         self.tasks.handle_input(&moment, input);
         let mut refused = Vec::new();

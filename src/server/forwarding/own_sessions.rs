@@ -25,7 +25,7 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Call, Phase};
 use crate::state::session::MAX_ANSWER_BYTES;
 use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
-use crate::wire::class::{Class, says_session_is_full, without_prefixes};
+use crate::wire::class::{Class, says_session_is_full, says_session_is_outdated, without_prefixes};
 use crate::wire::msgpack::Msg;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
@@ -380,6 +380,7 @@ impl OwnSessions {
     /// number unless an earlier attempt may have been applied.
     pub(in crate::server) fn on_refused(&mut self, cx: &mut ServerContext<'_>, id: CallId, text: &str) -> Next {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
+        active.maybe_applied &= !says_session_is_outdated(text);
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
         let Some(stamp) = ours else { return Next::fail(text) };
         let unsure = active.maybe_applied;

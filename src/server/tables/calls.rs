@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::api::audit::Extract;
+use crate::api::audit::{Extract, WrittenObjects};
 use crate::api::http::RenderOptions;
 use crate::api::outcome::Finish;
 use crate::base::id::{CallId, ConnId, Index, StreamId};
@@ -54,6 +54,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) unparsed: Option<Box<HttpRequest>>,
     /// The details of a large request for the audit log.
     pub(in crate::server) audit: Option<Box<Extract>>,
+    /// The hash of a large write's body, for its fingerprint.
+    pub(in crate::server) content_hash: Option<u64>,
     step: Step,
     /// The lock that the call is queued for, if any.
     pub(in crate::server) lock_wait: Option<Box<LockWait>>,
@@ -63,6 +65,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) written: Option<Written>,
     /// IDs of the objects that the entry concerns, for the audit log.
     pub(in crate::server) written_ids: Box<[String]>,
+    /// The objects of the command that the call has proposed, for the audit log.
+    pub(in crate::server) written_objects: Option<Box<WrittenObjects>>,
     /// Budget that limits how long the call is held and retried.
     pub(in crate::server) retries: RetryBudget,
     /// Deadline of a blocking query, once it has been fixed.
@@ -140,6 +144,8 @@ impl ActiveCall {
             decided_at: 0,
             written: None,
             written_ids: Box::default(),
+            written_objects: None,
+            content_hash: None,
             retries: RetryBudget::new(since),
             until: None,
             answered_remotely: false,

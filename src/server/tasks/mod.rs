@@ -53,8 +53,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) has_acl: bool,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
-    /// Whether the state still has secrets in place of digests, and every member supports their conversion.
-    pub(super) may_convert: bool,
+    /// On a leader whose state has secrets in place of digests: whether every member supports their conversion.
+    pub(super) conversion: Option<Result<(), String>>,
 }
 
 impl TaskContext<'_> {

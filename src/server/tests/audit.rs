@@ -5,10 +5,14 @@ use serde_json::{Value, json};
 use super::large_bodies::{request, response};
 use super::rig::{Rig, settings};
 use super::sessions::manager;
+use super::stored_secrets::learn_members;
 use crate::server::io::{Input, Settings};
 use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclPolicyUpsertRequest};
-use crate::wire::body::query::WriteRequest;
+use crate::wire::body::kv::{KvListRequest, KvOperation, KvWriteRequest};
+use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::var::{Variable, VariablesApplyRequest};
+use crate::wire::msgpack::{Decoder, Msg, Raw, owned};
 
 fn audited() -> (Rig, String) {
     let mut rig =
@@ -51,4 +55,75 @@ fn a_new_token_and_a_new_key_are_named_by_their_ids() {
     assert_eq!(last_line(&rig)["ids"], json!([token["AccessorID"]]));
     rig.say(conn, request("PUT /v1/operator/keyring/rotate", &root, "").as_bytes());
     assert_eq!(last_line(&rig)["ids"], json!([rig.newest()]));
+}
+
+#[test]
+fn an_applied_write_names_what_it_wrote_whatever_else_its_request_has() {
+    let (mut rig, root) = audited();
+    let conn = rig.dial_http();
+    rig.say(conn, request("PUT /v1/namespace/prod", &root, r#"{"Name":"prod"}"#).as_bytes());
+    let set = |namespace: &str, path: &str| {
+        let items = Some([("k".to_owned(), "v".to_owned())].into());
+        let var = Variable { namespace: namespace.to_owned(), path: path.to_owned(), items, ..Variable::default() };
+        let write = WriteRequest { region: "global".to_owned(), auth_token: root.clone(), ..WriteRequest::default() };
+        VariablesApplyRequest { op: "set".to_owned(), var: Some(var), write, ..Default::default() }.to_bytes()
+    };
+    let body = set("prod", "db");
+    let mut fields = Decoder::new(&body);
+    let count = fields.map().unwrap().unwrap();
+    let padded = owned(|e| {
+        e.map(count + 1);
+        e.str("Names");
+        vec!["decoy".to_owned(); 100].encode(e);
+        e.raw(&body[fields.position()..]);
+    });
+    rig.call("Variables.Apply", &Raw(padded.into()));
+    let line = last_line(&rig);
+    assert_eq!(
+        [&line["namespace"], &line["objects"], &line["more_objects"]],
+        [&json!("prod"), &json!(["db"]), &Value::Null]
+    );
+
+    let op = |namespace, path| json!({ "Op": "set", "Var": { "Namespace": namespace, "Path": path, "Items": { "k": "v" } } });
+    let ops = json!({ "Ops": [op("prod", "db"), op("default", "x")] });
+    let conn = rig.dial_http();
+    rig.say(conn, request("PUT /v1/holdfast/txn", &root, &ops.to_string()).as_bytes());
+    assert_eq!(response(&mut rig, conn).0, 200);
+    let line = last_line(&rig);
+    assert_eq!([&line["namespace"], &line["objects"]], [&json!("*"), &json!(["prod:db", "default:x"])]);
+}
+
+#[test]
+fn a_join_and_a_forced_leave_name_their_target() {
+    let (mut rig, root) = audited();
+    for (line, target) in [("PUT /v1/agent/join?address=b:1", "b:1"), ("PUT /v1/agent/force-leave?node=b", "b")] {
+        let conn = rig.dial_http();
+        rig.say(conn, request(line, &root, "").as_bytes());
+        assert_eq!(last_line(&rig)["objects"], json!([target]));
+    }
+}
+
+#[test]
+fn a_recursive_read_of_values_is_recorded_and_a_list_of_keys_is_not() {
+    let (mut rig, auth_token) = audited();
+    for keys_only in [true, false] {
+        rig.audited.clear();
+        let (region, prefix, auth_token) = ("global".to_owned(), "app/".to_owned(), auth_token.clone());
+        let query = QueryOptions { region, prefix, auth_token, ..QueryOptions::default() };
+        rig.call("Holdfast.KVList", &KvListRequest { keys_only, query, ..KvListRequest::default() });
+        assert_eq!(rig.audited.len(), usize::from(!keys_only));
+    }
+    assert_eq!(last_line(&rig)["objects"], json!(["app/"]));
+}
+
+#[test]
+fn a_recursive_delete_names_its_keys() {
+    let (mut rig, auth_token) = audited();
+    learn_members(&mut rig);
+    for (verb, key) in [("set", "app/a"), ("set", "app/b"), ("set", "other"), ("delete-tree", "app/")] {
+        let write = WriteRequest { region: "global".to_owned(), auth_token: auth_token.clone(), ..Default::default() };
+        let ops = vec![KvOperation { verb: verb.to_owned(), key: key.to_owned(), ..KvOperation::default() }];
+        rig.call("Holdfast.KVApply", &KvWriteRequest { ops, write });
+    }
+    assert_eq!(last_line(&rig)["objects"], json!(["app/", "app/a", "app/b"]));
 }

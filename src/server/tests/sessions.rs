@@ -427,3 +427,17 @@ fn one_client_has_its_share_of_sessions_and_operators_close_any() {
     assert!(rig.root.load().session(session.id).is_none());
     open(&mut rig, Duration::from_secs(60));
 }
+
+#[test]
+fn a_registration_is_repeated_only_to_a_caller_with_the_secret_of_its_node() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::from_secs(60));
+    let own = registration(1, "one");
+    let mut impostor = own.clone();
+    let secret_at = own.node.raw.0.windows(8).position(|name| name == b"SecretID").unwrap() + 15;
+    impostor.node.raw = Raw([&own.node.raw.0[..secret_at], b"f", &own.node.raw.0[secret_at + 1..]].concat().into());
+    let mut is_answered = |body: &[u8]| result(&mut rig, "Node.Register", &stamped(&session, 1, body)).is_ok();
+    let bodies =
+        [own.to_bytes(), own.to_bytes(), impostor.to_bytes(), registration(2, "two").to_bytes(), write().to_bytes()];
+    assert_eq!(bodies.map(|body| is_answered(&body)), [true, true, false, false, false]);
+}

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 
 use super::large_bodies::{request, response};
+use super::large_calls::roomy;
 use super::restores::force;
-use super::rig::{Log, Rig, settings};
+use super::rig::{Log, Rig};
 use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Settings};
 use crate::state::secret::digest_of;
@@ -16,10 +17,10 @@ use crate::wire::entry::{Command, Entry};
 /// Returns a leader that does not know its members, and so does not convert.
 fn leader_on(state: State, rig: Option<&Rig>) -> Rig {
     let keys = rig.map(|rig| rig.keys.clone()).unwrap_or_default();
-    Rig::with(Settings { acl_enabled: true, ..settings() }, state, keys)
+    Rig::with(Settings { acl_enabled: true, audit: false, ..roomy() }, state, keys)
 }
 
-fn learn_members(rig: &mut Rig) {
+pub(super) fn learn_members(rig: &mut Rig) {
     let members = Membership { voters: vec![rig.server.settings.replica], ..Membership::default() };
     rig.feed(Input::Notices(vec![Notice::Members(members)]));
 }
@@ -130,6 +131,7 @@ fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_e
     let root = bootstrap(&mut rig);
     let old = Secrets::create(&mut rig, &root, "old");
     assert_eq!(old.found_in(&saved(&rig)), 4);
+    assert!(rig.lines.iter().any(|line| line.contains("secrets stay readable")), "{:?}", rig.lines);
     rig.proposed.clear();
     convert(&mut rig);
     let new = Secrets::create(&mut rig, &root, "new");
@@ -243,9 +245,23 @@ fn another_write_of_the_same_object_under_a_used_number_is_refused() {
     let mut put = |value: &str| secrets.numbered(&mut rig, 3, "PUT /v1/var/a", &json!({ "Items": { "k": value } }));
     let first = put("one");
     assert_eq!((first.0, put("one")), (200, first.clone()));
-    assert!(put("two").1.as_str().is_some_and(|error| error.contains("was another one")));
+    let (status, error) = put("two");
+    assert!(status == 400 && error.to_string().contains("was another one"), "{status} {error}");
     let mut describe = |text: &str| {
         secrets.numbered(&mut rig, 4, "PUT /v1/namespace/a", &json!({ "Name": "a", "Description": text })).0 == 200
     };
     assert_eq!(["one", "one", "two"].map(&mut describe), [true, true, false]);
+    let large = "x".repeat(300_000);
+    for (sequence, first, second) in [
+        (5, json!({ "Items": { "a": "1", "k": "" } }), json!({ "Items": { "a": "1" } })),
+        (6, json!({ "Items": { "k": "1" }, "Unused": large }), json!({ "Items": { "k": "2" }, "Unused": large })),
+    ] {
+        let mut is_put = |body: &Value| secrets.numbered(&mut rig, sequence, "PUT /v1/var/b", body).0 == 200;
+        assert_eq!([&first, &first, &second].map(&mut is_put), [true, true, false], "{sequence}");
+    }
+    let mut is_put = |rule: &str| {
+        let policy = json!({ "Name": "p", "Rules": format!("# {large}\nnode {{ policy = \"{rule}\" }}") });
+        secrets.numbered(&mut rig, 7, "PUT /v1/acl/policy/p", &policy).0 == 200
+    };
+    assert_eq!(["read", "read", "deny"].map(&mut is_put), [true, true, false]);
 }

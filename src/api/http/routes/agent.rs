@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire_structs;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
@@ -119,13 +120,23 @@ fn servers(ask: &RouteRequest<'_>) -> PlanResult {
     }
 }
 
+wire_structs! {
+    /// Arguments of Holdfast.Join and Holdfast.ForceLeave. Only the audit log reads the name.
+    pub struct MemberRequest {
+        /// The address to join, or the server that is to leave.
+        name: String = "Name",
+        ..query: QueryOptions,
+    }
+}
+
 fn join(ask: &RouteRequest<'_>) -> PlanResult {
     ask.not_for_nomad()?;
     ask.put_only()?;
     if !ask.query.has("address") {
         return Err(refusal(400, "missing address to join"));
     }
-    ask.call("Holdfast.Join", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
+    let request = MemberRequest { name: ask.query.text("address").to_owned(), query: ask.read()? };
+    ask.call("Holdfast.Join", &request, Rendering::Whole(MetaHeaders::None))
 }
 
 fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
@@ -135,7 +146,8 @@ fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "missing node to force leave"));
     }
     ask.query.bool("prune").map_err(|_| refusal(400, "invalid prune value"))?;
-    ask.call("Holdfast.ForceLeave", &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
+    let request = MemberRequest { name: ask.query.text("node").to_owned(), query: ask.read()? };
+    ask.call("Holdfast.ForceLeave", &request, Rendering::Empty(MetaHeaders::None))
 }
 
 fn reload(ask: &RouteRequest<'_>) -> PlanResult {

@@ -20,8 +20,8 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /v1/agent/members", "", "Status.Members", "{}"),
     ("GET /v1/agent/self", "", "Holdfast.AgentSelf", "{}"),
     ("PUT /v1/agent/reload", "", "Holdfast.Reload", "{}"),
-    ("PUT /v1/agent/join?address=a", "", "Holdfast.Join", "{}"),
-    ("POST /v1/agent/force-leave?node=x&prune=true", "", "Holdfast.ForceLeave", "{}"),
+    ("PUT /v1/agent/join?address=a", "", "Holdfast.Join", r#"{"Name":"a"}"#),
+    ("POST /v1/agent/force-leave?node=x&prune=true", "", "Holdfast.ForceLeave", r#"{"Name":"x"}"#),
     ("GET /v1/agent/host?node_id=abc", "", "Agent.Host", r#"{"NodeID":"abc"}"#),
     (
         "GET /v1/agent/monitor",

@@ -149,6 +149,20 @@ fn a_write_that_meets_an_old_session_gets_a_place_in_a_new_one() {
     assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
 }
 
+#[test]
+fn a_resent_write_that_a_session_from_before_the_conversion_refuses_gets_a_new_number() {
+    let mut rig = with_session(70);
+    let conn = write(&mut rig);
+    lose(&mut rig, true);
+    follow(&mut rig, Some(3));
+    answer(&mut rig, Err(crate::wire::class::SESSION_OUTDATED));
+    rig.wait(Duration::from_millis(400));
+    answer(&mut rig, Ok(session(90)));
+    assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
+    answer(&mut rig, Ok(b"\x80".to_vec()));
+    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+}
+
 // R2.31: a server that has run no handler since it began is given one all the same.
 #[test]
 fn a_server_that_has_just_begun_names_its_cluster() {

@@ -1,0 +1,119 @@
+//! Names the objects of a write from its log command. A request may have fields that its handler ignores, so only the
+//! command shows what was written.
+
+use std::sync::Arc;
+
+use crate::api::outcome::Finish;
+use crate::state::State;
+use crate::wire::entry::Command;
+use crate::wire::entry::kv::{KvOp, KvVerb};
+use crate::wire::entry::object::ObjectWrite;
+use crate::wire::entry::var::VarOp;
+
+use super::{MAX_NAME_BYTES, Subject, cut};
+
+/// Maximum number of objects in the line of a write that was proposed.
+const MAX_WRITTEN_OBJECTS: usize = 65_536;
+/// Maximum number of further objects that are counted, which happens on the event loop.
+const MAX_COUNTED_OBJECTS: usize = 1_000_000;
+
+/// The objects that a log command concerns.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WrittenObjects {
+    /// The objects' namespace, if they have one; `*` if they have several.
+    namespace: Option<String>,
+    names: Vec<String>,
+    /// Number of objects omitted from `names`.
+    more: usize,
+}
+
+impl WrittenObjects {
+    /// Returns the objects of a command that is about to be proposed to `state`, or `None` if it names none.
+    pub(crate) fn of(command: &Command, finish: &Finish, state: &State) -> Option<WrittenObjects> {
+        // A new token or role is named as in its request. Its ID is in the line's `ids`.
+        let id_or_name = |exists: bool, id: &str, name: &str| if exists { id } else { name }.to_owned();
+        Some(match command {
+            Command::NodeRegister { .. } => match finish {
+                Finish::NodeRegister { node_id, .. } => named([node_id]),
+                _ => return None,
+            },
+            Command::NodeUpdateStatus { node_id: name, .. }
+            | Command::NodeUpdateDrain { node_id: name, .. }
+            | Command::NodeUpdateEligibility { node_id: name, .. }
+            | Command::RootKeyDelete { key_id: name } => named([name]),
+            Command::NodeDeregister { node_ids: names }
+            | Command::AclDeleteTokens { accessor_ids: names }
+            | Command::AclDeletePolicies { names }
+            | Command::AclDeleteRoles { ids: names }
+            | Command::NamespaceDelete { names }
+            | Command::NodePoolDelete { names }
+            | Command::KeysRetire { key_ids: names } => named(names),
+            Command::NodeEmitEvents { events } => named(events.keys()),
+            Command::VarApply(apply) => variables(&apply.ops),
+            Command::LockRenew(lock) => named([&lock.path]).within(&lock.namespace),
+            Command::LockBreak { namespace, path } => named([path]).within(namespace),
+            Command::AclUpsertTokens { tokens } => {
+                named(tokens.iter().map(|token| {
+                    id_or_name(state.token(&token.accessor_id).is_some(), &token.accessor_id, &token.name)
+                }))
+            }
+            Command::AclUpsertRoles { roles } => {
+                named(roles.iter().map(|role| id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)))
+            }
+            Command::AclUpsertPolicies { policies } => named(policies.iter().map(|policy| &policy.name)),
+            Command::NamespaceUpsert { namespaces } => named(namespaces.iter().map(|namespace| &namespace.name)),
+            Command::NodePoolUpsert { pools } => named(pools.iter().map(|pool| &pool.name)),
+            Command::CheckAndSet { write, .. } => match write {
+                ObjectWrite::PutPolicy(policy) => named([&policy.name]),
+                ObjectWrite::PutNamespace(namespace) => named([&namespace.name]),
+                ObjectWrite::PutRole(role) => named([id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)]),
+                ObjectWrite::DeletePolicy(name)
+                | ObjectWrite::DeleteRole(name)
+                | ObjectWrite::DeleteNamespace(name) => named([name]),
+            },
+            Command::KvApply(op) => named(keys(op, state)),
+            Command::KvTxn { ops } => named(ops.iter().flat_map(|op| keys(op, state))),
+            Command::KvSessionDestroy { id } => {
+                named([&**id].into_iter().chain(state.kv_held_by(id).map(|key| &**key)))
+            }
+            Command::ServicesUpdate(update) => {
+                let instances = update.put.iter().map(|spec| &spec.name).chain(&update.remove);
+                named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
+            }
+            Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
+            _ => return None,
+        })
+    }
+
+    fn within(self, namespace: &str) -> WrittenObjects {
+        WrittenObjects { namespace: Some(namespace.to_owned()), ..self }
+    }
+
+    /// Replaces the objects that `subject` has from the request.
+    pub(super) fn replace_in(&self, subject: &mut Subject) {
+        (subject.objects, subject.more) = (self.names.clone(), self.more);
+        if let Some(namespace) = &self.namespace {
+            subject.namespace.clone_from(namespace);
+        }
+    }
+}
+
+fn named(names: impl IntoIterator<Item = impl AsRef<str>>) -> WrittenObjects {
+    let mut rest = names.into_iter().filter(|name| !name.as_ref().is_empty());
+    let names = rest.by_ref().take(MAX_WRITTEN_OBJECTS).map(|name| cut(name.as_ref(), MAX_NAME_BYTES)).collect();
+    WrittenObjects { namespace: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
+}
+
+/// Returns the key of an operation or, for a recursive delete, its prefix and the other keys that are under it now.
+fn keys<'a>(op: &'a KvOp, state: &'a State) -> impl Iterator<Item = &'a Arc<str>> {
+    let rows = (op.verb == KvVerb::DeleteTree).then(|| state.kv_under(&op.key, "")).into_iter().flatten();
+    [&op.key].into_iter().chain(rows.map(|row| &row.key).filter(|key| **key != op.key))
+}
+
+/// Names variables by their paths, or as `namespace:path` if their namespaces differ.
+fn variables(ops: &[VarOp]) -> WrittenObjects {
+    match ops.first().filter(|first| ops.iter().all(|op| op.namespace == first.namespace)) {
+        Some(first) => named(ops.iter().map(|op| &op.path)).within(&first.namespace),
+        None => named(ops.iter().map(|op| format!("{}:{}", op.namespace, op.path))).within("*"),
+    }
+}

@@ -1,7 +1,7 @@
 //! The retry budget of a call: how long it has waited to be served, and how often it was lost at another server.
 //!
 //! The hold timeout counts from when the call began to wait. Losing the call with a server restarts the timeout, but
-//! only a limited number of times.
+//! only a limited number of times. Time that is known to have passed without a leader always counts.
 
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub struct FailedAttempt {
     pub is_awaited: bool,
     /// Whether the call was sent to the leader and a different server leads by now.
     pub leads_another: bool,
+    /// Time since which the leader that the call needs is known to be missing.
+    pub leaderless_since: Option<Instant>,
 }
 
 impl RetryBudget {
@@ -53,6 +55,17 @@ impl RetryBudget {
     /// Resets the hold timeout, so that it starts again with the next wait.
     pub fn start_anew(&mut self) {
         self.held_since = None;
+    }
+
+    /// Restarts the hold timeout after an attempt that began at `began`: from the time at which the leader went missing,
+    /// or else from now.
+    pub(crate) fn restart(&mut self, now: Instant, began: Instant, leaderless_since: Option<Instant>) {
+        self.held_since = Some(leaderless_since.map_or(now, |since| since.max(self.held_since.unwrap_or(began))));
+    }
+
+    /// Returns the part of the hold timeout `hold` that is left.
+    pub(crate) fn left(&self, now: Instant, hold: Duration) -> Duration {
+        self.held_since.map_or(hold, |since| hold.saturating_sub(now.since(since)))
     }
 
     /// Records that a connection was lost while it carried the call.
@@ -73,30 +86,35 @@ impl RetryBudget {
 
     /// Records a failed attempt and returns whether to retry the call. `hold` is the hold timeout.
     pub fn goes_on(&mut self, now: Instant, hold: Duration, stay: &FailedAttempt) -> bool {
+        let began = Instant::ZERO + now.since(Instant::ZERO).saturating_sub(stay.lasted);
         if stay.was_lost {
             if stay.is_light && stay.lasted >= HARMLESS_AFTER {
                 self.losses = 0;
             }
             self.lose(now);
             if self.losses <= MAX_LOSSES {
-                self.held_since = Some(now);
+                self.restart(now, began, stay.leaderless_since);
             }
         } else if stay.is_awaited
             // The time went into the wait that the caller asked for, unless it matches a hold timeout without a leader.
             && stay.lasted >= HARMLESS_AFTER
-            && !(hold..hold + HARMLESS_AFTER).contains(&stay.lasted)
+            && (stay.leaderless_since.is_some() || !(hold..hold + HARMLESS_AFTER).contains(&stay.lasted))
         {
-            self.held_since = Some(now);
+            self.restart(now, began, stay.leaderless_since);
+        } else if stay.leaderless_since.is_some() {
+            // The other server has held the call.
+            self.wait(began);
         }
         if self.held_since.is_none_or(|since| now.since(since) < hold) {
             return true;
         }
         // The time was spent at a former leader, and the current one has not been tried yet.
-        let is_asked_anew = stay.leads_another && self.may_repeat();
-        if is_asked_anew {
-            (self.losses, self.held_since) = (self.losses + 1, None);
+        if !stay.leads_another || !self.may_repeat() {
+            return false;
         }
-        is_asked_anew
+        self.losses += 1;
+        self.restart(now, began, stay.leaderless_since);
+        stay.leaderless_since.is_none() || !self.left(now, hold).is_zero()
     }
 }
 
@@ -112,7 +130,14 @@ mod tests {
 
     fn stay(seconds: u64) -> FailedAttempt {
         let lasted = Duration::from_secs(seconds);
-        FailedAttempt { was_lost: false, lasted, is_light: false, is_awaited: false, leads_another: false }
+        FailedAttempt {
+            was_lost: false,
+            lasted,
+            is_light: false,
+            is_awaited: false,
+            leads_another: false,
+            leaderless_since: None,
+        }
     }
 
     #[test]
@@ -144,6 +169,22 @@ mod tests {
         // What only waits there has not brought the servers down.
         let waited = FailedAttempt { is_light: true, ..lost };
         assert!((5..50).all(|round| tries.goes_on(at(10 * round), HOLD, &waited)));
+    }
+
+    #[test]
+    fn time_without_a_leader_counts_whatever_ends_the_attempt() {
+        let leaderless = FailedAttempt { leaderless_since: Some(at(56)), ..stay(60) };
+        for attempt in [
+            FailedAttempt { was_lost: true, ..leaderless },
+            FailedAttempt { is_awaited: true, ..leaderless },
+            FailedAttempt { leads_another: true, ..leaderless },
+            FailedAttempt { lasted: Duration::from_secs(4), ..leaderless },
+        ] {
+            let mut budget = RetryBudget::new(at(0));
+            assert!(budget.goes_on(at(60), HOLD, &attempt), "{attempt:?}");
+            assert_eq!(budget.left(at(60), HOLD), Duration::from_secs(1), "{attempt:?}");
+            assert!(!budget.goes_on(at(61), HOLD, &attempt), "{attempt:?}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::wire::body::node_call::NodeServerInfo;
-use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOP};
+use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOLD_LEFT, HOP};
 use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg};
 
@@ -23,6 +23,8 @@ pub struct Patch<'a> {
     pub max_query_time: Option<i64>,
     /// Remaining time that the caller will wait for a lock, in nanoseconds.
     pub wait_time: Option<i64>,
+    /// Remaining time that the request may wait for a leader, in nanoseconds.
+    pub hold_left: Option<i64>,
     /// The target region.
     pub region: Option<&'a str>,
     /// The caller's token.
@@ -55,6 +57,7 @@ impl Patch<'_> {
             key if key == RESENT.as_bytes() => self.resent,
             key if key == SEEN.as_bytes() => self.seen.is_some(),
             key if key == CALLER.as_bytes() => self.caller.is_some(),
+            key if key == HOLD_LEFT.as_bytes() => self.hold_left.is_some(),
             key if key == HOP.as_bytes() => self.hop,
             key if key == CONSISTENT.as_bytes() => self.consistent,
             _ => false,
@@ -72,7 +75,9 @@ impl Patch<'_> {
                 count += 1;
             }
         }
-        for (name, nanos) in [("MaxQueryTime", self.max_query_time), ("WaitTime", self.wait_time)] {
+        for (name, nanos) in
+            [("MaxQueryTime", self.max_query_time), ("WaitTime", self.wait_time), (HOLD_LEFT, self.hold_left)]
+        {
             if let Some(nanos) = nanos {
                 e.str(name);
                 e.i64(nanos);
@@ -185,13 +190,25 @@ pub fn has_field(body: &[u8], name: &str) -> bool {
 /// Returns the string at a path of field names in `body`, such as a node's ID.
 pub fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
     let (first, rest) = path.split_first()?;
+    let value = from_field(body, first)?;
+    if rest.is_empty() { Decoder::new(value).str().ok() } else { text_at(value, rest) }
+}
+
+/// Returns the number in a field of `body`.
+#[cfg(feature = "server")]
+pub(crate) fn number_at(body: &[u8], name: &str) -> Option<u64> {
+    Decoder::new(from_field(body, name)?).u64().ok()
+}
+
+/// Returns the rest of `body` from the value of a field on.
+fn from_field<'a>(body: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let mut d = Decoder::new(body);
     if body.is_empty() || d.kind().ok()? != Kind::Map {
         return None;
     }
     for _ in 0..d.map().ok()?? {
-        if d.bytes().ok()? == first.as_bytes() {
-            return if rest.is_empty() { d.str().ok() } else { text_at(body.get(d.position()..)?, rest) };
+        if d.bytes().ok()? == name.as_bytes() {
+            return body.get(d.position()..);
         }
         d.skip().ok()?;
     }

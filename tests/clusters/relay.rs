@@ -74,6 +74,22 @@ fn nobody_behind_a_relay_notices_that_a_server_ends() {
     }
 }
 
+#[test]
+fn a_write_through_a_relay_is_refused_after_the_hold_timeout_when_the_majority_is_dead() {
+    let mut cluster = Cluster::start(Shape::of(3).direct());
+    let relay = relay_to(&cluster, "");
+    let put = || Web::dial(relay.http).ask("PUT", "/v1/var/a", &[], br#"{"Items":{"k":"v"}}"#);
+    eventually("a write", || (put().status == 200).then_some(()));
+    let leader = cluster.until_leader();
+    cluster.kill(leader);
+    cluster.kill((leader + 1) % 3);
+    eventually("no leader", || (relay.http("GET /readyz").0 == 503).then_some(()));
+    let began = std::time::Instant::now();
+    let (refusal, took) = (put().text(), began.elapsed());
+    assert!(refusal.ends_with("No cluster leader") && !refusal.contains("unknown"), "{refusal}");
+    assert!((Duration::from_secs(5)..Duration::from_secs(9)).contains(&took), "{took:?}");
+}
+
 // R4.21
 #[test]
 fn servers_reach_a_node_behind_a_relay() {

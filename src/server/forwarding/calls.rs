@@ -18,7 +18,7 @@ use crate::forward::servers::Servers;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
-use crate::server::waiting::holding::JITTER_FRACTION;
+use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::state::State;
 use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
@@ -97,9 +97,9 @@ impl Forwarding {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
             return if cx.settings.is_relay() { Next::fail(NOT_A_MAP) } else { Next::Run };
         };
-        let (hold, bytes) = (cx.settings.hold_timeout, body.len());
+        let bytes = body.len();
         let deadline = match toward {
-            Destination::Leader => active.retries.wait(now) + hold,
+            Destination::Leader => active.retries.wait(now) + timeout_of(active, cx.settings),
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
         };
         let outgoing = OutboundRequest {
@@ -236,7 +236,8 @@ impl Forwarding {
     /// Handles a call that was sent but failed: retries it if that is safe and within budget, and otherwise fails it.
     fn on_forward_failed(&mut self, cx: &mut ServerContext<'_>, id: CallId, ended: ForwardFailure<'_>) -> Next {
         let now = cx.now;
-        let (hold, most) = (cx.settings.hold_timeout, cx.settings.max_query_time);
+        let most = cx.settings.max_query_time;
+        let Some(hold) = cx.calls.active(id).map(|active| timeout_of(active, cx.settings)) else { return Next::Wait };
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
         if ended == ForwardFailure::Lost {
             self.on_query_left(cx, id, &elsewhere.to, Some("stream closed"));
@@ -264,6 +265,7 @@ impl Forwarding {
             is_light: active.waits(),
             is_awaited: active.until.or_else(|| active.lock_wait_deadline(most)).is_some_and(|until| now < until),
             leads_another,
+            leaderless_since: self.leaderless_since.filter(|_| active.needs_own_leader(cx.settings)),
         };
         let next = match (retry::after(ended, kind), &elsewhere.destination) {
             (retry::RetryDecision::Again, _) if ended == ForwardFailure::Lost && !cx.settings.migrates() => {
@@ -357,7 +359,7 @@ impl Forwarding {
         let Some(elsewhere) = cx.calls.active(id).and_then(ActiveCall::forwarded_mut).filter(|_| !stays) else {
             return Next::Wait;
         };
-        let ticket = elsewhere.ticket;
+        let (ticket, began) = (elsewhere.ticket, elsewhere.since);
         let is_sent = self.outbound.is_sent(ticket);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         if is_sent && !cx.settings.migrates() {
@@ -365,7 +367,12 @@ impl Forwarding {
         }
         if kind_of(active, cx.settings, &self.servers) != Idempotency::Write || !is_sent {
             active.maybe_applied |= active.stamp.is_some() && is_sent;
-            active.retries.start_anew();
+            match self.leaderless_since.filter(|_| active.needs_own_leader(cx.settings)) {
+                None => active.retries.start_anew(),
+                since if is_sent => active.retries.restart(cx.now, began, since),
+                // The call has had no leader all along.
+                Some(_) => _ = active.retries.wait(began),
+            }
             if let Some(left) = self.cancel_forward(cx, id).filter(|_| is_sent) {
                 self.on_query_left(cx, id, &left.to, Some("the server is down or no longer leads"));
             }
@@ -384,14 +391,10 @@ impl Forwarding {
         let (Some(leader), Some(active)) = (self.servers.leader().cloned(), cx.calls.active(id)) else {
             return Next::Wait;
         };
-        let is_own = active.fields.region == cx.settings.region || active.fields.region.is_empty();
-        let needs_leader = match active.query.method.access {
-            Access::Write => true,
-            Access::Read | Access::LocalRegion => !active.fields.allow_stale,
-            Access::Local | Access::AnyServer => false,
-        };
         let is_safe = kind_of(active, cx.settings, &self.servers) == Idempotency::Read && cx.settings.migrates();
-        if !(is_own && needs_leader && is_safe) || active.forwarded_mut().is_none_or(|call| call.to == leader) {
+        if !(active.needs_own_leader(cx.settings) && is_safe)
+            || active.forwarded_mut().is_none_or(|call| call.to == leader)
+        {
             return Next::Wait;
         }
         active.retries.start_anew();
@@ -421,6 +424,16 @@ impl Forwarding {
 }
 
 impl ActiveCall {
+    /// Returns whether the call cannot be served without a leader in this server's region.
+    fn needs_own_leader(&self, settings: &Settings) -> bool {
+        let needs_leader = match self.query.method.access {
+            Access::Write => true,
+            Access::Read | Access::LocalRegion => !self.fields.allow_stale,
+            Access::Local | Access::AnyServer => false,
+        };
+        needs_leader && (self.fields.region == settings.region || self.fields.region.is_empty())
+    }
+
     /// Returns whether the call can take long only by waiting for a change or for a lock.
     fn waits(&self) -> bool {
         self.fields.min_query_index > 0 || self.query.method.weight == Weight::Light
@@ -469,6 +482,9 @@ fn body_for(
     }
     if let Some(until) = active.lock_wait_deadline(settings.max_query_time) {
         patch.wait_time = i64::try_from(until.since(now).as_nanos()).ok();
+    }
+    if matches!(toward, Destination::Leader | Destination::Any { .. }) && active.needs_own_leader(settings) {
+        patch.hold_left = i64::try_from(active.retries.left(now, timeout_of(active, settings)).as_nanos()).ok();
     }
     if active.fields.region.is_empty() {
         patch.region = Some(&settings.region);

@@ -57,6 +57,8 @@ pub(super) struct Forwarding {
     queries: QueryMoves,
     pub(super) stamps: OwnSessions,
     refresh_at: Option<Instant>,
+    /// Time since which this region is known to have no leader.
+    leaderless_since: Option<Instant>,
 }
 
 /// The purpose of an outbound call, which determines where its result goes.
@@ -104,6 +106,7 @@ impl Forwarding {
             queries: QueryMoves::default(),
             stamps: OwnSessions::default(),
             refresh_at,
+            leaderless_since: None,
         }
     }
 
@@ -150,7 +153,13 @@ impl Forwarding {
             let (address, id, name) = (known.address.as_str().into(), known.address.clone(), known.address.clone());
             neighbours.push(Neighbour { address, id, name, leads: true, is_alive: true });
         }
+        self.note_leader(cx.now, known.is_self || neighbours.iter().any(|server| server.leads));
         self.servers.set_neighbours(neighbours)
+    }
+
+    /// Records whether this region has a leader.
+    pub(super) fn note_leader(&mut self, now: Instant, has_leader: bool) {
+        self.leaderless_since = if has_leader { None } else { self.leaderless_since.or(Some(now)) };
     }
 
     // Regions.

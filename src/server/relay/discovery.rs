@@ -395,6 +395,8 @@ impl Discovery {
         if self.leader != leader {
             forwarding.leader_changed();
         }
+        // The adopted table keeps its leader until another is elected. Nomad's tables name none.
+        forwarding.note_leader(cx.now, self.servers_are_nomad || self.is_confirmed());
         let Some(listed) = listed else { return false };
         self.probes.set_servers(cx.now, &listed, self.servers_are_nomad);
         self.listed = listed;

@@ -1,29 +1,43 @@
 //! Holds calls until there is a leader, or until this replica has caught up with the leader, up to the hold timeout.
 
+use std::time::Duration;
+
+use crate::api::Access;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
 use crate::forward::route::{RouteStatus, after_hold};
+use crate::wire::body::query::HOLD_LEFT;
+use crate::wire::patch::number_at;
 
 use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::Step;
+use crate::server::io::Settings;
+use crate::server::tables::calls::{ActiveCall, Step};
 
 /// A held call is retried after a random delay below the hold timeout divided by this (Nomad's JitterFraction).
 pub(in crate::server) const JITTER_FRACTION: u32 = 16;
 
+/// Returns a call's hold timeout: this server's, unless the call's forwarder has less time left.
+pub(in crate::server) fn timeout_of(active: &ActiveCall, settings: &Settings) -> Duration {
+    let left = active.fields.forwarded.then(|| number_at(&active.query.body, HOLD_LEFT)).flatten();
+    left.map_or(Duration::MAX, Duration::from_nanos).min(settings.hold_timeout)
+}
+
 /// Keeps a call until there is a leader, up to the hold timeout (R1.69).
 pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: RouteStatus) -> Next {
     let now = cx.now;
-    let (timeout, leader) = (cx.settings.hold_timeout, cx.leader.view());
-    let jitter = cx.rng.jitter(timeout / JITTER_FRACTION);
+    let leader = cx.leader.view();
+    let jitter = cx.rng.jitter(cx.settings.hold_timeout / JITTER_FRACTION);
     // A draining server keeps holding only if it has handed over: the new leader just has to become ready.
     let given_up = cx.shutdown.is_draining() && !known.elsewhere;
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
-    let since = active.retries.wait(now);
-    if now.since(since) >= timeout || given_up {
+    let deadline = active.retries.wait(now) + timeout_of(active, cx.settings);
+    // The forwarder holds such a write itself. It would give up waiting for this server, and not know the outcome.
+    let is_misdirected = active.fields.hop && active.query.method.access == Access::Write && !leader.is_self;
+    if now >= deadline || given_up || is_misdirected {
         return Next::fail(after_hold(leader));
     }
-    let before = cx.calls.enter(id, Step::Held { next: now + jitter });
+    let before = cx.calls.enter(id, Step::Held { next: deadline.min(now + jitter) });
     if !matches!(before, Some(Step::Held { .. })) {
         cx.outputs.metrics.count(Id::Holds);
     }
@@ -32,11 +46,9 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
 
 /// Requests a read index, so that the call runs once this replica has applied everything committed so far.
 pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Next {
-    let (timeout, leader) = (cx.settings.hold_timeout, cx.leader.view());
-    let draining = cx.shutdown.is_draining();
+    let (leader, draining) = (cx.leader.view(), cx.shutdown.is_draining());
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
-    let since = active.retries.wait(cx.now);
-    let deadline = since + timeout;
+    let deadline = active.retries.wait(cx.now) + timeout_of(active, cx.settings);
     if cx.now >= deadline || draining {
         return Next::fail(after_hold(leader));
     }

@@ -95,6 +95,9 @@ impl Eq for CallerInfo {}
 /// regions. Go peers skip it.
 pub const HOP: &str = "HoldfastHop";
 
+/// Name of the field in which a forwarder says for how many more nanoseconds the request may wait for a leader.
+pub(crate) const HOLD_LEFT: &str = "HoldfastHoldLeft";
+
 /// Name of the field that requests a linearizable read, from any server.
 pub const CONSISTENT: &str = "Consistent";
 

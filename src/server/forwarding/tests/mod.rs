@@ -1,6 +1,7 @@
 //! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
 mod future_events;
+mod hold;
 mod keys;
 mod leaks;
 mod loss;

@@ -7,10 +7,10 @@ use crate::wire::body::agent::{JoinResponse, MonitorRequest};
 use crate::wire::body::node_call::AllocTarget;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{NO_LEADER, PERMISSION_DENIED, with_status};
 use crate::wire::msgpack::Msg;
 
-use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body, coded};
+use super::answer::{HandlerError, HandlerResult, arguments, body, coded};
 use super::auth::access::access;
 use super::node::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::outcome::{Effect, MonitorOptions, Outcome, Reply, StreamOutcome};
@@ -30,8 +30,8 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
     let Some(level) = level(&args.log_level) else { return no(400, "Unknown log level") };
     if !args.node_id.is_empty() {
         return match agent_node(&args.node_id, state) {
-            Ok(node) => StreamOutcome::ToNode(call(node, request, format!("RPC Error:: 404,{NO_PATH}"))),
-            Err(HandlerError::Text(text)) => StreamOutcome::Refuse(stream_error(request.method, &text)),
+            Ok(node) => StreamOutcome::ToNode(call(node, request, with_status(404, NO_PATH))),
+            Err(HandlerError::Text(_, text)) => StreamOutcome::Refuse(stream_error(request.method, &text)),
             Err(HandlerError::Arguments(error)) => no(500, &error.to_string()),
         };
     }

@@ -2,19 +2,21 @@
 //!
 //! Source: Nomad `nomad/rpc.go`, `blockingRPC`; `nomad/structs/errors.go`.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
 use crate::base::id::Index;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::msgpack::{DecodeError, Decoder, Msg};
 
 use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult};
 use super::{Ctx, Request};
 
-/// Error text for a caller that lacks a permission.
-pub(super) const PERMISSION_DENIED: &str = "Permission denied";
+/// The error for a caller that lacks a permission.
+pub(super) const DENIED: HandlerError = HandlerError::fixed(ErrorKind::Denied, PERMISSION_DENIED);
 
 /// Error text for a request that exceeds the decoder's memory budget ([`Decoder::within_own_size`]). The figures follow
 /// from that budget and the size of an entry of a map of strings; a test holds them to it.
@@ -28,9 +30,21 @@ const ERROR_BYTES_MAX: usize = 16 * 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum HandlerError {
     /// The method's own error; the stream stays usable.
-    Text(String),
+    Text(ErrorKind, Cow<'static, str>),
     /// The arguments could not be read; the stream is closed after the answer.
     Arguments(DecodeError),
+}
+
+impl HandlerError {
+    /// Returns an error with a constant text.
+    pub(super) const fn fixed(kind: ErrorKind, text: &'static str) -> HandlerError {
+        HandlerError::Text(kind, Cow::Borrowed(text))
+    }
+
+    /// Returns an error of a particular kind. A plain text converts to [`ErrorKind::Other`].
+    pub(super) fn new(kind: ErrorKind, text: impl fmt::Display) -> HandlerError {
+        HandlerError::Text(kind, text.to_string().into())
+    }
 }
 
 impl From<DecodeError> for HandlerError {
@@ -41,13 +55,13 @@ impl From<DecodeError> for HandlerError {
 
 impl From<String> for HandlerError {
     fn from(text: String) -> HandlerError {
-        HandlerError::Text(text)
+        HandlerError::Text(ErrorKind::Other, text.into())
     }
 }
 
 impl From<&str> for HandlerError {
     fn from(text: &str) -> HandlerError {
-        HandlerError::Text(text.to_owned())
+        text.to_owned().into()
     }
 }
 
@@ -56,16 +70,15 @@ pub(super) type HandlerResult = Result<Outcome, HandlerError>;
 
 /// Converts a handler's result to an outcome; an error becomes an error reply.
 pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
-    let result = match answer {
+    Outcome::Reply(match answer {
         Ok(outcome) => return outcome,
-        Err(HandlerError::Text(text)) if text.len() > ERROR_BYTES_MAX => {
+        Err(HandlerError::Text(kind, text)) if text.len() > ERROR_BYTES_MAX => {
             let end = (0..=ERROR_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-            ReplyResult::Error(format!("{}...", text.split_at(end).0))
+            Reply::error(kind, format!("{}...", text.split_at(end).0))
         }
-        Err(HandlerError::Text(text)) => ReplyResult::Error(text),
-        Err(HandlerError::Arguments(error)) => ReplyResult::BadArguments(error.to_string()),
-    };
-    Outcome::Reply(Reply { result, effects: Vec::new() })
+        Err(HandlerError::Text(kind, text)) => Reply::error(kind, text),
+        Err(HandlerError::Arguments(error)) => Reply::of(ReplyResult::BadArguments(error.to_string())),
+    })
 }
 
 /// Decodes a request's arguments, using memory proportional to their encoded size.
@@ -78,9 +91,19 @@ pub(super) fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { "default" } else { namespace }
 }
 
-/// An error with an HTTP status in its text, as `structs.NewErrRPCCoded` of Nomad writes it.
+/// An error for malformed input whose text must stay Nomad's, and so has no status.
+pub(super) fn malformed(text: impl fmt::Display) -> HandlerError {
+    HandlerError::new(ErrorKind::Malformed, text)
+}
+
+/// An error that the state has returned or stored, which keeps only its text.
+pub(super) fn stored(text: &str) -> HandlerError {
+    HandlerError::new(ErrorKind::of_own(text), text)
+}
+
+/// An error with an HTTP status in its text.
 pub(super) fn coded(code: u16, text: impl fmt::Display) -> HandlerError {
-    HandlerError::Text(format!("RPC Error:: {code},{text}"))
+    with_status(code, text).into()
 }
 
 /// An answer with a body.
@@ -90,7 +113,7 @@ pub(super) fn body(value: &impl Msg) -> Outcome {
 
 /// An answer with a body and effects.
 pub(super) fn body_with(value: &impl Msg, effects: Vec<Effect>) -> Outcome {
-    Outcome::Reply(Reply { result: ReplyResult::Body(value.to_shared()), effects })
+    Outcome::Reply(Reply { effects, ..Reply::of(ReplyResult::Body(value.to_shared())) })
 }
 
 /// Returns the query metadata for a read's reply (R1.83).

@@ -6,6 +6,7 @@
 mod written;
 
 use crate::state::State;
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
 use super::auth::identity::{Identity, Verification};
@@ -164,12 +165,17 @@ pub(crate) fn is_always_recorded(method: &str) -> bool {
 
 /// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.
 pub fn refusal(error: &str) -> Option<&'static str> {
-    const TEXTS: [(&str, &str); 3] = [
-        ("Permission denied", "permission denied"),
-        ("ACL token not found", "token not found"),
-        ("ACL token expired", "token expired"),
-    ];
-    TEXTS.iter().find(|(text, _)| error.contains(text)).map(|(_, reason)| *reason)
+    denial_label(ErrorKind::of_foreign(error))
+}
+
+/// Returns the metric label of a denial, or `None` for an error of any other kind.
+pub(crate) fn denial_label(kind: ErrorKind) -> Option<&'static str> {
+    match kind {
+        ErrorKind::Denied => Some("permission denied"),
+        ErrorKind::UnknownToken => Some("token not found"),
+        ErrorKind::ExpiredToken => Some("token expired"),
+        _ => None,
+    }
 }
 
 /// Identifies the caller of a call and the objects that it concerns.

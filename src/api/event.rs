@@ -6,8 +6,9 @@ use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::events::{TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
+use crate::wire::class::PERMISSION_DENIED;
 
-use super::answer::{PERMISSION_DENIED, arguments};
+use super::answer::arguments;
 use super::auth::access::{AuthError, Authorization, identify};
 use super::outcome::{EventFilter, StreamOutcome, VariablePermissions};
 use super::stream_error::refuse;

@@ -53,8 +53,8 @@ use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{SessionKey, WriteStamp};
 use crate::wire::raft::DiskStatus;
 
-use self::answer::{body, into_outcome};
-use self::outcome::{Finish, Outcome, Reply, Resolved};
+use self::answer::{body, into_outcome, stored};
+use self::outcome::{Finish, Outcome, Reply, ReplyResult, Resolved};
 
 #[doc(hidden)]
 pub use self::compat::*;
@@ -170,7 +170,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
     if let ApplyResult::Refused(text) = &resolved.result {
         return into_outcome(Err(match finish {
             Finish::NamespaceDelete => namespace::refused(text, ctx).into(),
-            _ => text.as_str().into(),
+            _ => stored(text),
         }));
     }
     into_outcome(match finish {
@@ -204,7 +204,8 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
         Finish::ServicePublish(refused) => service::write::finish_publish(refused, index),
-        Finish::Decided(result) => Ok(Outcome::Reply(Reply { result: result.clone(), effects: Vec::new() })),
+        Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
+        Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),
     })
 }
 

@@ -12,6 +12,7 @@ use crate::state::var::Var;
 use crate::state::watch::WatchKey;
 use crate::wire::body::service::RefusedService;
 use crate::wire::body::session::SessionKey;
+use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
@@ -89,6 +90,26 @@ pub struct Reply {
     pub result: ReplyResult,
     /// Side effects to perform, in order, before the reply is sent.
     pub effects: Vec<Effect>,
+    /// The kind of the error, if the result is one.
+    pub kind: ErrorKind,
+}
+
+impl Reply {
+    /// Returns a reply with a body, or with an error of no particular kind.
+    pub(crate) fn of(result: ReplyResult) -> Reply {
+        Reply { result, effects: Vec::new(), kind: ErrorKind::Other }
+    }
+
+    /// Returns a reply with an error.
+    pub(crate) fn error(kind: ErrorKind, text: impl Into<String>) -> Reply {
+        Reply { kind, ..Reply::of(ReplyResult::Error(text.into())) }
+    }
+
+    /// Returns the code of a handler's error.
+    pub(crate) fn code(&self) -> ErrorCode {
+        let class = if let ReplyResult::Error(text) = &self.result { Class::of_handler(text) } else { Class::Refused };
+        ErrorCode { class, kind: self.kind }
+    }
 }
 
 /// A body, or the text of an error.

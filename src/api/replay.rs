@@ -26,7 +26,7 @@ use crate::wire::entry::{Command, CommandTag};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, shared};
 
 use super::acl::begin;
-use super::answer::into_outcome;
+use super::answer::{coded, into_outcome};
 use super::outcome::{Effect, Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
@@ -388,8 +388,7 @@ fn is_same_write(command: &Command, answered: &StoredResult) -> bool {
 /// Returns the error for a write whose sequence number another write has used.
 fn refuse_as_another(ctx: &Ctx) -> Outcome {
     let (session, sequence) = ctx.stamp.as_ref().map_or((0, 0), |stamp| (stamp.id, stamp.sequence));
-    let text = format!("RPC Error:: 400,each write needs a new number: {}", another_write(session, sequence));
-    into_outcome(Err(text.into()))
+    into_outcome(Err(coded(400, format_args!("each write needs a new number: {}", another_write(session, sequence)))))
 }
 
 /// Returns the error for a write that was applied but whose reply cannot be rebuilt.

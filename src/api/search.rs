@@ -11,7 +11,7 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 
-use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, blocking_on_part, body};
+use super::answer::{DENIED, HandlerResult, arguments, blocking_on_part, body};
 use super::auth::access::{Authorization, access};
 use super::{Ctx, Request};
 
@@ -42,7 +42,7 @@ pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
     let wanted: Vec<_> = CONTEXTS.into_iter().filter(|(name, _)| all || *name == args.context).collect();
     let may: Vec<_> = wanted.iter().copied().filter(|&(_, context)| may_search(&access, context, namespace)).collect();
     if may.is_empty() && !wanted.is_empty() {
-        return Err(PERMISSION_DENIED.into());
+        return Err(DENIED);
     }
     let (prefix, permissions) = (&args.query.prefix, access.changed_at(state));
     let index = may.iter().map(|&(_, context)| table_index(state, context)).fold(permissions, Index::max);

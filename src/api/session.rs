@@ -22,7 +22,7 @@ use crate::wire::class::{SESSION_EXPIRED, WRONG_SESSION_KEY};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 
-use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, body, coded, nanos, query_meta};
+use super::answer::{DENIED, HandlerResult, arguments, body, coded, nanos, query_meta, stored};
 use super::auth::access::{Identity, access};
 use super::auth::secrets::secret_bits;
 use super::outcome::{Finish, Outcome};
@@ -50,7 +50,7 @@ pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     } else if is_server(&args, ctx) {
         String::new()
     } else {
-        return Err(PERMISSION_DENIED.into());
+        return Err(DENIED);
     };
     if args.name.len() > MAX_NAME_BYTES || args.server_id.len() > MAX_NAME_BYTES {
         return Err(coded(400, format_args!("session name is limited to {MAX_NAME_BYTES} bytes")));
@@ -98,7 +98,7 @@ pub(super) fn finish_open(key: &SessionKey, ttl: i64, index: Index) -> HandlerRe
 /// Session.KeepAlive.
 pub(super) fn keep_alive(request: &Request<'_>, state: &State, _ctx: &Ctx) -> HandlerResult {
     let args: SessionRequest = arguments(request)?;
-    let session = owned(args.id, &args.key, state)?;
+    let session = owned(args.id, &args.key, state).map_err(stored)?;
     let finish = Finish::SessionKept { id: session.id, ttl: session.open.ttl };
     Ok(Outcome::Propose { command: Command::SessionKeepAlive { id: args.id }, finish })
 }
@@ -116,7 +116,7 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
         access.require(access.acl.operator_write())?;
         state.session(args.id).ok_or(SESSION_EXPIRED)?;
     } else {
-        owned(args.id, &args.key, state)?;
+        owned(args.id, &args.key, state).map_err(stored)?;
     }
     Ok(Outcome::Propose { command: Command::SessionClose { id: args.id }, finish: Finish::WriteMeta })
 }
@@ -130,7 +130,7 @@ pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handle
     };
     let session = match owned(args.id, &args.key, state) {
         Err(SESSION_EXPIRED) => return told("expired", 0, String::new()),
-        session => session?,
+        session => session.map_err(stored)?,
     };
     if args.sequence > 0 && args.sequence < session.acknowledged_below {
         return told("acknowledged", 0, String::new());

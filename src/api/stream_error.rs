@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/structs/streaming_rpc.go`.
 
 use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::class::split_status;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -11,11 +12,8 @@ use super::outcome::StreamOutcome;
 /// The message that ends a stream of `method` with an error, in the wrapper of that method. A text that begins with
 /// `RPC Error:: N,` has its code taken out of it; any other has the code 500.
 pub fn stream_error(method: &str, text: &str) -> Vec<u8> {
-    let coded = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
-    match coded.and_then(|(code, rest)| Some((code.parse::<u16>().ok()?, rest))) {
-        Some((code, rest)) => message(method, code, rest),
-        None => message(method, 500, text),
-    }
+    let (code, text) = split_status(text).unwrap_or((500, text));
+    message(method, code, text)
 }
 
 /// Ends a stream with an error.

@@ -41,7 +41,7 @@ use std::time::Duration;
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::mux::session;
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpReply;
 use crate::wire::http::HttpRequest;
@@ -252,11 +252,20 @@ pub struct Refusal {
     pub text: String,
     /// Class of the error, as sent by the peer or else inferred from the text.
     pub class: Class,
+    /// Kind of the error, from the same source.
+    pub kind: ErrorKind,
+}
+
+impl Refusal {
+    /// Returns an error that this process has met on the way to a peer.
+    pub(crate) fn own(class: Class, text: impl ToString) -> Refusal {
+        Refusal { text: text.to_string(), class, kind: ErrorKind::Other }
+    }
 }
 
 impl From<&str> for Refusal {
     fn from(text: &str) -> Refusal {
-        Refusal { text: text.to_owned(), class: Class::of_text(text) }
+        Refusal { text: text.to_owned(), class: Class::of_text(text), kind: ErrorKind::of_foreign(text) }
     }
 }
 
@@ -271,6 +280,8 @@ pub enum Answer<'a> {
     Classed(&'a str, Class),
     /// An error text, after which the stream is closed (unknown method, undecodable arguments).
     LastError(&'a str),
+    /// Like [`Answer::Classed`], also with the error's kind.
+    Coded(&'a str, Class, ErrorKind),
 }
 
 /// Error returned when no stream can be opened: the connection is not a yamux session, is closing, or has too many

@@ -4,7 +4,7 @@
 //! Each call ends with one event, [`Event::Answer`] or [`Event::Lost`], unless its owner resets the stream first.
 //! Source: Nomad `helper/pool/pool.go`: a stream is kept after a success only.
 
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc;
@@ -162,7 +162,8 @@ impl RpcClient {
         let Some((head, head_len)) = head.filter(|(head, _)| head.seq == self.seq) else { return self.broken(cx) };
         let failed = !head.error.is_empty();
         let result = if failed {
-            Err(Refusal { class: Class::of(&head.class, &head.error), text: head.error })
+            let (class, kind) = (Class::of(&head.class, &head.error), ErrorKind::of(&head.kind, &head.error));
+            Err(Refusal { class, kind, text: head.error })
         } else {
             Ok(bytes.get(head_len..end).unwrap_or_default().into())
         };
@@ -253,7 +254,7 @@ impl RpcClient {
         if *malformed != Malformed::TooLarge || self.scan.take().is_none_or(|(head, _)| head.seq != self.seq) {
             return self.broken(cx);
         }
-        let refusal = Refusal { class: Class::OutcomeUnknown, text: REPLY_TOO_LARGE.to_owned() };
+        let refusal = Refusal::own(Class::OutcomeUnknown, REPLY_TOO_LARGE);
         cx.event(Event::Answer { stream: cx.stream, result: Err(refusal) });
         Disposition::Reset
     }

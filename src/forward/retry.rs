@@ -1,6 +1,6 @@
 //! The retry policy for forwarded calls that failed, as a pure function (R2.1, R3.10).
 
-use crate::wire::class::Class;
+use crate::wire::class::{Class, split_status};
 
 #[doc(hidden)]
 pub use crate::forward::compat::retry::*;
@@ -74,7 +74,7 @@ pub fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
 /// Adds the hop prefix to another server's error. An error with a status code is unchanged, as the code must come
 /// first.
 pub fn told(text: &str) -> String {
-    if text.starts_with("RPC Error:: ") { text.to_owned() } else { format!("{PREFIX}{text}") }
+    if split_status(text).is_some() { text.to_owned() } else { format!("{PREFIX}{text}") }
 }
 
 /// The error of a call for which there is no connection.

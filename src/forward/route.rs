@@ -2,7 +2,7 @@
 
 use crate::api::{Access, Method};
 use crate::wire::body::query::RouteFields;
-use crate::wire::class::{NO_LEADER, NOT_READY};
+use crate::wire::class::{NO_LEADER, NOT_READY, with_status};
 
 #[doc(hidden)]
 pub use crate::forward::compat::route::*;
@@ -79,10 +79,13 @@ impl OtherRegion {
 pub(crate) fn region_refusal(method: &Method, region: &str, own_region: &str) -> Option<String> {
     let is_other = method.access == Access::Local && !region.is_empty() && region != own_region;
     (is_other && OtherRegion::of(method.name) == OtherRegion::Refused).then(|| {
-        format!(
-            "RPC Error:: 400,No path to region: {} acts only on the process that receives it, which is in region \
+        with_status(
+            400,
+            format_args!(
+                "No path to region: {} acts only on the process that receives it, which is in region \
              {own_region:?}; connect to a server of the other region",
-            method.name
+                method.name
+            ),
         )
     })
 }

@@ -5,6 +5,12 @@
 //! replies from Nomad, the class is derived from the error text. holdfast-protocol(7) documents the classes for client
 //! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
+mod kind;
+
+pub use self::kind::ErrorKind;
+#[cfg(feature = "server")]
+pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
+
 /// The class of a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
@@ -75,6 +81,9 @@ pub const HEARTBEAT_NOT_RESET: &str = "failed to reset heartbeat since server is
 /// The prefix that each hop, and some layers in between, add to an error (R1.77, R2.38).
 const PREFIX: &str = "rpc error: ";
 
+/// The start of an error that has an HTTP status.
+const CODED: &str = "RPC Error:: ";
+
 /// Known error texts of holdfast and Nomad, each with the position to match and its class.
 const TEXTS: [(&str, MatchAt, Class); 18] = [
     (OUTCOME_UNKNOWN, MatchAt::Start, Class::OutcomeUnknown),
@@ -104,6 +113,18 @@ enum MatchAt {
     Start,
     End,
     Whole,
+    Anywhere,
+}
+
+impl MatchAt {
+    fn finds(self, known: &str, text: &str) -> bool {
+        match self {
+            MatchAt::Start => text.starts_with(known),
+            MatchAt::End => text.ends_with(known),
+            MatchAt::Whole => text == known,
+            MatchAt::Anywhere => text.contains(known),
+        }
+    }
 }
 
 impl Class {
@@ -146,12 +167,7 @@ impl Class {
     /// Classifies a server's error by its text alone, ignoring the prefixes that hops added.
     pub fn of_text(text: &str) -> Class {
         let bare = without_prefixes(text);
-        let known = TEXTS.iter().find(|(known, at, _)| match at {
-            MatchAt::Start => bare.starts_with(known),
-            MatchAt::End => bare.ends_with(known),
-            MatchAt::Whole => bare == *known,
-        });
-        known.map_or(Class::Refused, |(_, _, class)| *class)
+        TEXTS.iter().find(|(known, at, _)| at.finds(known, bare)).map_or(Class::Refused, |(_, _, class)| *class)
     }
 
     /// Classifies a handler's error. Apart from a few fixed texts it is a refusal, even if it quotes caller input that
@@ -193,7 +209,19 @@ pub fn without_prefixes(text: &str) -> &str {
     while let Some(rest) = bare.strip_prefix(PREFIX) {
         bare = rest;
     }
-    bare.strip_prefix("RPC Error:: ").and_then(|coded| coded.split_once(',')).map_or(bare, |(_, text)| text)
+    bare.strip_prefix(CODED).and_then(|coded| coded.split_once(',')).map_or(bare, |(_, text)| text)
+}
+
+/// Returns an error with an HTTP status in its text, as `structs.NewErrRPCCoded` of Nomad writes it.
+#[cfg(feature = "server")]
+pub(crate) fn with_status(status: u16, text: impl std::fmt::Display) -> String {
+    format!("{CODED}{status},{text}")
+}
+
+/// Splits an error that begins with a status into that status and its text.
+pub(crate) fn split_status(text: &str) -> Option<(u16, &str)> {
+    let (status, rest) = text.strip_prefix(CODED)?.split_once(',')?;
+    Some((status.parse().ok()?, rest))
 }
 
 #[cfg(test)]

@@ -24,6 +24,8 @@ wire_structs! {
         service_method: String = "ServiceMethod",
         /// Name of the error's [`crate::wire::class::Class`]. Sent only between holdfast peers.
         class: String = "HoldfastClass",
+        /// Name of the error's [`crate::wire::class::ErrorKind`]. Sent only with the class.
+        kind: String = "HoldfastKind",
     }
 }
 
@@ -109,11 +111,26 @@ pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method:
 
 /// Appends a reply header that includes the error's class, for a peer that knows this field.
 pub fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64, service_method: &str) {
-    e.map(4);
+    encode_coded_head(e, error, (class, ""), seq, service_method);
+}
+
+/// Like [`encode_classed_head`], also with the name of the error's kind unless that is empty.
+pub(crate) fn encode_coded_head(
+    e: &mut Encoder,
+    error: &str,
+    (class, kind): (Class, &str),
+    seq: u64,
+    service_method: &str,
+) {
+    e.map(4 + usize::from(!kind.is_empty()));
     e.str("Error");
     e.str(error);
     e.str("HoldfastClass");
     e.str(class.word());
+    if !kind.is_empty() {
+        e.str("HoldfastKind");
+        e.str(kind);
+    }
     e.str("Seq");
     e.u64(seq);
     e.str("ServiceMethod");
@@ -206,7 +223,8 @@ mod tests {
 
     #[test]
     fn reply_heads_are_read_leniently() {
-        let head = ReplyHead { error: "no".to_owned(), seq: 3, service_method: "A.B".to_owned(), class: String::new() };
+        let head =
+            ReplyHead { error: "no".to_owned(), seq: 3, service_method: "A.B".to_owned(), ..ReplyHead::default() };
         for bytes in [
             &b"\x83\xa5Error\xa2no\xa3Seq\x03\xadServiceMethod\xa3A.B"[..],
             b"\x84\xadServiceMethod\xa3A.B\xa1X\x81\x01\x02\xa3Seq\x03\xa5Error\xd9\x02no",
@@ -259,7 +277,7 @@ mod tests {
             prop_assert_eq!(&request(seq, &service_method).to_bytes(), &e.out);
             let mut e = Encoder::new();
             encode_reply_head(&mut e, &error, seq, &service_method);
-            let head = ReplyHead { error, seq, service_method, class: String::new() };
+            let head = ReplyHead { error, seq, service_method, ..ReplyHead::default() };
             prop_assert_eq!(decode_reply_head(&e.out), Ok(head.clone()));
             let mut classed = Encoder::new();
             encode_classed_head(&mut classed, &head.error, Class::NotLeader, seq, &head.service_method);

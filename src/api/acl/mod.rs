@@ -25,7 +25,7 @@ use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 use crate::wire_structs;
 
 use self::tokens::with_secret;
-use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
+use super::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use super::auth::access::{ANONYMOUS, Authorization, DISABLED_ACCESSOR, Identity, access, access_with_reason};
 use super::auth::identity::{UnregisteredNode, active_signer};
 use super::auth::secrets::secret_uuid;
@@ -126,7 +126,7 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handl
 
 /// ACL.GetClaimPolicies. Always denied: it serves workload identities, which holdfast does not issue.
 pub(super) fn claim_policies(_: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
-    Err(PERMISSION_DENIED.into())
+    Err(DENIED)
 }
 
 /// Default and maximum lifetime of an introduction token, in seconds.

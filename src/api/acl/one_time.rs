@@ -16,7 +16,7 @@ use crate::wire::entry::Command;
 
 use super::tokens::with_secret;
 use super::{begin, enabled};
-use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
+use crate::api::answer::{DENIED, HandlerResult, arguments, body};
 use crate::api::auth::access::Identity;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::auth::stored::reveal;
@@ -29,7 +29,7 @@ const TTL: i64 = 10 * 60 * 1_000_000_000;
 /// ACL.UpsertOneTimeToken: for the caller's own token.
 pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
-    let Identity::Token(own) = &access.identity else { return Err(PERMISSION_DENIED.into()) };
+    let Identity::Token(own) = &access.identity else { return Err(DENIED) };
     let accessor_id = own.body.accessor_id.clone();
     let token = OneTimeToken {
         one_time_secret_id: secret_uuid(ctx, 0),
@@ -56,14 +56,14 @@ pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let secret_id = args.one_time_secret_id;
     // The state checks this again when it applies the command, and also checks the one-time token's expiry.
     let known = state.one_time_token_by_secret(&secret_id).and_then(|token| state.token(&token.accessor_id));
-    let token = known.filter(|token| !token.is_expired(ctx.wall.unix_nanos())).ok_or(PERMISSION_DENIED)?;
+    let token = known.filter(|token| !token.is_expired(ctx.wall.unix_nanos())).ok_or(DENIED)?;
     let finish = Finish::Exchanged(token.body.accessor_id.clone());
     Ok(Outcome::Propose { command: Command::OneTimeTokenTake { secret_id }, finish })
 }
 
 /// The reply to ACL.ExchangeOneTimeToken.
 pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
-    let token = with_secret(state.token(accessor_id).ok_or(PERMISSION_DENIED)?, "", state, ctx)?;
+    let token = with_secret(state.token(accessor_id).ok_or(DENIED)?, "", state, ctx)?;
     Ok(body(&OneTimeTokenExchangeResponse { token: Some(token), meta: WriteMeta { index: index.0 } }))
 }
 

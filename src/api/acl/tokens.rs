@@ -21,7 +21,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 use super::{begin, enabled};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, malformed, query_meta};
 use crate::api::auth::access::{Identity, access_with_reason};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::stored::reveal;
@@ -183,7 +183,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     let own = matches!(&access.identity, Identity::Token(token) if token.body.accessor_id == args.accessor_id);
     access.require(access.acl.management || own)?;
     if args.accessor_id.len() != UUID_BYTES {
-        return Err("acl token lookup failed: index error: UUID must be 36 characters".into());
+        return Err(malformed("acl token lookup failed: index error: UUID must be 36 characters"));
     }
     check_prefix(&args.accessor_id)?;
     let token = state.token(&args.accessor_id);
@@ -235,7 +235,7 @@ pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -
 
 /// Checks that a text is a UUID prefix, as Nomad's UUID index does.
 fn check_prefix(prefix: &str) -> Result<(), HandlerError> {
-    let fail = |why: String| Err(format!("acl token lookup failed: index error: {why}").into());
+    let fail = |why: String| Err(malformed(format_args!("acl token lookup failed: index error: {why}")));
     if prefix.len() > UUID_BYTES {
         return fail(format!("Invalid UUID length. UUID have 36 characters; got {}", prefix.len()));
     }

@@ -13,10 +13,11 @@ use crate::state::State;
 use crate::state::acl::Token;
 use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 
 use super::identity::{Identity as SignedIdentity, Verification};
 use super::owner::Owner;
-use crate::api::answer::{HandlerError, PERMISSION_DENIED};
+use crate::api::answer::{DENIED, HandlerError};
 use crate::api::{Ctx, Request};
 
 /// Accessor of every caller while ACLs are off; also recorded in LastDrain.
@@ -119,7 +120,7 @@ impl Authorization {
     /// # Errors
     /// `Permission denied` otherwise.
     pub(in crate::api) fn require(&self, allowed: bool) -> Result<(), HandlerError> {
-        if allowed { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
+        if allowed { Ok(()) } else { Err(DENIED) }
     }
 
     /// Succeeds for management tokens, and while ACLs are off.
@@ -158,6 +159,18 @@ impl AuthError {
     }
 }
 
+impl From<AuthError> for HandlerError {
+    fn from(error: AuthError) -> HandlerError {
+        let kind = match error {
+            AuthError::NotFound => ErrorKind::Denied,
+            AuthError::Expired => ErrorKind::ExpiredToken,
+            AuthError::Malformed => ErrorKind::MalformedToken,
+            AuthError::InvalidIdentity => ErrorKind::InvalidIdentity,
+        };
+        HandlerError::fixed(kind, error.reason())
+    }
+}
+
 /// Resolves `auth_token` to the caller's identity and permissions.
 ///
 /// The rest of the request is ignored: an agent also forwards its own users' calls over its authenticated connection.
@@ -170,7 +183,7 @@ pub(in crate::api) fn access(
     state: &State,
     ctx: &Ctx,
 ) -> Result<Authorization, HandlerError> {
-    identify(auth_token, state, ctx).map_err(|_| PERMISSION_DENIED.into())
+    identify(auth_token, state, ctx).map_err(|_| DENIED)
 }
 
 /// Like [`access`], for the methods that disclose why authentication failed (ACL.WhoAmI, ACL.GetToken, ACL.GetTokens).
@@ -182,7 +195,7 @@ pub(in crate::api) fn access_with_reason(
     state: &State,
     ctx: &Ctx,
 ) -> Result<Authorization, HandlerError> {
-    identify(auth_token, state, ctx).map_err(|why| why.reason().into())
+    identify(auth_token, state, ctx).map_err(HandlerError::from)
 }
 
 /// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.

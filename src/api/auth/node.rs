@@ -15,7 +15,7 @@ use crate::state::secret::{is_digest, is_secret};
 
 use super::certificates::Role;
 use super::identity::{Identity, Verification};
-use crate::api::answer::{HandlerError, PERMISSION_DENIED};
+use crate::api::answer::{DENIED, HandlerError};
 use crate::api::{Caller, Ctx, Request, methods};
 
 /// A node that has authenticated on a connection, with its SecretID or another credential that only it has.
@@ -144,7 +144,7 @@ pub(in crate::api) fn could_belong_to_node(node_id: &str, token: &str, state: &S
 /// # Errors
 /// `Permission denied` otherwise.
 pub(in crate::api) fn require_tls_name(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
-    if tls_name_allows(request.caller, ctx) { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
+    if tls_name_allows(request.caller, ctx) { Ok(()) } else { Err(DENIED) }
 }
 
 fn tls_name_allows(caller: &Caller, ctx: &Ctx) -> bool {

@@ -8,6 +8,7 @@ use crate::state::State;
 use crate::state::secret::commands::{Source, with_digests};
 use crate::state::secret::copies::{Holder, UNENCRYPTED};
 use crate::state::secret::is_digest;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::entry::secret::SecretCopy;
 use crate::wire::entry::var::EncryptedItems;
@@ -58,11 +59,13 @@ pub(in crate::api) fn reveal(
     let Some(copy) = state.secret_copy(holder, stored) else { return Ok(String::new()) };
     let secret = match ctx.sealer.as_deref() {
         Some(sealer) => sealer.open_secret(copy).map_err(|error| match error {
-            DecryptError::NoKey(id) => format!("the secret is encrypted with key {id}{NOT_IN_RING}"),
-            DecryptError::Damaged => "the secret cannot be decrypted: its bytes were changed".to_owned(),
+            DecryptError::NoKey(id) => {
+                HandlerError::new(ErrorKind::MissingKey, format!("the secret is encrypted with key {id}{NOT_IN_RING}"))
+            }
+            DecryptError::Damaged => "the secret cannot be decrypted: its bytes were changed".into(),
         })?,
         None if *copy.sealed.key_id == *UNENCRYPTED => copy.sealed.bytes.0.to_vec(),
-        None => return Err(NO_KEY_RING.into()),
+        None => return Err(NO_KEY_RING),
     };
     Ok(String::from_utf8_lossy(&secret).into_owned())
 }

@@ -21,6 +21,7 @@ mod ui;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub(crate) use self::consul::ConsulAgent;
@@ -255,10 +256,22 @@ pub fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
 
 /// Like [`render()`], with a `warning` (empty for none) that `/v1/agent/health` adds to the server's own conditions.
 pub fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
+    render_coded(view, result, None, warning)
+}
+
+/// Like [`render_warned`], for an error whose code may be known.
+pub(crate) fn render_coded(
+    view: &RenderOptions,
+    result: &ReplyResult,
+    code: Option<ErrorCode>,
+    warning: &str,
+) -> HttpReply {
     let mut reply = match result {
         ReplyResult::Body(body) => render::body(view, body, warning)
             .unwrap_or_else(|error| text_reply(500, &format!("the reply cannot be shown: {error}"))),
-        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => render::error(view, text),
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
+            render::error(view, text, code.unwrap_or_else(|| ErrorCode::of_foreign(text)))
+        }
     };
     add_cors(view.cors, &mut reply);
     reply
@@ -270,7 +283,7 @@ pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
         Ok(status) if (400..=599).contains(&status) && status != 500 => {
             text_reply(status, coded(text).map_or(text, |(_, rest)| rest))
         }
-        _ => error_reply(text),
+        _ => error_reply(text, ErrorCode::of_foreign(text)),
     }
 }
 

@@ -1,9 +1,9 @@
-//! Constructors for common HTTP responses: plain text, JSON, and errors classified by their text.
+//! Constructors for common HTTP responses: plain text, JSON, and errors.
 //!
 //! Source: Nomad `command/agent/http.go`.
 
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{Class, WRONG_SESSION_KEY, without_prefixes};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, split_status, without_position, without_prefixes};
 use crate::wire::http::HttpReply;
 use crate::wire::json::{push_json_string, push_pretty};
 
@@ -58,25 +58,29 @@ pub(super) fn json_bytes_reply(status: u16, mut body: Vec<u8>, pretty: bool) -> 
     HttpReply { status, headers, body }
 }
 
-/// Maps a call's error text to an HTTP response.
-pub(super) fn error_reply(text: &str) -> HttpReply {
+/// Maps a call's error to an HTTP response.
+pub(super) fn error_reply(text: &str, code: ErrorCode) -> HttpReply {
     if let Some((status, rest)) = coded(text) {
         if without_position(rest).starts_with("invalid path ") {
             return text_reply(status, &format!("{rest}; {PATH_RULE}"));
         }
         return text_reply(status, rest);
     }
-    for (end, status) in SUFFIXES {
-        if text.ends_with(end) {
-            return text_reply(*status, end);
-        }
+    let status = match code.kind {
+        ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::WrongSessionKey | ErrorKind::JobsDisabled => 403,
+        ErrorKind::Malformed | ErrorKind::FilterConflict => 400,
+        // As in Nomad.
+        _ => 500,
+    };
+    if status != 500 {
+        return text_reply(status, code.kind.fixed_text().unwrap_or(text));
     }
-    let (status, code) = match Class::of_text(text) {
+    let (status, code) = match code.class {
         // R2.12: neither failure nor success, so that neither is assumed.
         Class::OutcomeUnknown | Class::LeadershipLost => (504, "outcome_unknown"),
         // R2.28: the session existed and is gone for good.
         Class::SessionExpired => (410, "session_expired"),
-        _ => return text_reply(status_of_refusal(without_prefixes(text)), text),
+        _ => return text_reply(status, text),
     };
     let mut body = format!("{{\"Code\":\"{code}\",\"Error\":");
     push_json_string(without_prefixes(text), &mut body);
@@ -84,47 +88,9 @@ pub(super) fn error_reply(text: &str) -> HttpReply {
     json_reply(status, body, false)
 }
 
-/// Error suffixes that have their own status, regardless of any prefix that forwarding added.
-const SUFFIXES: &[(&str, u16)] = &[
-    ("Permission denied", 403),
-    ("ACL token not found", 403),
-    (WRONG_SESSION_KEY, 403),
-    ("Job registration, dispatch, and scale are disabled by the scheduler configuration", 403),
-    ("Filter expression cannot be used with other filter parameters", 400),
-];
-
-/// The beginnings of the errors for malformed input that carry no status, because their texts must stay Nomad's.
-const MALFORMED: &[&str] = &[
-    "node lookup failed: index error: ",
-    "acl token lookup failed: index error: ",
-    "invalid scheduling eligibility ",
-    "invalid scheduler algorithm: ",
-    "svPreApply: unexpected VarOp received: ",
-    "fence is too high",
-    "a namespace and a path have no NUL",
-];
-
-/// Returns the status for an error without a code: 400 for malformed input, and otherwise 500, as in Nomad.
-fn status_of_refusal(text: &str) -> u16 {
-    if MALFORMED.iter().any(|start| without_position(text).starts_with(start)) { 400 } else { 500 }
-}
-
-/// Skips the head of a list of errors, and the number of a transaction's write.
-fn without_position(text: &str) -> &str {
-    let text = text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text);
-    text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest)
-}
-
 /// Splits a coded error (`RPC Error:: 404,...`) into its status and text.
 pub(super) fn coded(text: &str) -> Option<(u16, &str)> {
-    let (code, rest) = text.strip_prefix("RPC Error:: ")?.split_once(',')?;
-    let status = code.parse().ok().filter(|status| (400..=599).contains(status))?;
-    Some((status, rest))
-}
-
-/// Whether an error means that there is no leader, so that a retry may soon succeed (R8.7).
-pub(super) fn is_leaderless(text: &str) -> bool {
-    Class::of_text(text) == Class::NotLeader
+    split_status(text).filter(|(status, _)| (400..=599).contains(status))
 }
 
 /// Returns the metadata headers of a read's response.

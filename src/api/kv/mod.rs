@@ -62,5 +62,7 @@ pub(crate) fn check_key(key: &str, is_prefix: bool) -> Result<(), String> {
 fn open(row: &KvRow, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
     let Some(sealed) = &row.sealed else { return Ok(Vec::new()) };
     let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
-    cipher.open_value(&row.key, sealed).map_err(|error| format!("key {:?}: {error}", row.key).into())
+    cipher
+        .open_value(&row.key, sealed)
+        .map_err(|error| HandlerError::new(error.kind(), format!("key {:?}: {error}", row.key)))
 }

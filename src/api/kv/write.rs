@@ -142,7 +142,7 @@ fn prepare(
         // An index that stays would tell a caller who may not read the value that it has guessed right.
         let may_compare = rights.allow(key, VarCapability::Read);
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };
-        op.sealed = Some(cipher.seal_value_with(seed, key, &asked.value.0).map_err(|error| error.to_string())?);
+        op.sealed = Some(cipher.seal_value_with(seed, key, &asked.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.
         if may_compare && state.signing_keys().len() > 1 {
             let same = state.kv(key).filter(|row| open(row, ctx).is_ok_and(|value| value == asked.value.0));

@@ -15,7 +15,7 @@ use crate::wire::body::query::{QueryMeta, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
 
 use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with, malformed};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
@@ -107,7 +107,7 @@ pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, c
         return Err("node event must not be set".into());
     }
     if !matches!(args.eligibility.as_str(), "eligible" | "ineligible") {
-        return Err(format!("invalid scheduling eligibility {:?}", args.eligibility).into());
+        return Err(malformed(format_args!("invalid scheduling eligibility {:?}", args.eligibility)));
     }
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     if node.drain.is_some() && args.eligibility == "eligible" {

@@ -10,7 +10,7 @@ use crate::wire::body::node_call::{
 };
 use crate::wire::entry::Command;
 
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, blocking, body, body_with};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, body_with};
 use crate::api::auth::access::access;
 use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, prove, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Park};
@@ -58,11 +58,10 @@ fn check_reader(
     Err(match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
         Proof::Proven => return Ok(()),
         // Without a token, use Nomad 1.1's texts; its agents register again on the second one.
-        Proof::Nothing if args.secret_id.is_empty() => "missing node secret ID for client status update",
-        Proof::Nothing => "node secret ID does not match",
-        Proof::Stale | Proof::Wrong => PERMISSION_DENIED,
-    }
-    .into())
+        Proof::Nothing if args.secret_id.is_empty() => "missing node secret ID for client status update".into(),
+        Proof::Nothing => "node secret ID does not match".into(),
+        Proof::Stale | Proof::Wrong => DENIED,
+    })
 }
 
 /// Node.GetAllocs.
@@ -89,7 +88,7 @@ pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &C
     }
     let node = state.node(&first.node_id).ok_or_else(|| format!("node {} not found", first.node_id))?;
     if prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) != Proof::Proven {
-        return Err(PERMISSION_DENIED.into());
+        return Err(DENIED);
     }
     if node.status == NodeStatus::Down {
         let status = node.status.as_str();
@@ -113,7 +112,7 @@ pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ct
             prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) == Proof::Proven
         };
         if state.node(id).map(|node| &**node).filter(proven).is_none() {
-            return Err(PERMISSION_DENIED.into());
+            return Err(DENIED);
         }
     }
     if let Some((id, _)) = args.node_events.iter().find(|(_, events)| events.is_empty()) {

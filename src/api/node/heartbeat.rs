@@ -17,7 +17,7 @@ use super::holder::require_holder;
 use super::pool;
 use super::register_args::NodeSummary;
 use super::version::{IDENTITY, at_least};
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body_with, nanos};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with, nanos};
 use crate::api::auth::identity::{Identity, Verification, active_signer};
 use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, could_belong_to_node, prove, require_tls_name};
 use crate::api::outcome::{Effect, Finish, Outcome};
@@ -40,7 +40,7 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         // is restarted. An unknown token proves nothing and the answer reveals nothing, so send the error that makes
         // the agent register again with its secret.
         let gone = could_belong_to_node(&args.node_id, token, state, ctx);
-        return Err(if gone { NODE_NOT_FOUND } else { PERMISSION_DENIED }.into());
+        return Err(if gone { NODE_NOT_FOUND.into() } else { DENIED });
     };
     let shown = PresentedToken::new(token);
     match prove(node, &shown, request.caller, state, ctx) {
@@ -48,7 +48,7 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
         // registering again.
         Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
-        Proof::Wrong => return Err(PERMISSION_DENIED.into()),
+        Proof::Wrong => return Err(DENIED),
     }
     require_holder(node, &agent)?;
     if agent.leaving {

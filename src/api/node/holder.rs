@@ -12,7 +12,7 @@ use crate::wire::patch::text_at;
 
 use super::heartbeat::NODE_NOT_FOUND;
 use super::to_node::{NO_PATH, call};
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments};
 use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
 use crate::api::outcome::Outcome;
 use crate::api::{Ctx, Request};
@@ -46,6 +46,6 @@ pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
         Proof::Proven => Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned()))),
         Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND.into()),
-        Proof::Wrong => Err(PERMISSION_DENIED.into()),
+        Proof::Wrong => Err(DENIED),
     }
 }

@@ -19,7 +19,9 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::{Decoder, Encoder, Raw, shared};
 
 use super::heartbeat::NODE_NOT_FOUND;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, query_meta};
+use crate::api::answer::{
+    HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, malformed, query_meta,
+};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -37,7 +39,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
         return Err("missing node ID".into());
     }
     if node.is_none() && args.node_id.len() != UUID_BYTES {
-        return Err("node lookup failed: index error: UUID must be 36 characters".into());
+        return Err(malformed("node lookup failed: index error: UUID must be 36 characters"));
     }
     let index = node.map_or(state.nodes_index(), |node| Index(node.modify_index));
     let keys = || vec![WatchKey::node(&args.node_id)];

@@ -20,7 +20,7 @@ use super::heartbeat::{identity_for, pool_of, registers_for_identity, reset_hear
 use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body_with};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with};
 use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
 use crate::api::auth::node::{ProvenNode, could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
@@ -37,7 +37,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let args: RegisterArgs = arguments(request).or_else(|why| decode_lossy(request.body).ok_or(why))?;
     require_tls_name(request, ctx)?;
     if ctx.server.acl_enabled && !may_register(&args.write.auth_token, args.node.head.as_ref(), state, ctx) {
-        return Err(PERMISSION_DENIED.into());
+        return Err(DENIED);
     }
     let Some(head) = args.node.head else { return Err("missing node for client registration".into()) };
     check(&head)?;
@@ -224,5 +224,5 @@ fn conflict(head: &NodeSummary, stored: &Node, caller: &Caller, ctx: &Ctx) -> Ou
         let events = [(stored.id.to_string(), vec![event])].into();
         effects.push(Effect::Propose(Command::NodeEmitEvents { events }));
     }
-    Outcome::Reply(Reply { result: ReplyResult::Error(text), effects })
+    Outcome::Reply(Reply { effects, ..Reply::of(ReplyResult::Error(text)) })
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::wire::body::node_call::{AllocTarget, NodeTarget};
+use crate::wire::class::{ErrorKind, with_status};
 
 use super::version;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
@@ -27,7 +28,9 @@ pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -
     if args.node_id.is_empty() {
         return Err("missing NodeID".into());
     }
-    let node = state.node(&args.node_id).ok_or_else(|| format!("Unknown node {}", args.node_id))?;
+    let node = state
+        .node(&args.node_id)
+        .ok_or_else(|| HandlerError::new(ErrorKind::UnknownNode, format_args!("Unknown node {}", args.node_id)))?;
     supports_calls(node)?;
     Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned())))
 }
@@ -43,12 +46,14 @@ pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &
         return Err(coded(400, format_args!("{} answers for nodes only: NodeID is missing", request.method)));
     }
     let node = agent_node(&args.node_id, state)?;
-    Ok(Outcome::ToNode(call(node, request, format!("RPC Error:: 404,{NO_PATH}"))))
+    Ok(Outcome::ToNode(call(node, request, with_status(404, NO_PATH))))
 }
 
 /// Looks up the target node of an Agent.* method, with errors that carry status codes.
 pub(in crate::api) fn agent_node<'a>(node_id: &str, state: &'a State) -> Result<&'a Arc<Node>, HandlerError> {
-    let node = state.node(node_id).ok_or_else(|| coded(404, format_args!("Unknown node {node_id:?}")))?;
+    let node = state.node(node_id).ok_or_else(|| {
+        HandlerError::new(ErrorKind::UnknownNode, with_status(404, format_args!("Unknown node {node_id:?}")))
+    })?;
     supports_calls(node).map_err(|text| coded(400, text))?;
     Ok(node)
 }

@@ -17,7 +17,7 @@ use crate::wire::entry::Command;
 use super::health::conditions_of;
 use super::raft::{full_name, is_leader, members};
 use super::status::NOMAD_BUILD;
-use crate::api::answer::{HandlerResult, arguments, body, coded, nanos, query_meta};
+use crate::api::answer::{HandlerResult, arguments, body, coded, malformed, nanos, query_meta};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -170,7 +170,7 @@ pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: 
     access.require(access.acl.operator_write())?;
     let algorithm = &args.config.scheduler_algorithm;
     if !ALGORITHMS.contains(&algorithm.as_str()) {
-        return Err(format!("invalid scheduler algorithm: {algorithm}").into());
+        return Err(malformed(format_args!("invalid scheduler algorithm: {algorithm}")));
     }
     let scheduler_algorithm = if algorithm.is_empty() { ALGORITHMS[0].to_owned() } else { algorithm.clone() };
     let config = SchedulerConfiguration { scheduler_algorithm, ..args.config };

@@ -8,11 +8,11 @@ use crate::wire::body::operator::{
     RaftPeerRequest, RaftServer, WriteOnly,
 };
 use crate::wire::body::query::GenericRequest;
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
 use crate::wire::rpc::EMPTY_BODY;
 
-use crate::api::answer::{HandlerResult, arguments, body, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
 use crate::api::auth::access::access;
 use crate::api::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -67,7 +67,7 @@ pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx
         return Err(not_found("id", &args.id).into());
     };
     check_removable(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
-    let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
+    let reply = Reply::of(ReplyResult::Body(EMPTY_BODY.into()));
     Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::new(reply) })
 }
 
@@ -75,7 +75,7 @@ pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx
 pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
-    let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
+    let reply = Reply::of(ReplyResult::Body(EMPTY_BODY.into()));
     Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::new(reply) })
 }
 
@@ -109,7 +109,7 @@ pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, 
     let args: RaftPeerRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
-        return Err(coded(503, NO_LEADER));
+        return Err(HandlerError::new(ErrorKind::NoLeader, with_status(503, NO_LEADER)));
     };
     if args.id.is_empty() && args.address.is_empty() {
         return Err(coded(400, "must provide peer id or address"));
@@ -135,7 +135,7 @@ pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, 
     let result = ReplyResult::Body(response.to_shared());
     Ok(Outcome::Cluster {
         change: ClusterChange::TransferLeadership { to: Some(wanted.id.clone()) },
-        reply: Box::new(Reply { result, effects: Vec::new() }),
+        reply: Box::new(Reply::of(result)),
     })
 }
 

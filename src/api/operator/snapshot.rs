@@ -13,10 +13,10 @@ use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, Configuration, Meta, Server};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::body::query::GenericRequest;
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{ErrorKind, NO_LEADER, split_status};
 use crate::wire::msgpack::Msg;
 
-use crate::api::answer::{HandlerError, PERMISSION_DENIED, arguments, query_meta};
+use crate::api::answer::{HandlerError, arguments, query_meta};
 use crate::api::auth::access::access;
 use crate::api::outcome::StreamOutcome;
 use crate::api::stream_error::response;
@@ -117,23 +117,14 @@ fn check_served_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), H
     Ok(())
 }
 
+/// Ends the stream with an error. One without a status gets 403 if it is a denial, and 500 otherwise.
 fn refuse(failure: &HandlerError) -> StreamOutcome {
-    let text = match failure {
-        HandlerError::Text(text) => text.clone(),
-        HandlerError::Arguments(error) => error.to_string(),
+    let (status, text) = match failure {
+        HandlerError::Text(kind, text) => (if *kind == ErrorKind::Denied { 403 } else { 500 }, text.to_string()),
+        HandlerError::Arguments(error) => (500, error.to_string()),
     };
-    let (code, text) = split_code(&text);
-    StreamOutcome::Refuse(response(code, text))
-}
-
-/// Splits an error into its status code and text. An uncoded error gets 403 if it is a denial, and 500 otherwise.
-fn split_code(text: &str) -> (u16, &str) {
-    let coded = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
-    match coded.and_then(|(code, rest)| Some((code.parse().ok()?, rest))) {
-        Some(coded) => coded,
-        None if text.ends_with(PERMISSION_DENIED) => (403, text),
-        None => (500, text),
-    }
+    let (status, text) = split_status(&text).unwrap_or((status, &text));
+    StreamOutcome::Refuse(response(status, text))
 }
 
 /// Encodes the message that reports a successful restore and its index.

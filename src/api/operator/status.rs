@@ -29,7 +29,7 @@ pub const NOMAD_BUILD: &str = "2.0.5";
 /// Status.Ping.
 pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
-    Ok(Outcome::Reply(Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() }))
+    Ok(Outcome::Reply(Reply::of(ReplyResult::Body(EMPTY_BODY.into()))))
 }
 
 /// Status.Leader: `ip:port`, empty when nobody is known to lead.

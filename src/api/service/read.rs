@@ -216,5 +216,5 @@ fn instances_reply(
         rows.iter().for_each(|row| encode(row, e));
         meta.encode_fields(e);
     });
-    Outcome::Reply(Reply { result: ReplyResult::Body(bytes), effects: Vec::new() })
+    Outcome::Reply(Reply::of(ReplyResult::Body(bytes)))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body, namespace_or_default};
+use crate::api::answer::{DENIED, HandlerResult, arguments, body, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
 use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
 use crate::api::node::heartbeat::NODE_NOT_FOUND;
@@ -45,7 +45,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         Proof::Proven => {}
         // As for a heartbeat, the agent proves itself by registering again.
         Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
-        Proof::Wrong => return Err(PERMISSION_DENIED.into()),
+        Proof::Wrong => return Err(DENIED),
     }
     require_holder(node, &agent)?;
     let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);

@@ -115,7 +115,7 @@ fn members_are_all_who_are_known_and_how_they_are() {
 #[test]
 fn a_member_is_removed_while_enough_stay() {
     let gone = |id: &str| {
-        let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
+        let reply = Reply::of(ReplyResult::Body(EMPTY_BODY.into()));
         CallResult::Other(Outcome::Cluster {
             change: ClusterChange::RemovePeer { id: id.to_owned() },
             reply: Box::new(reply),

@@ -13,7 +13,9 @@ use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
 use ring::hmac;
 use smallvec::SmallVec;
 
+use crate::api::answer::HandlerError;
 use crate::state::watch::KV_NAMESPACE;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
 
@@ -92,6 +94,18 @@ pub enum DecryptError {
 
 /// Suffix of the error text of [`DecryptError::NoKey`].
 pub(in crate::api) const NOT_IN_RING: &str = ", which is not in this key ring";
+
+impl DecryptError {
+    pub(in crate::api) fn kind(&self) -> ErrorKind {
+        if matches!(self, DecryptError::NoKey(_)) { ErrorKind::MissingKey } else { ErrorKind::Other }
+    }
+}
+
+impl From<DecryptError> for HandlerError {
+    fn from(error: DecryptError) -> HandlerError {
+        HandlerError::new(error.kind(), error)
+    }
+}
 
 impl fmt::Display for DecryptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -15,12 +15,12 @@ use crate::state::var::{Var, VarLock};
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::class::ErrorKind;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::var::{LIST_AS_JSON, LockJson, VarJson};
 use crate::wire::msgpack::{Encoder, Fields, shared};
 use crate::wire::patch::has_field;
 
-use super::encryption::NOT_IN_RING;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::stored::reveal;
@@ -30,7 +30,8 @@ use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 
 /// Error text while this server has none of the key ring's keys.
-pub(in crate::api) const NO_KEY_RING: &str = "key ring is not ready";
+pub(in crate::api) const NO_KEY_RING: HandlerError =
+    HandlerError::fixed(ErrorKind::MissingKey, "key ring is not ready");
 
 /// All namespaces.
 pub(in crate::api) const ALL_NAMESPACES: &str = "*";
@@ -289,15 +290,15 @@ fn push_lock(e: &mut Encoder, id: &str, lock: &VarLock) {
 pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
     let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
     let sealer = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
-    sealer.open(&var.namespace, &var.path, sealed).map_err(|error| error.to_string().into())
+    Ok(sealer.open(&var.namespace, &var.path, sealed)?)
 }
 
 /// Whether an error says that a key is missing here, which other servers may have.
 pub fn lacks_a_key(error: &str) -> bool {
-    error == NO_KEY_RING || error.ends_with(NOT_IN_RING)
+    ErrorKind::of_foreign(error) == ErrorKind::MissingKey
 }
 
 /// Returns a reply with the body that `write` encodes.
 pub(super) fn reply(write: impl FnOnce(&mut Encoder)) -> Outcome {
-    Outcome::Reply(Reply { result: ReplyResult::Body(shared(write)), effects: Vec::new() })
+    Outcome::Reply(Reply::of(ReplyResult::Body(shared(write))))
 }

@@ -11,13 +11,14 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::{ApplyResult, State};
 use crate::wire::body::var::{TxnRequest, Variable, VariableLock, VariablesApplyRequest};
+use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::{Msg, owned};
 
 use super::check::{MAX_OWNER_BYTES, check, or_default};
 use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, open, push_metadata, push_var, reply};
-use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, coded, namespace_or_default};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, malformed, namespace_or_default, stored};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::lock_id;
@@ -91,7 +92,7 @@ fn prepare(
     if var.namespace.is_empty() {
         var.namespace = namespace_or_default(namespace).to_owned();
     }
-    let unknown = || format!("svPreApply: unexpected VarOp received: {:?}", asked.op);
+    let unknown = || malformed(format_args!("svPreApply: unexpected VarOp received: {:?}", asked.op));
     let kind = VarOpKind::from_word(&asked.op).ok_or_else(unknown)?;
     let capability = match kind {
         VarOpKind::Delete | VarOpKind::DeleteCas => VarCapability::Destroy,
@@ -110,10 +111,8 @@ fn prepare(
     let (namespace, path): (Arc<str>, Arc<str>) = (var.namespace.as_str().into(), var.path.as_str().into());
     let sealed = match (&ctx.sealer, items.is_empty()) {
         (_, true) => None,
-        (None, false) => return Err(NO_KEY_RING.into()),
-        (Some(sealer), false) => {
-            Some(sealer.seal(&namespace, &path, ctx.seed, &items).map_err(|error| error.to_string())?)
-        }
+        (None, false) => return Err(NO_KEY_RING),
+        (Some(sealer), false) => Some(sealer.seal(&namespace, &path, ctx.seed, &items)?),
     };
     let finish = VarFinish {
         kind,
@@ -213,7 +212,7 @@ fn is_holder(finish: &VarFinish, held: &VarLock) -> bool {
 pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &State, ctx: &Ctx) -> HandlerResult {
     let outcome = outcomes(resolved)?.first().ok_or(NO_ANSWER)?;
     if let VarOutcome::Refused(text) = outcome {
-        return Err(text.as_ref().into());
+        return Err(stored(text));
     }
     if let Some(queue) = queue_after_conflict(finish, outcome, state) {
         return Ok(Outcome::Queue(queue));
@@ -347,14 +346,13 @@ fn prepare_of_txn(
 
 /// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.
 fn numbered(nth: u64, failure: HandlerError) -> HandlerError {
-    let HandlerError::Text(text) = failure else { return failure };
-    if text == PERMISSION_DENIED {
-        return text.into();
-    }
     let number = nth.saturating_add(1);
-    match text.strip_prefix("RPC Error:: 400,") {
-        Some(text) => coded(400, format_args!("write {number}: {text}")),
-        None => format!("write {number}: {text}").into(),
+    match failure {
+        HandlerError::Text(kind, text) if kind != ErrorKind::Denied => match split_status(&text) {
+            Some((400, text)) => coded(400, format_args!("write {number}: {text}")),
+            _ => HandlerError::new(kind, format_args!("write {number}: {text}")),
+        },
+        failure => failure,
     }
 }
 
@@ -371,7 +369,7 @@ pub(in crate::api) fn finish_txn(
     }
     for (nth, outcome) in (0..).zip(outcomes) {
         if let VarOutcome::Refused(text) = outcome {
-            return Err(numbered(nth, text.as_ref().into()));
+            return Err(numbered(nth, stored(text)));
         }
     }
     let done = outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_)));

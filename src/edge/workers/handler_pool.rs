@@ -159,13 +159,13 @@ mod tests {
     static GATE: Mutex<()> = Mutex::new(());
     static WAITS: Method = method("Test.Waits", |request, _, _| {
         drop(GATE.lock());
-        Outcome::Reply(Reply { result: ReplyResult::Error(request.method.to_owned()), effects: Vec::new() })
+        Outcome::Reply(Reply::of(ReplyResult::Error(request.method.to_owned())))
     });
     static PANICS: Method = method("Test.Panics", |_, _, _| panic!("a fault of ours"));
 
     fn answer() -> JobOutcome {
         let result = ReplyResult::Error("Test.Waits".to_owned());
-        JobOutcome::Call(Outcome::Reply(Reply { result, effects: Vec::new() }))
+        JobOutcome::Call(Outcome::Reply(Reply::of(result)))
     }
 
     #[test]

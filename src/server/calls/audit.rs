@@ -15,7 +15,8 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::conn::report::Cause;
-use crate::wire::class::{LEADERSHIP_LOST, OUTCOME_UNKNOWN};
+use crate::wire::class::{ErrorCode, ErrorKind, LEADERSHIP_LOST, OUTCOME_UNKNOWN};
+use crate::wire::patch::text_at;
 
 use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
@@ -126,12 +127,17 @@ impl<'a> AuditRecord<'a> {
 }
 
 /// Audits a call that is about to be answered, and counts it if it was denied.
-pub(in crate::server) fn answer(cx: &mut ServerContext<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
+pub(in crate::server) fn answer(
+    cx: &mut ServerContext<'_>,
+    call: &Call,
+    parked: Option<&Query>,
+    (result, code): (&ReplyResult, ErrorCode),
+) {
     let error = match result {
         ReplyResult::Body(_) => "",
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => text.as_str(),
     };
-    let refusal = audit::refusal(error);
+    let refusal = audit::denial_label(code.kind);
     if let Some(reason) = refusal {
         cx.outputs.metrics.count_labelled(Id::Refused, reason);
     }
@@ -211,16 +217,11 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
 
 /// Counts and audits a streaming call that is refused with `message`, if that is a denial.
 pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, message: &[u8]) {
-    // The error text appears verbatim in the message, whatever the wrapper.
-    let message = String::from_utf8_lossy(message);
-    let Some(reason) = audit::refusal(&message) else { return };
+    let text = text_at(message, &["Error", "Message"]).or_else(|| text_at(message, &["ErrorMsg"]));
+    let kind = ErrorKind::of_own(text.unwrap_or_default());
+    let Some(reason) = audit::denial_label(kind) else { return };
     cx.outputs.metrics.count_labelled(Id::Refused, reason);
-    let error = match reason {
-        "permission denied" => "Permission denied",
-        "token expired" => "ACL token expired",
-        _ => "ACL token not found",
-    };
-    write_of_stream(cx, sources, key, "refused", error);
+    write_of_stream(cx, sources, key, "refused", kind.fixed_text().unwrap_or_default());
 }
 
 /// Audits a streaming call that its handler has accepted, if every call of its method is recorded.

@@ -98,7 +98,7 @@ pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, query: &Query, la
             cx.outputs
                 .log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
             let result = ReplyResult::Error("internal error".to_owned());
-            Outcome::Reply(Reply { result, effects: Vec::new() })
+            Outcome::Reply(Reply::of(result))
         }
     }
 }

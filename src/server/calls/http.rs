@@ -19,6 +19,7 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::time::WallTime;
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
+use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 use super::run::panic_text;
@@ -113,7 +114,7 @@ impl StreamContext<'_> {
         &mut self,
         conn: ConnId,
         view: RenderOptions,
-        result: &ReplyResult,
+        (result, code): (&ReplyResult, ErrorCode),
         shared: bool,
         warning: &str,
     ) -> Option<RenderJob> {
@@ -127,7 +128,7 @@ impl StreamContext<'_> {
                 return None;
             }
         }
-        let reply = self.guarded(conn, |_| paths::render_warned(&view, result, warning))?;
+        let reply = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning))?;
         let reply = compress(&mut self.http.packer, reply, view.gzip);
         self.send_dated(conn, &reply);
         if let ReplyResult::Body(body) = result

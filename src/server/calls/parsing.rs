@@ -12,6 +12,7 @@ use crate::api::replay;
 use crate::api::{Access, Method};
 use crate::base::id::CallId;
 use crate::wire::caller::CallerNote;
+use crate::wire::class::with_status;
 use crate::wire::gzip::Compressor;
 use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::msgpack::Decoder;
@@ -79,11 +80,12 @@ impl LargeRequest {
 
 fn exceeded_limit(body: &[u8]) -> Option<String> {
     if Decoder::new(body).map().is_ok_and(|fields| fields > Some(FIELDS_MAX)) {
-        return Some(format!("RPC Error:: 400,too many fields: a request may have {FIELDS_MAX}"));
+        return Some(with_status(400, format_args!("too many fields: a request may have {FIELDS_MAX}")));
     }
     let values = Decoder::new(body).pass().ok().filter(|values| *values > VALUES_MAX)?;
-    Some(format!(
-        "RPC Error:: 400,too many items: the request has {values} names and values, {VALUES_MAX} is the limit"
+    Some(with_status(
+        400,
+        format_args!("too many items: the request has {values} names and values, {VALUES_MAX} is the limit"),
     ))
 }
 

@@ -8,7 +8,7 @@ use crate::base::id::{CallId, StreamId};
 use crate::base::metric::Id;
 use crate::conn::Answer;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::{Class, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 
 use super::audit;
 use crate::server::context::ServerContext;
@@ -43,14 +43,6 @@ fn unknown_outcome_text(stamp: Option<&WriteStamp>, text: &str) -> String {
     format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", place.unwrap_or_default())
 }
 
-/// Returns the class of a handler's error.
-pub(in crate::server) fn class_of(result: &ReplyResult) -> Class {
-    match result {
-        ReplyResult::Error(text) => Class::of_handler(text),
-        _ => Class::Refused,
-    }
-}
-
 /// Audits, counts and answers a call that has been removed from the table. `parked` is its query if it was parked.
 ///
 /// Only an RPC's reply is written here. The response to an HTTP request is left to the caller.
@@ -59,14 +51,14 @@ pub(in crate::server) fn deliver(
     call: &Call,
     parked: Option<&Query>,
     result: &ReplyResult,
-    class: Class,
+    code: ErrorCode,
 ) {
     // A caller that sends one of holdfast's own fields also understands the error class.
     let understands_error_class = match &call.phase {
-        Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some(),
+        Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some() || active.fields.caller.is_some(),
         Phase::Parked { .. } => false,
     };
-    audit::answer(cx, call, parked, result);
+    audit::answer(cx, call, parked, (result, code));
     let mut name = parked.map_or("", |query| query.method.name);
     if let Phase::Active(active) = &call.phase {
         name = active.query.method.name;
@@ -93,7 +85,7 @@ pub(in crate::server) fn deliver(
             cx.conns.with(cx.now, conn, |now, c| {
                 let answer = match result {
                     ReplyResult::Body(body) => Answer::Body(body),
-                    ReplyResult::Error(text) if understands_error_class => Answer::Classed(text, class),
+                    ReplyResult::Error(text) if understands_error_class => Answer::Coded(text, code.class, code.kind),
                     ReplyResult::Error(text) => Answer::Error(text),
                     ReplyResult::BadArguments(text) => Answer::LastError(text),
                 };

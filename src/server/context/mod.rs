@@ -21,7 +21,7 @@ use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::state::State;
 use crate::state::session::results::StoredResult;
-use crate::wire::class::Class;
+use crate::wire::class::ErrorCode;
 
 use self::consensus_queue::ConsensusQueue;
 use self::leader::Leader;
@@ -129,8 +129,8 @@ pub(super) enum Next {
     Repeat(Arc<StoredResult>),
     /// Fail the call with an error of this server.
     Fail(String),
-    /// Fail the call with another server's error and its class.
-    FailAs(String, Class),
+    /// Fail the call with another server's error and its code.
+    FailAs(String, ErrorCode),
 }
 
 impl Next {
@@ -140,6 +140,6 @@ impl Next {
 
     /// Returns a [`Next::Answer`] without effects.
     pub(super) fn answer(result: ReplyResult) -> Next {
-        Next::Answer(Reply { result, effects: Vec::new() })
+        Next::Answer(Reply::of(result))
     }
 }

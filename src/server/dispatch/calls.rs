@@ -8,7 +8,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult, Resolved};
+use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
 use crate::api::{self, Access, cost};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -36,7 +36,7 @@ use crate::server::tasks;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::class::Class;
+use crate::wire::class::ErrorCode;
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 
@@ -121,13 +121,14 @@ impl Server {
                 self.process_outbound(now);
             }
             Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => self.await_reload(now, id, reply.effects),
-            Next::Answer(Reply { result, effects }) => {
-                self.effects_for(now, id, effects);
-                self.answer(now, id, None, &result, reply::class_of(&result));
+            Next::Answer(reply) => {
+                let code = reply.code();
+                self.effects_for(now, id, reply.effects);
+                self.answer(now, id, None, &reply.result, code);
             }
             Next::Repeat(answered) => self.answer_again(now, id, answered),
             Next::Fail(text) => self.answer_error(now, id, &text),
-            Next::FailAs(text, class) => self.answer(now, id, None, &ReplyResult::Error(text), class),
+            Next::FailAs(text, code) => self.answer(now, id, None, &ReplyResult::Error(text), code),
         }
     }
 
@@ -335,8 +336,8 @@ impl Server {
     pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
         self.forwarding.on_query_failed(context!(self, now), id, text);
         let text = reply::own_error(context!(self, now), id, text);
-        let class = Class::of_text(&text);
-        self.answer(now, id, None, &ReplyResult::Error(text), class);
+        let code = ErrorCode::of_own(&text);
+        self.answer(now, id, None, &ReplyResult::Error(text), code);
     }
 
     /// Ends a call and sends its reply. `parked` is the query of a parked call, which does not store its own.
@@ -346,9 +347,9 @@ impl Server {
         id: CallId,
         parked: Option<&Query>,
         result: &ReplyResult,
-        class: Class,
+        code: ErrorCode,
     ) {
-        if self.settings.is_relay() && self.intercept_relay_answer(now, id, result) {
+        if self.settings.is_relay() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }
         if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
@@ -358,12 +359,12 @@ impl Server {
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
         if let Phase::Active(active) = &call.phase {
-            self.health.outages.on_answer(now, active, &self.settings.region, (result, class));
+            self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
         }
-        reply::deliver(context!(self, now), &call, parked, result, class);
+        reply::deliver(context!(self, now), &call, parked, result, code);
         let Origin::Http { conn, view } = call.origin else { return };
         let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());
-        if let Some(large) = self.stream_context(now).1.http_answer(conn, view, result, is_shared, &warning)
+        if let Some(large) = self.stream_context(now).1.http_answer(conn, view, (result, code), is_shared, &warning)
             && let Some(caller) = self.conns.caller_of(conn)
         {
             self.submit_job(Work::Show { view, result: result.clone() }, caller, JobPurpose::Show(large));

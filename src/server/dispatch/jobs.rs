@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::outcome::{Finish, Outcome, ReplyResult, StreamOutcome};
+use crate::api::outcome::{Finish, Outcome, Reply, StreamOutcome};
 use crate::api::var::write::queue_if_held;
 use crate::api::{Caller, RaftStatus};
 use crate::base::id::CallId;
@@ -24,7 +24,7 @@ use crate::server::tables::calls::Step;
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::wire::body::node_call::NodeSpecificRequest;
-use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::class::{ErrorKind, OUTCOME_UNKNOWN, with_status};
 use crate::wire::msgpack::Msg;
 
 impl Server {
@@ -222,11 +222,11 @@ impl Server {
             JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.answer_error(now, id, text),
             JobPurpose::Finish(id, _) => self.answer_error(now, id, &format!("{OUTCOME_UNKNOWN}: {text}")),
             JobPurpose::Group(group, _) => {
-                self.parking.resolve(&mut self.outputs, group, ReplyResult::Error(text.to_owned()))
+                self.parking.resolve(&mut self.outputs, group, Reply::error(ErrorKind::of_own(text), text))
             }
             // The stream ends with the error in its method's own wrapper.
             JobPurpose::Stream(key) => {
-                self.with_streams(now, |sources, cx| sources.refuse(cx, key, &format!("RPC Error:: 500,{text}")))
+                self.with_streams(now, |sources, cx| sources.refuse(cx, key, &with_status(500, text)))
             }
             JobPurpose::Show(showing) => self.stream_context(now).1.http_fail(showing.conn, text),
             JobPurpose::Reseal(run) => self.drive_tasks(now, tasks::Input::NotResealed { run }),

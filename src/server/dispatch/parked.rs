@@ -9,7 +9,6 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::handlers::{is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
-use crate::server::calls::reply;
 use crate::server::conns::rechecks;
 use crate::server::context::{ServerContext, context};
 use crate::server::tables::calls::{Call, Phase};
@@ -40,15 +39,14 @@ impl Server {
             let Some(group) = self.parking.pop_woken() else { break };
             self.run_group(now, group);
         }
-        for Fanout { query, result, waiters } in self.parking.take_answers() {
-            let (is_true_now, class) =
-                (parking::may_answer_locally(context!(self, now), &query), reply::class_of(&result));
+        for Fanout { query, reply, waiters } in self.parking.take_answers() {
+            let (is_true_now, code) = (parking::may_answer_locally(context!(self, now), &query), reply.code());
             for id in waiters {
                 if !is_true_now {
                     let next = parking::reroute_stale(context!(self, now), id, &query);
                     self.advance_call(now, id, next);
                 } else if let Some(Call { phase: Phase::Parked { .. }, .. }) = self.calls.get(id) {
-                    self.answer(now, id, Some(&query), &result, class);
+                    self.answer(now, id, Some(&query), &reply.result, code);
                 }
             }
         }

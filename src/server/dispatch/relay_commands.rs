@@ -15,6 +15,7 @@ use crate::server::tables::parked::Query;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::body::relay::ProcessHealth;
+use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::msgpack::Msg;
 
 impl Server {
@@ -24,7 +25,7 @@ impl Server {
         let Some(request) = active.and_then(|active| RelayRequest::of(active.query.method.name)) else { return false };
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
         if self.calls.active(id).is_some_and(|active| active.query.body.len() > SCANNED_BYTES_MAX) {
-            let text = format!("RPC Error:: 400,a command to a relay is limited to {SCANNED_BYTES_MAX} bytes");
+            let text = with_status(400, format_args!("a command to a relay is limited to {SCANNED_BYTES_MAX} bytes"));
             self.advance_call(now, id, if request == RelayRequest::Ping { Next::Run } else { Next::Fail(text) });
         } else if let Some(verdict) = authorization::begin(context!(self, now), id, request) {
             self.on_verdict(now, id, verdict);
@@ -33,7 +34,12 @@ impl Server {
     }
 
     /// Takes over an answer if it is the servers' word on a command's token. Returns `false` for any other answer.
-    pub(super) fn intercept_relay_answer(&mut self, now: Instant, id: CallId, answer: &ReplyResult) -> bool {
+    pub(super) fn intercept_relay_answer(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        answer: (&ReplyResult, ErrorKind),
+    ) -> bool {
         let at_nomad = self.forwarding.fronts_nomad();
         let Some(verdict) = authorization::on_answer(context!(self, now), id, answer, at_nomad) else { return false };
         self.on_verdict(now, id, verdict);
@@ -81,7 +87,7 @@ impl Server {
                 GenericResponse::default().to_shared()
             }
         };
-        Ok(Reply { result: ReplyResult::Body(body), effects: Vec::new() })
+        Ok(Reply::of(ReplyResult::Body(body)))
     }
 
     /// Runs the ordinary handler of a method that reports on this process and needs no token.

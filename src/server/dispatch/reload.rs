@@ -11,6 +11,7 @@ use crate::server::calls::audit;
 use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
+use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
 /// Longest wait for the files to be read, which may be on a disk that hangs.
@@ -38,11 +39,11 @@ impl Server {
         }
         let result = match result {
             Ok(needs_restart) => ReplyResult::Body(ReloadResponse { reloaded: true, needs_restart }.to_shared()),
-            Err(why) => ReplyResult::Error(format!("RPC Error:: 400,{why}")),
+            Err(why) => ReplyResult::Error(with_status(400, why)),
         };
         for id in std::mem::take(&mut self.reload_calls) {
             if is_waiting(&mut self.calls, id) {
-                self.advance_call(now, id, Next::Answer(Reply { result: result.clone(), effects: Vec::new() }));
+                self.advance_call(now, id, Next::Answer(Reply::of(result.clone())));
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::state::State;
-use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER, says_session_is_full};
 
 use super::Forwarding;
 use super::Purpose;
@@ -168,7 +168,7 @@ impl Forwarding {
                 }
                 let method = active.query.method.name;
                 let body = for_client(cx.settings, method, body);
-                Next::Answer(Reply { result: ReplyResult::Body(body.into()), effects })
+                Next::Answer(Reply { effects, ..Reply::of(ReplyResult::Body(body.into())) })
             }
             outbound::OutboundResult::Answered(Err(refusal)) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "error");
@@ -176,11 +176,11 @@ impl Forwarding {
                     self.cancel_forward(cx, id);
                     return reply_too_large(cx, id);
                 }
-                self.on_forward_failed(cx, id, ForwardFailure::Error(&refusal.text, refusal.class))
+                self.on_forward_failed(cx, id, ForwardFailure::Error(&refusal.text, refusal.class), refusal.kind)
             }
             outbound::OutboundResult::Lost | outbound::OutboundResult::Opened(..) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "lost");
-                self.on_forward_failed(cx, id, ForwardFailure::Lost)
+                self.on_forward_failed(cx, id, ForwardFailure::Lost, ErrorKind::Other)
             }
             outbound::OutboundResult::Unsent { error, had_connection } => {
                 if had_connection && let Some(active) = cx.calls.active(id) {
@@ -202,7 +202,7 @@ impl Forwarding {
         }
         cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
         match ticket.map(|ticket| self.outbound.is_sent(ticket)) {
-            Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut),
+            Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
             Some(false) => self.on_forward_unsent(cx, id, "i/o timeout"),
             None => Next::Wait,
         }
@@ -234,7 +234,13 @@ impl Forwarding {
     }
 
     /// Handles a call that was sent but failed: retries it if that is safe and within budget, and otherwise fails it.
-    fn on_forward_failed(&mut self, cx: &mut ServerContext<'_>, id: CallId, ended: ForwardFailure<'_>) -> Next {
+    fn on_forward_failed(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        ended: ForwardFailure<'_>,
+        error_kind: ErrorKind,
+    ) -> Next {
         let now = cx.now;
         let most = cx.settings.max_query_time;
         let Some(hold) = cx.calls.active(id).map(|active| timeout_of(active, cx.settings)) else { return Next::Wait };
@@ -313,7 +319,7 @@ impl Forwarding {
             retry::RetryDecision::Tell => {
                 if let ForwardFailure::Error(text, class) = ended {
                     active.answered_remotely = true;
-                    Next::FailAs(retry::told(text), class)
+                    Next::FailAs(retry::told(text), ErrorCode { class, kind: error_kind })
                 } else {
                     let text = match ended {
                         ForwardFailure::Lost => "stream closed".to_owned(),

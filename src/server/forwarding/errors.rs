@@ -4,7 +4,7 @@ use crate::base::id::CallId;
 use crate::conn::report::Cause;
 use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::server::context::{Next, ServerContext};
-use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 
 use super::calls::is_repeatable;
 
@@ -23,7 +23,10 @@ pub(super) fn request_too_large(cx: &ServerContext<'_>, bytes: usize) -> Option<
     const HEAD_BYTES: usize = 96;
     let limit = cx.settings.conn.max_message_bytes;
     (bytes + HEAD_BYTES > limit).then(|| {
-        Next::fail(format!("RPC Error:: 413,the request is too large to forward: rpc.max_message is {limit} bytes"))
+        Next::fail(with_status(
+            413,
+            format_args!("the request is too large to forward: rpc.max_message is {limit} bytes"),
+        ))
     })
 }
 

@@ -15,7 +15,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api;
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -25,7 +24,7 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Call, Phase};
 use crate::state::session::MAX_ANSWER_BYTES;
 use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
-use crate::wire::class::{Class, says_session_is_full, says_session_is_outdated, without_prefixes};
+use crate::wire::class::{Class, ErrorKind, says_session_is_full, says_session_is_outdated, split_status};
 use crate::wire::msgpack::Msg;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
@@ -53,8 +52,6 @@ const REFUSALS: u8 = 3;
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Time allowed for opening a session, after which it is requested again.
 const OPEN_WAIT: Duration = Duration::from_secs(2);
-/// Prefix of the error from a leader that does not support sessions.
-const NO_SUCH_METHOD: &str = "rpc: can't find ";
 
 /// A session request to send to the leader.
 #[derive(Debug)]
@@ -86,7 +83,7 @@ impl SessionOpenResult {
                 Ok(reply) => SessionOpenResult::Opened(reply.id, reply.key),
                 Err(error) => SessionOpenResult::Refused(error.to_string()),
             },
-            Err(Refusal { class: Class::Refused, text }) => SessionOpenResult::Refused(text),
+            Err(Refusal { class: Class::Refused, text, .. }) => SessionOpenResult::Refused(text),
             Err(_) => SessionOpenResult::Unsent,
         }
     }
@@ -245,7 +242,7 @@ impl OwnSessions {
             SessionOpenResult::Refused(text) => {
                 self.opening = Some(now + ASK_AGAIN);
                 self.refusals += 1;
-                let is_unknown = without_prefixes(&text).starts_with(NO_SUCH_METHOD);
+                let is_unknown = ErrorKind::of_own(&text) == ErrorKind::UnknownMethod;
                 if !is_unknown && self.refusals < REFUSALS {
                     return false;
                 }
@@ -263,7 +260,7 @@ impl OwnSessions {
     /// Records a refusal to open a session if it concerns the token: its validity, or the limit on its sessions. Returns
     /// `true` for the first such refusal.
     pub(in crate::server) fn note_denial(&mut self, error: &str) -> bool {
-        let is_denial = api::audit::refusal(error).is_some() || error.contains("RPC Error:: 429,");
+        let is_denial = ErrorKind::of_foreign(error).is_denial() || matches!(split_status(error), Some((429, _)));
         is_denial && !std::mem::replace(&mut self.is_denied, true)
     }
 

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::Access;
 use crate::api::auth::access::is_unknown_token;
 use crate::api::outcome::{Reply, ReplyResult};
-use crate::api::{self, Access};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::patch::text_at;
@@ -14,7 +14,7 @@ use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, regi
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
-use crate::wire::class::HEARTBEAT_NOT_RESET;
+use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
 
 use super::Forwarding;
 use super::errors::no_path_to_region;
@@ -34,10 +34,16 @@ enum Fallback {
 impl ActiveCall {
     /// Returns the alternative to sending a local handler's error, if there is one. `patience` is how long the call may
     /// wait, and is zero during shutdown.
-    fn fallback_for(&mut self, now: Instant, error: &str, known: RouteStatus, patience: Duration) -> Option<Fallback> {
+    fn fallback_for(
+        &mut self,
+        now: Instant,
+        (error, kind): (&str, ErrorKind),
+        known: RouteStatus,
+        patience: Duration,
+    ) -> Option<Fallback> {
         match self.query.method.access {
             // A server that has just started, or a key that is new: the leader has it, and this server gets it soon.
-            Access::Read if api::lacks_a_key(error) => {
+            Access::Read if kind == ErrorKind::MissingKey => {
                 if known.elsewhere && !self.fields.hop {
                     return Some(Fallback::AtLeader);
                 }
@@ -45,7 +51,7 @@ impl ActiveCall {
                 (may_wait && now.since(*self.keyless_since.get_or_insert(now)) < patience).then_some(Fallback::Later)
             }
             // An agent that has just registered through this server can be called through it at once.
-            Access::AnyServer if error.contains("Unknown node") && known.elsewhere && !self.caught_up => {
+            Access::AnyServer if kind == ErrorKind::UnknownNode && known.elsewhere && !self.caught_up => {
                 Some(Fallback::CaughtUp)
             }
             // The current leader has to reset the heartbeat timer. If the call wrote an entry, only its session
@@ -156,12 +162,12 @@ impl Forwarding {
         // A token that has just been created may not have reached this replica.
         let unconfirmed = cx.calls.active(id).filter(|active| !active.caught_up);
         if let Some((method, body)) = unconfirmed.map(|active| (active.query.method, Arc::clone(&active.query.body)))
-            && api::audit::refusal(error).is_some()
+            && reply.kind.is_denial()
             && may_have_new_token(cx, known, method.access, &body)
         {
             return holding::catch_up(cx, id);
         }
-        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, error, known, patience)) {
+        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, (error, reply.kind), known, patience)) {
             None => Next::Answer(reply),
             Some(Fallback::AtLeader) => self.forward_to_leader(cx, id),
             Some(Fallback::Later) => Next::Hold,

@@ -25,7 +25,7 @@ use crate::server::streams::{ServedStreams, lead};
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
@@ -126,7 +126,7 @@ impl Forwarding {
         }
         if caller_of_stream(cx, conn, &body).is_some_and(|caller| self.denies(cx, method.name, &caller, via == "rpc")) {
             self.stop_waiting(cx, key);
-            return StreamNext::Deny(format!("RPC Error:: 403,{DENIED}"));
+            return StreamNext::Deny(with_status(403, DENIED));
         }
         let told = route_fields(&body, 0).unwrap_or_default();
         let own = cx.settings.region.clone();

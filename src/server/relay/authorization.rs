@@ -18,7 +18,7 @@ use crate::server::tables::calls::{ActiveCall, Origin, PendingCommand};
 use crate::server::tables::parked::Query;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
-use crate::wire::class::without_prefixes;
+use crate::wire::class::{ErrorKind, with_status, without_prefixes};
 use crate::wire::msgpack::Msg;
 use crate::wire_structs;
 
@@ -90,7 +90,7 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
 pub(in crate::server) fn on_answer(
     cx: &mut ServerContext<'_>,
     id: CallId,
-    answer: &ReplyResult,
+    (answer, kind): (&ReplyResult, ErrorKind),
     at_nomad: bool,
 ) -> Option<Verdict> {
     let active = cx.calls.active(id)?;
@@ -109,11 +109,14 @@ pub(in crate::server) fn on_answer(
             None => Err(DENIED.to_owned()),
         },
         ReplyResult::Body(_) => Ok(()),
-        ReplyResult::Error(text) | ReplyResult::BadArguments(text) if rejects_token(text) => Err(DENIED.to_owned()),
-        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => Err(format!(
-            "RPC Error:: 503,the servers cannot check the token ({}); root and the relay's user need none on the \
+        _ if kind.rejects_token() => Err(DENIED.to_owned()),
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => Err(with_status(
+            503,
+            format_args!(
+                "the servers cannot check the token ({}); root and the relay's user need none on the \
              relay's Unix socket, and SIGHUP reloads the relay",
-            without_prefixes(text)
+                without_prefixes(text)
+            ),
         )),
     };
     active.query = command.query;
@@ -140,9 +143,4 @@ fn token_of(query: &Query) -> &str {
 /// Returns the token in a reply of ACL.WhoAmI.
 pub(super) fn token_in(reply: &[u8]) -> Option<AclToken> {
     WhoAmIResponse::from_bytes(reply).ok()?.identity?.acl_token
-}
-
-/// Whether a server's error says that the token is unknown, expired, malformed or not sufficient.
-pub(super) fn rejects_token(error: &str) -> bool {
-    api::audit::refusal(error).is_some() || error.contains("signed token")
 }

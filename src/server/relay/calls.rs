@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::operator::{AgentSelfResponse, RelayMoveRequest, RelayResponse, RelayServer};
 use crate::wire::body::relay::RelayInfo;
+use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
 use super::discovery::Discovery;
@@ -89,10 +90,10 @@ pub(in crate::server) fn server_to_leave(body: &[u8], servers: &Servers) -> Resu
     let Some(address) = found else {
         let known =
             if addresses().next().is_some() { addresses().collect::<Vec<_>>().join(", ") } else { "none".into() };
-        return Err(format!("RPC Error:: 400,the relay knows no such server; it knows: {known}"));
+        return Err(with_status(400, format_args!("the relay knows no such server; it knows: {known}")));
     };
     if servers.alive().all(|other| **other == *address) {
-        return Err(format!("RPC Error:: 400,nothing was moved: no server but {address} is alive"));
+        return Err(with_status(400, format_args!("nothing was moved: no server but {address} is alive")));
     }
     Ok(address.to_owned())
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::outcome::{Outcome, Reply};
 use crate::api::{Access, Method, Weight};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -30,6 +30,7 @@ use crate::forward::patch::has_field;
 use crate::forward::servers::Neighbour;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
+use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::Msg;
 
 use self::replacement::Replacement;
@@ -54,8 +55,6 @@ const REPLY_LIMIT: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 2;
 /// Polling interval for servers that do not support the blocking query.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
-/// Text in the error of a server that does not know a method.
-const UNKNOWN_METHOD: &str = "can't find ";
 
 /// Parts of the names of Nomad's methods that change something although their requests have query fields.
 const ACTIONS: [&str; 5] = [".Restart", ".Signal", ".GarbageCollect", ".Reconcile", ".SetPauseState"];
@@ -164,7 +163,7 @@ impl Discovery {
             heartbeat: false,
             run: |request, _, _| {
                 let text = format!("rpc: can't find method {}", request.method);
-                Outcome::Reply(Reply { result: ReplyResult::Error(text), effects: Vec::new() })
+                Outcome::Reply(Reply::error(ErrorKind::UnknownMethod, text))
             },
         }));
         self.foreign.insert((name, reads), method);
@@ -295,7 +294,10 @@ impl Discovery {
         let body = match result {
             Ok(body) => body,
             // Both watches may have asked before either was answered.
-            Err(refusal) if refusal.text.contains(UNKNOWN_METHOD) && refusal.text.contains("Holdfast") => {
+            Err(refusal)
+                if refusal.kind == ErrorKind::UnknownMethod
+                    && unknown_method(&refusal.text).is_some_and(|(name, _)| name.starts_with("Holdfast")) =>
+            {
                 if !std::mem::replace(&mut self.servers_are_nomad, true) {
                     outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
                 }

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::outcome::{Outcome, Reply, ReplyResult, StreamOutcome};
+use crate::api::outcome::{Outcome, Reply, StreamOutcome};
 use crate::api::{self, Access, Method, StreamingMethod, UnknownMethod, Weight};
+use crate::wire::class::ErrorKind;
 
 use super::node_sessions::NO_PATH;
 
@@ -67,7 +68,7 @@ impl NodeMethods {
             access,
             weight: Weight::Light,
             heartbeat: false,
-            run: |_, _, _| Outcome::Reply(Reply { result: ReplyResult::Error(NO_PATH.into()), effects: Vec::new() }),
+            run: |_, _, _| Outcome::Reply(Reply::error(ErrorKind::NoPathToNode, NO_PATH)),
         };
         let streaming = StreamingMethod {
             name,

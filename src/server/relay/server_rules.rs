@@ -22,10 +22,10 @@ use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::Settings;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
-use super::authorization::{ACLS_DISABLED, ANONYMOUS, WHO_AM_I, rejects_token, token_in};
+use super::authorization::{ACLS_DISABLED, ANONYMOUS, WHO_AM_I, token_in};
 
 /// Interval between inquiries while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -152,10 +152,10 @@ impl ServerRules {
                 // Older Nomad servers without ACLs name no token either, so nothing follows from this.
                 None => return self.on_failure(cx.now),
             },
-            Err(refusal) if rejects_token(&refusal.text) && !self.wants_origins => Acls::Refused,
-            Err(Refusal { class, text }) => {
+            Err(refusal) if refusal.kind.rejects_token() && !self.wants_origins => Acls::Refused,
+            Err(Refusal { class, text, kind }) => {
                 if class == Class::Refused {
-                    self.is_wrong_region = text.contains("No path to region");
+                    self.is_wrong_region = kind == ErrorKind::NoPathToRegion;
                 }
                 cx.outputs.log(Level::Debug, format!("the servers did not tell their rules: error={text:?}"));
                 return self.on_failure(cx.now);

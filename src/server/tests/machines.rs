@@ -128,7 +128,7 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
     parking.touch(&Touched::from([WatchKey::acl()]), Index(1));
     let group = parking.pop_woken().unwrap();
     assert!(parking.start(group).is_some() && parking.pop_woken().is_none());
-    parking.resolve(&mut t.outputs, group, ReplyResult::Body(Arc::default()));
+    parking.resolve(&mut t.outputs, group, api::outcome::Reply::of(ReplyResult::Body(Arc::default())));
     let mut step = || parking.take_answers().into_iter().flat_map(|answer| answer.waiters).collect::<Vec<_>>();
     let steps = [step(), step(), step()];
     assert_eq!(steps.each_ref().map(Vec::len), [256, 256, 88]);

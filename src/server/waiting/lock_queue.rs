@@ -21,6 +21,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::state::State;
 use crate::wire::body::var::LockReadRequest;
+use crate::wire::class::with_status;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
@@ -79,12 +80,12 @@ impl LockQueue {
     pub(in crate::server) fn enter(&mut self, place: &LockKey, since: Instant, id: CallId) -> Result<(), String> {
         if self.waiters >= MAX_LOCK_WAITERS {
             let text = format!("too many callers wait for locks: {MAX_LOCK_WAITERS} is the limit");
-            return Err(format!("RPC Error:: 429,{text}"));
+            return Err(with_status(429, text));
         }
         let line = self.lines.entry(place.clone()).or_default();
         if line.len() >= MAX_LOCK_WAITERS_A_PATH {
             let text = format!("too many callers wait for this lock: {MAX_LOCK_WAITERS_A_PATH} is the limit");
-            return Err(format!("RPC Error:: 429,{text}"));
+            return Err(with_status(429, text));
         }
         let at = line.iter().rposition(|(other, _)| *other <= since).map_or(0, |before| before + 1);
         line.insert(at, (since, id));

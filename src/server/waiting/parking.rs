@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::api::Access;
 use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
-use crate::api::{self, Access};
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::query::route_fields;
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{ErrorKind, NO_LEADER};
 
 use super::holding::JITTER_FRACTION;
 use crate::server::context::{Next, ServerContext};
@@ -44,14 +44,14 @@ pub(in crate::server) struct Parking {
 /// One reply and the calls that it is to be sent to.
 pub(in crate::server) struct Fanout {
     pub(in crate::server) query: Query,
-    pub(in crate::server) result: ReplyResult,
+    pub(in crate::server) reply: Reply,
     pub(in crate::server) waiters: std::vec::IntoIter<CallId>,
 }
 
 impl Fanout {
     /// Returns the share of [`ANSWERS_A_STEP`] that one waiter uses.
     fn weight(&self) -> usize {
-        let bytes = if let ReplyResult::Body(body) = &self.result { body.len() } else { 0 };
+        let bytes = if let ReplyResult::Body(body) = &self.reply.result { body.len() } else { 0 };
         (1 + bytes / BYTES_AN_ANSWER).min(ANSWERS_A_STEP)
     }
 }
@@ -182,19 +182,19 @@ impl Parking {
         match outcome {
             Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
             // This error is not sent: each waiter is routed again.
-            Outcome::Reply(Reply { result: ReplyResult::Error(text), .. }) if api::lacks_a_key(&text) => {
+            Outcome::Reply(Reply { kind: ErrorKind::MissingKey, .. }) => {
                 self.moving.extend(self.parked.disband(group));
             }
             Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !may_answer_locally(cx, query)) => {
                 self.moving.extend(self.parked.disband(group));
             }
-            Outcome::Reply(reply) => self.resolve(cx.outputs, group, reply.result),
+            Outcome::Reply(reply) => self.resolve(cx.outputs, group, reply),
             Outcome::Propose { .. }
             | Outcome::ToNode(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
             | Outcome::Cluster { .. } => {
-                self.resolve(cx.outputs, group, ReplyResult::Error("internal error".to_owned()));
+                self.resolve(cx.outputs, group, Reply::error(ErrorKind::Other, "internal error"));
             }
         }
         false
@@ -202,11 +202,11 @@ impl Parking {
 
     /// Queues a group's reply. The waiters stay parked until their batch is sent, because updating very many of them at
     /// once would delay the writer.
-    pub(in crate::server) fn resolve(&mut self, outputs: &mut Outputs, group: Key, result: ReplyResult) {
+    pub(in crate::server) fn resolve(&mut self, outputs: &mut Outputs, group: Key, reply: Reply) {
         let Some(query) = self.parked.query(group).cloned() else { return };
         let waiters = self.parked.resolve(group);
         outputs.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
-        self.fanouts.push_back(Fanout { query, result, waiters: waiters.into_iter() });
+        self.fanouts.push_back(Fanout { query, reply, waiters: waiters.into_iter() });
     }
 
     /// Takes the batch of replies to send in this step. Some of their waiters may have gone in the meantime.
@@ -219,7 +219,7 @@ impl Parking {
         if let Some(rest) = self.fanouts.front_mut() {
             let count = left / rest.weight();
             let waiters = rest.waiters.by_ref().take(count).collect::<Vec<_>>().into_iter();
-            answers.push(Fanout { query: rest.query.clone(), result: rest.result.clone(), waiters });
+            answers.push(Fanout { query: rest.query.clone(), reply: rest.reply.clone(), waiters });
         }
         answers
     }
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_step_answers_fewer_waiters_the_larger_the_reply_is() {
-        let method = api::method("Variables.Read").unwrap();
+        let method = crate::api::method("Variables.Read").unwrap();
         for (bytes, a_step) in [(300, 256), (31 * 1024, 8), (16 * 1024 * 1024, 1)] {
             let mut parking = Parking::default();
             let query = Query { method, body: [].into(), base: 0, caller: own_caller() };
@@ -274,7 +274,7 @@ mod tests {
             // One large group, then many groups of one.
             for group in [&ids[..10_000]].into_iter().chain(ids[10_000..].chunks(1)) {
                 let waiters = Vec::from(group).into_iter();
-                parking.fanouts.push_back(Fanout { query: query.clone(), result: result.clone(), waiters });
+                parking.fanouts.push_back(Fanout { query: query.clone(), reply: Reply::of(result.clone()), waiters });
             }
             for step in ids.chunks(a_step) {
                 assert!(parking.has_work());

@@ -4,26 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::lacks_a_key;
 use crate::base::time::Instant;
 use crate::sim::clients::variables::VarRequest;
 use crate::sim::history::{History, Operation, Outcome, ProcessRecord, Request, SERVER};
-use crate::wire::class::{Class, without_prefixes};
+use crate::wire::class::{Class, ErrorKind, without_prefixes};
 
 /// Time for which calls may fail without a condition.
 const LIMIT: Duration = Duration::from_secs(10);
 /// Longest time without any failing call that does not end an outage.
 const GAP: Duration = Duration::from_secs(3);
-
-/// Beginnings of the errors of class `Refused` that are not the caller's fault.
-const REFUSALS: [&str; 6] = [
-    "writes are refused",
-    "server is overloaded",
-    "too many writes",
-    "timed out enqueuing",
-    "the write waited longer",
-    "no answer in time",
-];
 
 /// Returns whether an operation is a write, or `None` if its outcome says nothing about the server's health. Stale
 /// reads succeed without a leader, and calls to nodes or about members fail for reasons of their own.
@@ -41,7 +30,9 @@ fn is_failure(outcome: &Outcome) -> bool {
     let Outcome::Refused(text) = outcome else { return *outcome == Outcome::TimedOut };
     let text = without_prefixes(text);
     match Class::of_text(text) {
-        Class::Refused => lacks_a_key(text) || REFUSALS.iter().any(|refusal| text.starts_with(refusal)),
+        Class::Refused => {
+            matches!(ErrorKind::of_foreign(text), ErrorKind::MissingKey | ErrorKind::Overloaded | ErrorKind::TimedOut)
+        }
         Class::SessionExpired | Class::StaleBinding => false,
         _ => true,
     }

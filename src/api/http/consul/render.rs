@@ -1,12 +1,11 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
-use crate::api::audit;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
 };
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{Class, OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_prefixes};
 use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
@@ -90,17 +89,21 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
 /// Renders an error, without the prefixes of forwarding: Patroni matches the start of the text.
 ///
 /// Every temporary failure has status 500. Patroni retries that, and demotes its primary after one 429, 503 or 504.
-pub(in crate::api::http) fn error(text: &str) -> HttpReply {
+pub(in crate::api::http) fn error(text: &str, code: ErrorCode) -> HttpReply {
     let bare = without_prefixes(text);
-    match (Class::of_text(text), coded(text.trim_start_matches("rpc error: "))) {
+    match (code.class, coded(text.trim_start_matches("rpc error: "))) {
         (Class::OutcomeUnknown, _) => text_reply(500, bare),
         (_, Some((status @ (400 | 403 | 404 | 413), _))) => text_reply(status, bare),
         (Class::LeadershipLost | Class::Broken, _) => text_reply(500, &format!("{OUTCOME_UNKNOWN}: {bare}")),
-        _ if bare.starts_with("rpc: can't find method Holdfast.KV") => text_reply(
-            500,
-            "all servers must run this version first, and the leader or the relay's server runs an earlier one",
-        ),
-        (Class::Refused, None) if audit::refusal(bare).is_some() && !bare.contains('"') => text_reply(403, bare),
+        _ if code.kind == ErrorKind::UnknownMethod
+            && unknown_method(text).is_some_and(|(_, lacks_service)| !lacks_service) =>
+        {
+            text_reply(
+                500,
+                "all servers must run this version first, and the leader or the relay's server runs an earlier one",
+            )
+        }
+        (Class::Refused, None) if code.kind.is_denial() => text_reply(403, bare),
         _ => text_reply(500, bare),
     }
 }
@@ -175,7 +178,7 @@ fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
 
 #[cfg(test)]
 mod tests {
-    use super::error;
+    use super::{ErrorCode, error};
 
     #[test]
     fn every_temporary_failure_is_a_500_and_no_text_keeps_a_prefix() {
@@ -193,7 +196,7 @@ mod tests {
             ("rpc error: Permission denied", 403, "Permission denied"),
             ("rpc error: RPC Error:: 404,Session id 'x' not found", 404, "Session id"),
         ] {
-            let reply = error(text);
+            let reply = error(text, ErrorCode::of_foreign(text));
             assert!(reply.status == status && reply.body.starts_with(start.as_bytes()), "{text}: {reply:?}");
         }
     }

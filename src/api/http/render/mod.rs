@@ -11,13 +11,12 @@ mod var;
 
 use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::query::QueryMeta;
+use crate::wire::class::{Class, ErrorCode, ErrorKind, unknown_method};
 use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, to_json_in_style};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
-use super::reply::{
-    coded, empty_reply, error_reply, is_leaderless, json_reply, read_headers, text_reply, write_headers,
-};
+use super::reply::{coded, empty_reply, error_reply, json_reply, read_headers, text_reply, write_headers};
 use super::{ConsulRendering, RenderOptions, consul};
 
 /// The metadata headers of a response.
@@ -168,23 +167,24 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
 }
 
 /// The answer to a call that failed.
-pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
+pub(super) fn error(view: &RenderOptions, text: &str, code: ErrorCode) -> HttpReply {
+    let is_unreachable = coded(text).is_none() && matches!(code.kind, ErrorKind::NoPathToNode | ErrorKind::UnknownNode);
+    let unknown = unknown_method(text).filter(|_| code.kind == ErrorKind::UnknownMethod);
     let mut reply = match view.kind {
-        Rendering::Consul(_) => return consul::error(text),
+        Rendering::Consul(_) => return consul::error(text, code),
         Rendering::Health { client } => agent::health(Err(text), client, view.pretty),
         Rendering::Ready => text_reply(503, text),
-        Rendering::HostStats | Rendering::OfNode(_) | Rendering::OfNodeEmpty if is_unreachable(text) => {
-            text_reply(404, text)
-        }
+        Rendering::HostStats | Rendering::OfNode(_) | Rendering::OfNodeEmpty if is_unreachable => text_reply(404, text),
         // An unknown token and a malformed one get the same response as any other denied token.
-        Rendering::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
+        Rendering::Caller if matches!(code.kind, ErrorKind::UnknownToken | ErrorKind::MalformedToken) => {
             text_reply(403, "Permission denied")
         }
-        _ if nomad::lacks_extension(text) => text_reply(501, nomad::NO_EXTENSIONS),
-        _ if lacks_check_and_set(text) => text_reply(501, OLDER_LEADER),
-        _ => error_reply(text),
+        _ if unknown.is_some_and(nomad::lacks_extension) => text_reply(501, nomad::NO_EXTENSIONS),
+        _ if unknown.is_some_and(lacks_check_and_set) => text_reply(501, OLDER_LEADER),
+        _ => error_reply(text, code),
     };
-    if is_leaderless(text) && reply.status >= 500 {
+    // R8.7: a retry may soon succeed.
+    if (code.class == Class::NotLeader || code.kind == ErrorKind::NoLeader) && reply.status >= 500 {
         reply.headers.push(("Retry-After", view.retry_after_seconds.to_string()));
     }
     reply
@@ -193,14 +193,10 @@ pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
 /// Text of the response to a check-and-set that the leader does not know.
 const OLDER_LEADER: &str = "all servers must run this version first, and the leader runs an earlier one";
 
-/// Whether an error says that the server lacks the check-and-set of policies, roles and namespaces.
-fn lacks_check_and_set(text: &str) -> bool {
-    text.split_once("rpc: can't find method Holdfast.").is_some_and(|(_, method)| method.ends_with("Cas"))
-}
-
-/// Whether an error says that no connection leads to the node, or that there is no such node.
-fn is_unreachable(text: &str) -> bool {
-    coded(text).is_none() && (text.ends_with("No path to node") || text.contains("Unknown node"))
+/// Whether a server that lacks this method, or its whole service, lacks the check-and-set of policies, roles and
+/// namespaces.
+fn lacks_check_and_set((method, lacks_service): (&str, bool)) -> bool {
+    !lacks_service && method.starts_with("Holdfast.") && method.ends_with("Cas")
 }
 
 /// The encoding of nil.

@@ -46,10 +46,9 @@ const IDENTITIES: &str = "SignedIdentities";
 /// An object without any of these fields is shown as it is.
 const REWRITTEN: [&str; 4] = [IDENTITIES, "TaskStates", "Topology", "ResourceExhausted"];
 
-/// Whether an error says that the server has none of the methods that holdfast adds to the protocol.
-pub(super) fn lacks_extension(text: &str) -> bool {
-    text.split_once("rpc: can't find service ")
-        .is_some_and(|(_, method)| method.starts_with("Holdfast.") || method.starts_with("Session."))
+/// Whether a server that lacks this method, or its whole service, has none of those that holdfast adds to the protocol.
+pub(super) fn lacks_extension((method, lacks_service): (&str, bool)) -> bool {
+    lacks_service && (method.starts_with("Holdfast.") || method.starts_with("Session."))
 }
 
 /// Returns an allocation, node or volume, or a list of them, without identities and with Nomad's JSON conventions.

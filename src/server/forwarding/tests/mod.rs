@@ -1,5 +1,6 @@
 //! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
+mod error_kinds;
 mod future_events;
 mod hold;
 mod keys;
@@ -35,6 +36,7 @@ use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::operator::{SchedulerConfiguration, SnapshotSaveResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::status::NodeConnQueryResponse;
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 
 pub(super) const SECOND: &str = "10.0.0.2:4647";
@@ -412,8 +414,8 @@ fn what_a_key_is_missing_for_is_read_at_the_leader() {
         let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let (now, method) = (rig.now, crate::api::method("Variables.Read").unwrap());
         let id = handlers::begin(context!(rig.server, now), origin, method, body, 0, caller);
-        let result = crate::api::outcome::ReplyResult::Error(text.to_owned());
-        let reply = crate::api::outcome::Reply { result, effects: Vec::new() };
+        let kind = if asked { ErrorKind::MissingKey } else { ErrorKind::Other };
+        let reply = crate::api::outcome::Reply::error(kind, text);
         rig.server.on_outcome(now, id, Outcome::Reply(reply));
         assert_eq!(in_flight(&rig.server.forwarding).len(), usize::from(asked), "{text}");
         if asked {

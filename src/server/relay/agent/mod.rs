@@ -150,7 +150,7 @@ impl NodeAgent {
         for lane in [Lane::Node, Lane::Services] {
             if self.calls.get(&lane).is_some_and(|call| call.due(links.forwarding) <= cx.now) {
                 self.give_up(cx, links, lane);
-                let error = Refusal { text: "no answer in time".to_owned(), class: Class::Broken };
+                let error = Refusal::own(Class::Broken, "no answer in time");
                 self.step(cx, links, |agent, step| agent.on_answer(step, lane, Err(&error)));
             }
         }
@@ -177,7 +177,7 @@ impl NodeAgent {
         };
         self.calls.remove(&lane);
         let result = match how {
-            OutboundResult::Unsent { error, .. } => Err(Refusal { text: error.to_string(), class: Class::NotSent }),
+            OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),
         };
         self.step(cx, links, |agent, step| agent.on_answer(step, lane, result.as_deref()));

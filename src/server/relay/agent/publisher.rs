@@ -123,7 +123,7 @@ impl Publisher {
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused);
             }
-            Ok(Err(error)) => self.on_error(step, &sent, Refusal { text: error.to_string(), class: Class::Broken }),
+            Ok(Err(error)) => self.on_error(step, &sent, Refusal::own(Class::Broken, error)),
             Err(error) => self.on_error(step, &sent, error.clone()),
         }
     }

@@ -200,7 +200,7 @@ impl Registration {
         let reply = match result.map(NodeUpdateResponse::from_bytes) {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
-                self.on_error(step, request, &Refusal { text: error.to_string(), class: Class::Broken });
+                self.on_error(step, request, &Refusal::own(Class::Broken, error));
                 return None;
             }
             Err(error) => {

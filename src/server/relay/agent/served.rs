@@ -11,6 +11,7 @@ use crate::conn::{Answer, RpcCall};
 use crate::server::context::ServerContext;
 use crate::server::io::{NodeOutput, Output};
 use crate::wire::body::query::QueryMeta;
+use crate::wire::class::with_status;
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire_structs;
 
@@ -31,7 +32,7 @@ wire_structs! {
 
 /// Returns the error for a method that only Nomad's agents have.
 pub(in crate::server) fn unsupported(method: &str) -> String {
-    format!("RPC Error:: 501,the node runs holdfast's agent, which does not support {method}")
+    with_status(501, format_args!("the node runs holdfast's agent, which does not support {method}"))
 }
 
 /// The destination of a reply.

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use crate::api::outcome::ReplyResult;
-use crate::api::{self, Access, Weight};
+use crate::api::{Access, Weight};
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -18,7 +18,7 @@ use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
-use crate::wire::class::{Class, without_prefixes};
+use crate::wire::class::{Class, ErrorCode, ErrorKind};
 
 use super::GRACE;
 
@@ -31,10 +31,6 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Minimum interval between probes, and the time limit of one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_LIMIT: Duration = Duration::from_secs(3);
-
-/// Beginnings of the errors with which a working server turns down a valid call.
-const REFUSALS: [&str; 5] =
-    ["writes are refused", "server is overloaded", "too many writes", "timed out enqueuing", "the write waited longer"];
 
 /// The kinds of calls, which can fail independently of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,11 +136,11 @@ impl Outages {
         now: Instant,
         call: &ActiveCall,
         region: &str,
-        (result, class): (&ReplyResult, Class),
+        (result, code): (&ReplyResult, ErrorCode),
     ) {
         let kind = Kind::of(call, region);
-        let text = match result {
-            ReplyResult::Error(text) => without_prefixes(text),
+        match result {
+            ReplyResult::Error(_) => {}
             ReplyResult::BadArguments(_) => return,
             ReplyResult::Body(_) => {
                 if let Some(kind) = kind {
@@ -155,19 +151,19 @@ impl Outages {
                 }
                 return;
             }
-        };
+        }
         let Some(kind) = kind else { return };
-        let is_outage = match class {
+        let is_outage = match code.class {
             Class::NotSent | Class::Broken | Class::NotLeader | Class::LeadershipLost => true,
             // A caller can provoke this class by asking for an answer that it has acknowledged.
             Class::OutcomeUnknown => call.maybe_applied || now.since(call.since) >= HANGING,
-            Class::Refused => text.starts_with("no answer in time"),
+            Class::Refused => code.kind == ErrorKind::TimedOut,
             Class::StaleBinding | Class::SessionExpired => false,
         };
         // A call from another server is turned down at once if it has come to the wrong one.
         if is_outage && !call.fields.hop {
             self.kinds[kind as usize].fail(if is_quick(call) { call.since } else { now }, now);
-        } else if api::lacks_a_key(text) || REFUSALS.iter().any(|refusal| text.starts_with(refusal)) {
+        } else if matches!(code.kind, ErrorKind::MissingKey | ErrorKind::Overloaded) {
             self.on_refusal(now, call);
         }
     }

@@ -1,0 +1,232 @@
+//! The kind of an error, by which servers choose an HTTP status, an audit line and their health.
+//!
+//! An error's text may quote its caller, so a handler states the kind, and servers pass it on beside the text. Only
+//! errors that arrive without a kind are looked up here.
+
+use super::{Class, MatchAt, NO_LEADER, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes};
+
+/// Defines [`ErrorKind`] with the name that each kind has on the wire.
+macro_rules! kinds {
+    ($($(#[$meta:meta])* $name:ident = $word:literal,)*) => {
+        /// The cause of an error, as far as any decision depends on it.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum ErrorKind {
+            $($(#[$meta])* $name,)*
+        }
+
+        const WORDS: &[(ErrorKind, &str)] = &[$((ErrorKind::$name, $word),)*];
+    };
+}
+
+kinds! {
+    /// Any other cause.
+    #[default]
+    Other = "other",
+    /// The input is malformed, and the text has no status because it must stay Nomad's.
+    Malformed = "malformed",
+    /// The caller lacks a permission.
+    Denied = "denied",
+    /// The token does not exist. Only Nomad says so.
+    UnknownToken = "unknown-token",
+    /// The token has expired.
+    ExpiredToken = "expired-token",
+    /// The token is neither a UUID nor in the form of a signed identity.
+    MalformedToken = "malformed-token",
+    /// The signed identity is invalid.
+    InvalidIdentity = "invalid-identity",
+    /// The key does not belong to the client session.
+    WrongSessionKey = "wrong-session-key",
+    /// This server lacks a key of the key ring, which others may have.
+    MissingKey = "missing-key",
+    /// A working server turns down a valid call for lack of space or capacity.
+    Overloaded = "overloaded",
+    /// Another server did not answer in time.
+    TimedOut = "timed-out",
+    /// No leader is known.
+    NoLeader = "no-leader",
+    /// The server does not have the method.
+    UnknownMethod = "unknown-method",
+    /// No such node is registered.
+    UnknownNode = "unknown-node",
+    /// No connection leads to the node.
+    NoPathToNode = "no-path-to-node",
+    /// No server of the region is known.
+    NoPathToRegion = "no-path-to-region",
+    /// Nomad's scheduler accepts no jobs.
+    JobsDisabled = "jobs-disabled",
+    /// Nomad accepts no filter beside the other parameters.
+    FilterConflict = "filter-conflict",
+}
+
+const UNKNOWN_TOKEN: &str = "ACL token not found";
+const EXPIRED_TOKEN: &str = "ACL token expired";
+const NO_PATH_TO_NODE: &str = "No path to node";
+const JOBS_DISABLED: &str = "Job registration, dispatch, and scale are disabled by the scheduler configuration";
+const FILTER_CONFLICT: &str = "Filter expression cannot be used with other filter parameters";
+const UNKNOWN_METHOD: &str = "rpc: can't find ";
+
+/// The beginnings of holdfast's errors. A caller's input never stands at the start of an error.
+const BEGINNINGS: &[(&str, ErrorKind)] = &[
+    ("Permission denied: a relay ", ErrorKind::Denied),
+    (EXPIRED_TOKEN, ErrorKind::ExpiredToken),
+    ("failed to parse signed token", ErrorKind::MalformedToken),
+    ("failed to verify signed token", ErrorKind::InvalidIdentity),
+    (WRONG_SESSION_KEY, ErrorKind::WrongSessionKey),
+    ("key ring is not ready", ErrorKind::MissingKey),
+    ("writes are refused", ErrorKind::Overloaded),
+    ("server is overloaded", ErrorKind::Overloaded),
+    ("too many writes", ErrorKind::Overloaded),
+    ("timed out enqueuing", ErrorKind::Overloaded),
+    ("the write waited longer", ErrorKind::Overloaded),
+    ("no answer in time", ErrorKind::TimedOut),
+    (NO_LEADER, ErrorKind::NoLeader),
+    (UNKNOWN_METHOD, ErrorKind::UnknownMethod),
+    ("Unknown node", ErrorKind::UnknownNode),
+    (NO_PATH_TO_NODE, ErrorKind::NoPathToNode),
+    ("No path to region", ErrorKind::NoPathToRegion),
+    ("node lookup failed: index error: ", ErrorKind::Malformed),
+    ("acl token lookup failed: index error: ", ErrorKind::Malformed),
+    ("invalid scheduling eligibility ", ErrorKind::Malformed),
+    ("invalid scheduler algorithm: ", ErrorKind::Malformed),
+    ("svPreApply: unexpected VarOp received: ", ErrorKind::Malformed),
+    ("fence is too high", ErrorKind::Malformed),
+    ("a namespace and a path have no NUL", ErrorKind::Malformed),
+];
+
+/// Texts that Nomad and released servers may wrap in others.
+const WRAPPED: &[(&str, MatchAt, ErrorKind)] = &[
+    (PERMISSION_DENIED, MatchAt::End, ErrorKind::Denied),
+    (UNKNOWN_TOKEN, MatchAt::End, ErrorKind::UnknownToken),
+    (EXPIRED_TOKEN, MatchAt::End, ErrorKind::ExpiredToken),
+    ("parse signed token", MatchAt::Anywhere, ErrorKind::MalformedToken),
+    ("signed token", MatchAt::Anywhere, ErrorKind::InvalidIdentity),
+    (", which is not in this key ring", MatchAt::End, ErrorKind::MissingKey),
+    (UNKNOWN_METHOD, MatchAt::Anywhere, ErrorKind::UnknownMethod),
+    ("Unknown node", MatchAt::Anywhere, ErrorKind::UnknownNode),
+    (NO_PATH_TO_NODE, MatchAt::End, ErrorKind::NoPathToNode),
+    (JOBS_DISABLED, MatchAt::End, ErrorKind::JobsDisabled),
+    (FILTER_CONFLICT, MatchAt::End, ErrorKind::FilterConflict),
+];
+
+impl ErrorKind {
+    /// Returns the name used on the wire.
+    #[cfg(feature = "server")]
+    pub(crate) fn word(self) -> &'static str {
+        WORDS.iter().find(|(kind, _)| *kind == self).map_or("", |(_, word)| word)
+    }
+
+    /// Returns the kind that a peer has named in `word`, or that of `text` if the peer names none.
+    pub(crate) fn of(word: &str, text: &str) -> ErrorKind {
+        match WORDS.iter().find(|(_, known)| *known == word) {
+            Some((kind, _)) => *kind,
+            None if word.is_empty() => ErrorKind::of_foreign(text),
+            None => ErrorKind::Other,
+        }
+    }
+
+    /// Returns the kind of a text that holdfast has written, such as a stored result.
+    pub(crate) fn of_own(text: &str) -> ErrorKind {
+        let bare = without_position(without_prefixes(text));
+        if bare == PERMISSION_DENIED {
+            return ErrorKind::Denied;
+        }
+        BEGINNINGS.iter().find(|(start, _)| bare.starts_with(start)).map_or(ErrorKind::Other, |(_, kind)| *kind)
+    }
+
+    /// Returns the kind of an error from any server that has sent only its text.
+    pub(crate) fn of_foreign(text: &str) -> ErrorKind {
+        let bare = without_prefixes(text);
+        match ErrorKind::of_own(text) {
+            // The cause that such an error quotes says nothing about an earlier attempt.
+            ErrorKind::Other if !bare.starts_with(OUTCOME_UNKNOWN) => {
+                WRAPPED.iter().find(|(part, at, _)| at.finds(part, bare)).map_or(ErrorKind::Other, |(.., kind)| *kind)
+            }
+            kind => kind,
+        }
+    }
+
+    /// Returns the text of the kinds whose errors all have the same one.
+    #[cfg(feature = "server")]
+    pub(crate) fn fixed_text(self) -> Option<&'static str> {
+        match self {
+            ErrorKind::Denied => Some(PERMISSION_DENIED),
+            ErrorKind::UnknownToken => Some(UNKNOWN_TOKEN),
+            ErrorKind::ExpiredToken => Some(EXPIRED_TOKEN),
+            ErrorKind::WrongSessionKey => Some(WRONG_SESSION_KEY),
+            ErrorKind::JobsDisabled => Some(JOBS_DISABLED),
+            ErrorKind::FilterConflict => Some(FILTER_CONFLICT),
+            _ => None,
+        }
+    }
+
+    /// Whether the token lacks a permission, does not exist or has expired.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_denial(self) -> bool {
+        matches!(self, ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::ExpiredToken)
+    }
+
+    /// Whether the token is denied, or is no token at all.
+    #[cfg(feature = "server")]
+    pub(crate) fn rejects_token(self) -> bool {
+        self.is_denial() || matches!(self, ErrorKind::MalformedToken | ErrorKind::InvalidIdentity)
+    }
+}
+
+/// The class and the kind of an error, which travel beside its text.
+#[cfg(feature = "server")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ErrorCode {
+    pub(crate) class: Class,
+    pub(crate) kind: ErrorKind,
+}
+
+#[cfg(feature = "server")]
+impl ErrorCode {
+    /// Returns the code of an error that a server has written outside a handler.
+    pub(crate) fn of_own(text: &str) -> ErrorCode {
+        ErrorCode { class: Class::of_text(text), kind: ErrorKind::of_own(text) }
+    }
+
+    /// Returns the code of an error from any server that has sent only its text.
+    pub(crate) fn of_foreign(text: &str) -> ErrorCode {
+        ErrorCode { class: Class::of_text(text), kind: ErrorKind::of_foreign(text) }
+    }
+}
+
+/// Returns the name of the method in an error of the kind [`ErrorKind::UnknownMethod`], and whether its whole service
+/// is missing.
+#[cfg(feature = "server")]
+pub(crate) fn unknown_method(text: &str) -> Option<(&str, bool)> {
+    let (what, name) = text.split_once(UNKNOWN_METHOD)?.1.split_once(' ')?;
+    Some((name, what == "service"))
+}
+
+/// Skips the head of a list of errors, and the number of a transaction's write.
+pub(crate) fn without_position(text: &str) -> &str {
+    let text = text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text);
+    text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest)
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kind_from_a_peer_outranks_the_text() {
+        for (kind, word) in WORDS {
+            assert_eq!((ErrorKind::of(word, PERMISSION_DENIED), kind.word()), (*kind, *word));
+        }
+        assert_eq!(ErrorKind::of("from-a-later-version", PERMISSION_DENIED), ErrorKind::Other);
+        assert_eq!(ErrorKind::of("", "rpc error: lookup: Permission denied"), ErrorKind::Denied);
+    }
+
+    #[test]
+    fn a_text_of_holdfast_has_the_kind_of_its_beginning_whatever_it_quotes() {
+        for quoted in BEGINNINGS.iter().map(|(text, _)| text).chain(WRAPPED.iter().map(|(text, ..)| text)) {
+            assert_eq!(ErrorKind::of_own(&format!("no role {quoted}")), ErrorKind::Other);
+            assert_eq!(ErrorKind::of_foreign(&format!("invalid scheduler algorithm: {quoted}")), ErrorKind::Malformed);
+            assert_eq!(ErrorKind::of_foreign(&format!("{OUTCOME_UNKNOWN}: {quoted}")), ErrorKind::Other);
+        }
+    }
+}

@@ -1,9 +1,10 @@
-//! Utilities shared by all modules: time, timers, IDs, hosts and networks, randomness, checksums, collections, metrics,
-//! spelling suggestions and text encodings.
+//! Utilities shared by all modules: time, timers, backoff, IDs, hosts and networks, randomness, checksums, collections,
+//! metrics, spelling suggestions and text encodings.
 //!
 //! Nothing here reads a clock, a socket, a file or the environment.
 
 pub(crate) mod ascii;
+pub(crate) mod backoff;
 pub mod bounded;
 mod compat;
 pub mod crc32c;

@@ -17,6 +17,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::base::backoff::Backoff;
 use crate::base::rng::Rng;
 use crate::client::Core;
 use crate::client::counters::add;
@@ -56,22 +57,27 @@ pub(crate) struct Failed {
     pub(crate) may_be_done: bool,
 }
 
-/// Exponential backoff with jitter: each pause lasts between half and all of its nominal length.
-pub(crate) struct Backoff<'a> {
+/// The pauses between the attempts of one call.
+pub(crate) struct Pauses<'a> {
     rng: &'a Mutex<Rng>,
-    next: Duration,
+    backoff: Backoff,
 }
 
-impl<'a> Backoff<'a> {
-    pub(crate) fn new(rng: &'a Mutex<Rng>) -> Backoff<'a> {
-        Backoff { rng, next: FIRST_PAUSE }
+impl<'a> Pauses<'a> {
+    pub(crate) fn new(rng: &'a Mutex<Rng>) -> Pauses<'a> {
+        Pauses { rng, backoff: Backoff::default() }
+    }
+
+    /// Starts again with the shortest pause.
+    pub(crate) fn reset(&mut self) {
+        self.backoff.reset();
     }
 
     /// Sleeps for the next pause. Returns false, without sleeping, if the pause would reach the deadline.
     pub(crate) fn wait(&mut self, deadline: Instant) -> bool {
-        let half = self.next / 2;
-        let pause = half + self.rng.lock().unwrap_or_else(PoisonError::into_inner).jitter(half);
-        self.next = (self.next * 2).min(LONGEST_PAUSE);
+        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let pause = self.backoff.next_delay(FIRST_PAUSE..=LONGEST_PAUSE, &mut rng);
+        drop(rng);
         if deadline.saturating_duration_since(Instant::now()) <= pause {
             return false;
         }
@@ -95,7 +101,7 @@ struct RetryState<'a> {
     was_attempted: bool,
     /// Time at which the last attempt began.
     attempted_at: Instant,
-    pauses: Backoff<'a>,
+    pauses: Pauses<'a>,
 }
 
 impl Core {
@@ -111,7 +117,7 @@ impl Core {
         body: &mut dyn FnMut() -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
-        let pauses = Backoff::new(&self.rng);
+        let pauses = Pauses::new(&self.rng);
         let mut retry_state = RetryState {
             core: self,
             kind,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::Client;
 use crate::client::error::{Class, Error};
-use crate::client::retry::Backoff;
+use crate::client::retry::Pauses;
 use crate::wire::body::query::QueryOptions;
 
 /// Maximum wait that a blocking query asks for. The server adds up to a sixteenth as jitter.
@@ -61,7 +61,7 @@ impl<T: Clone + PartialEq> Watch<T> {
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<T>, Error> {
         let deadline = Instant::now() + limit;
         let client = self.client.clone();
-        let mut pauses = Backoff::new(&client.core.rng);
+        let mut pauses = Pauses::new(&client.core.rng);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -69,7 +69,7 @@ impl<T: Clone + PartialEq> Watch<T> {
             }
             match self.ask_once(left) {
                 Ok(Some(state)) => return Ok(Some(state)),
-                Ok(None) => pauses = Backoff::new(&client.core.rng),
+                Ok(None) => pauses.reset(),
                 Err(Error::Deadline { .. }) if Instant::now() >= deadline => return Ok(None),
                 Err(error) if !is_temporary(error.class()) || !pauses.wait(deadline) => return Err(error),
                 Err(error) => log::debug!("watching goes on after: {error}"),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 
@@ -40,8 +41,8 @@ struct Remote<W> {
     leaving: BTreeSet<ConnId>,
     dialling: bool,
     waiting: Vec<W>,
-    /// Number of consecutive failed dials.
-    failed: u32,
+    /// Counts consecutive failed dials.
+    backoff: Backoff,
     /// End of the backoff, and the error of the last dial.
     refused: Option<(Instant, Arc<str>)>,
 }
@@ -60,9 +61,7 @@ struct Session {
 impl<W> Remote<W> {
     /// Counts a failed dial and starts the backoff.
     fn back_off(&mut self, now: Instant, error: &str) {
-        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failed.min(8)).min(MAX_BACKOFF);
-        self.failed = self.failed.saturating_add(1);
-        self.refused = Some((now + backoff, error.into()));
+        self.refused = Some((self.backoff.next_attempt(now, FIRST_BACKOFF..=MAX_BACKOFF), error.into()));
     }
 }
 
@@ -131,7 +130,7 @@ impl<W> Pool<W> {
             leaving: BTreeSet::new(),
             dialling: false,
             waiting: Vec::new(),
-            failed: 0,
+            backoff: Backoff::default(),
             refused: None,
         })
     }
@@ -164,7 +163,7 @@ impl<W> Pool<W> {
     pub(crate) fn answered(&mut self, address: &str, conn: ConnId) {
         let Some(place) = self.remotes.get_mut(address) else { return };
         if let Some(session) = place.sessions.iter_mut().find(|session| session.conn == conn) {
-            (session.has_answered, place.failed) = (true, 0);
+            (session.has_answered, place.backoff) = (true, Backoff::default());
         }
     }
 
@@ -173,7 +172,7 @@ impl<W> Pool<W> {
         let Some(place) = self.remotes.get_mut(address) else { return };
         let Some(session) = place.sessions.iter().find(|session| session.conn == conn) else { return };
         if session.has_answered || now.since(session.since) >= PROVEN_AFTER {
-            place.failed = 0;
+            place.backoff.reset();
         } else {
             place.back_off(now, "connection closed before any answer");
         }
@@ -295,10 +294,10 @@ mod tests {
         let (mut pool, a) = pool();
         assert_eq!(pool.wait(at(0), &a, 1), Wait::Dial);
         assert_eq!(pool.dial_failed(at(0), &a, "refused"), [1]);
-        assert_eq!(pool.wait(at(99), &a, 2), Wait::Refused(2, "refused".into()));
+        assert_eq!(pool.wait(at(49), &a, 2), Wait::Refused(2, "refused".into()));
         assert_eq!(pool.wait(at(100), &a, 3), Wait::Dial);
         assert_eq!(pool.closed(at(100), &a, ConnId(1)), [3], "it ended in its handshake");
-        assert_eq!(pool.wait(at(299), &a, 4), Wait::Refused(4, "connection closed before it was ready".into()));
+        assert_eq!(pool.wait(at(199), &a, 4), Wait::Refused(4, "connection closed before it was ready".into()));
         assert_eq!(pool.wait(at(300), &a, 5), Wait::Dial);
         pool.ready(at(300), &a, ConnId(2));
         assert!(pool.closed(at(301), &a, ConnId(2)).is_empty());
@@ -320,7 +319,10 @@ mod tests {
                 pool.closed(at(millis), &a, ConnId(millis));
             }
         }
-        assert_eq!(dials[..8], [0, 100, 300, 700, 1500, 1501, 1601, 1801]);
+        for (pair, nominal) in dials.windows(2).zip([100, 200, 400, 800, 1, 100, 200]) {
+            assert!((nominal / 2..=nominal).contains(&(pair[1] - pair[0])), "{dials:?}");
+        }
+        assert!(dials.len() >= 8, "{dials:?}");
     }
 
     // Else those who wait for the next one are sent away, and each of them gives up the one that came meanwhile.

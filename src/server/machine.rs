@@ -86,8 +86,7 @@ impl Machine for Server {
     }
 
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {
-        let all = Server::deadlines(self).into_iter().chain([("health", self.health.next())]);
-        all.filter_map(|(name, at)| Some((name, at?))).collect()
+        self.timers().into_iter().filter_map(|(name, at)| Some((name, at?))).collect()
     }
 
     fn metrics(&mut self) -> Option<&Metrics> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::rng::Rng;
 use crate::cli::Failure;
 use crate::cli::var::child::{Mailbox, say};
@@ -58,7 +59,7 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
                 Err(error) => {
                     index = 0;
                     connection.try_next_server();
-                    (Err(Failure::Call(error)), backoff.next_pause())
+                    (Err(Failure::Call(error)), next_pause(&mut backoff))
                 }
             };
             if !readings.send((nth, items)) {
@@ -69,17 +70,9 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
     });
 }
 
-/// Exponential backoff with jitter: each pause lasts between half and all of its nominal length.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    nominal: Duration,
-}
-
-impl Backoff {
-    pub(super) fn next_pause(&mut self) -> Duration {
-        self.nominal = (self.nominal * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.nominal / 2 + Rng::from_seed(now().as_nanos()).jitter(self.nominal / 2)
-    }
+/// Records a failure, and returns the pause before the next attempt.
+pub(super) fn next_pause(backoff: &mut Backoff) -> Duration {
+    backoff.next_delay(PAUSE_MIN..=PAUSE_MAX, &mut Rng::from_seed(now().as_nanos()))
 }
 
 /// A lasting problem, which is reported when it begins, changes and ends, and not at each retry.

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Instant;
 
 use crate::cli::args::EditArgs;
-use crate::cli::var::tree::calls::Backoff;
+use crate::cli::var::tree::calls::Pauses;
 use crate::cli::var::{check_size, done, held_lock, item, path, query, write};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
@@ -37,7 +37,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
     let lock = held_lock(args.lock_file.as_deref(), namespace, &path)?;
     let refused = |why: &str| Failure::Other(format!("{path} was not written: {why} (namespace {namespace})"));
     let client = context.client();
-    let mut backoff = Backoff::until(Instant::now() + context.settings.timeout);
+    let mut backoff = Pauses::until(Instant::now() + context.settings.timeout);
     let mut refused_at = None;
     loop {
         let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };

@@ -6,9 +6,10 @@
 use std::thread;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::Failure;
-use crate::cli::var::changes::Backoff;
+use crate::cli::var::changes::next_pause;
 use crate::cli::var::child::say;
 use crate::cli::var::connection::Connection;
 use crate::cli::var::time;
@@ -86,7 +87,7 @@ pub(super) fn record(connection: &mut Connection, claim: &Claim, began: WallTime
             Ok(false) => return Err(Failure::Other("the lock was lost".to_owned())),
             Err(error) if now() < give_up && (error.is_outcome_unknown() || error.class().may_try_again(true)) => {
                 connection.try_next_server();
-                thread::sleep(backoff.next_pause().min(give_up.since(now())));
+                thread::sleep(next_pause(&mut backoff).min(give_up.since(now())));
             }
             Err(error) => return Err(Failure::Call(error)),
         }

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::{Global, WatchArgs};
 use crate::cli::private_file::PrivateFile;
-use crate::cli::var::changes::{self, Backoff, Items, Reading, Trouble};
+use crate::cli::var::changes::{self, Items, Reading, Trouble};
 use crate::cli::var::child::{self, End, Event, Leftovers, Program, Supervisor};
 use crate::cli::var::connection::Connection;
 use crate::cli::var::path;
@@ -88,7 +89,7 @@ impl Step {
     }
 
     fn failed(&mut self, failure: &Failure, consequence: &str) {
-        self.due = self.due.or(Some(now() + self.backoff.next_pause()));
+        self.due = self.due.or(Some(now() + changes::next_pause(&mut self.backoff)));
         self.trouble.report(failure, consequence);
     }
 }

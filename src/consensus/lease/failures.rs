@@ -3,6 +3,7 @@
 //!
 //! The probe is an append in epoch 0, which no lease has. It takes the path of every write and ends as fenced.
 
+use crate::base::backoff::Backoff;
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
 use crate::consensus::{Append, AppendError, LogEntry, Notice, Output};
@@ -11,8 +12,8 @@ use super::{LeaseReplica, Role};
 
 /// Ticket of a probe.
 pub(super) const PROBE_TICKET: u64 = u64::MAX;
-/// Maximum number of times that the delay before the first probe doubles.
-const DOUBLINGS_MAX: u32 = 3;
+/// Longest delay before the first probe, in lease durations.
+const PROBE_DELAY_MAX: u32 = 8;
 
 /// The progress of a replica that has released the lease because it cannot write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub(super) struct Failures {
     /// Whether a failure has been logged since the last successful write.
     is_logged: bool,
     /// Number of releases since the last successful write.
-    releases: u32,
+    releases: Backoff,
     probe: Option<Probe>,
 }
 
@@ -64,9 +65,10 @@ impl LeaseReplica {
             return;
         }
         // Some refusals spare the probe, such as that of a full disk.
-        let delay = self.times.duration * (1 << failures.releases.min(DOUBLINGS_MAX));
-        (failures.since, failures.probe) = (None, Some(Probe::At(now + delay)));
-        failures.releases = failures.releases.saturating_add(1);
+        let duration = self.times.duration;
+        // Another server gets at least one lease duration to take over.
+        let at = failures.releases.next_attempt(now, duration..=duration * PROBE_DELAY_MAX).max(now + duration);
+        (failures.since, failures.probe) = (None, Some(Probe::At(at)));
         let text = format!("releasing the lease, because this server cannot write to the database: error={cause:?}");
         self.applier.notify(Notice::Warning(text));
         self.give_back(now, None, None);

@@ -13,6 +13,7 @@ use raft::GetEntriesContext;
 use raft::eraftpb::{Entry as RaftEntry, Message};
 
 use super::{RaftReplica, io};
+use crate::base::backoff::Backoff;
 use crate::base::id::Index;
 use crate::base::time::Instant;
 use crate::consensus::applier::ENTRY_OVERHEAD_BYTES;
@@ -37,8 +38,8 @@ pub(super) struct Space {
     compacted: Index,
     /// The time since which a snapshot is wanted ahead of its schedule, to free space.
     early_since: Option<Instant>,
-    /// After a snapshot ran out of space: the time of the next attempt, and the delay before it.
-    retry: Option<(Instant, Duration)>,
+    /// After a snapshot ran out of space: the time of the next attempt, and the backoff.
+    retry: Option<(Instant, Backoff)>,
     /// The value of the last [`io::Notice::SnapshotPostponed`].
     is_postponed: bool,
 }
@@ -131,8 +132,8 @@ impl RaftReplica {
     /// Schedules another attempt at a snapshot that ran out of space.
     pub(super) fn snapshot_did_not_fit(&mut self, now: Instant, index: Index) {
         if self.applier.snapshot_abandoned(index) {
-            let delay = self.space.retry.map_or(RETRY_MIN, |(_, delay)| RETRY_MAX.min(delay * 2));
-            self.space.retry = Some((now + delay, delay));
+            let (at, backoff) = self.space.retry.get_or_insert((now, Backoff::default()));
+            *at = now + backoff.next_nominal(RETRY_MIN..=RETRY_MAX);
             self.compact(Index(0));
         }
     }

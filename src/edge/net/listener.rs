@@ -17,6 +17,7 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
+use crate::base::backoff::{Backoff, Delays};
 use crate::base::time::Instant;
 use crate::conn::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
 use crate::server::io::Listener;
@@ -144,7 +145,7 @@ pub(in crate::edge) struct Acceptor {
     /// Time until which accepting is paused after a failure.
     pub(in crate::edge) paused_until: Option<Instant>,
     /// Delay after the last failure; zero after a success.
-    delay: Duration,
+    backoff: Backoff,
 }
 
 impl Acceptor {
@@ -165,7 +166,13 @@ impl Acceptor {
                 PolledSocket::Unix(socket)
             }
         };
-        Ok(Acceptor { listener, socket, ready: false, paused_until: None, delay: Duration::ZERO })
+        Ok(Acceptor {
+            listener,
+            socket,
+            ready: false,
+            paused_until: None,
+            backoff: Backoff::default()
+        })
     }
 
     /// Duplicates the socket's descriptor so that a child process inherits it.
@@ -212,7 +219,7 @@ impl Acceptor {
         loop {
             return match self.accept_once() {
                 Ok((stream, peer)) => {
-                    self.delay = Duration::ZERO;
+                    self.backoff.reset();
                     Accepted::Connection(stream, plain_address(peer))
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -222,8 +229,8 @@ impl Acceptor {
                 // The peer was gone before it was accepted: it has left the backlog, and the next one is as good.
                 Err(error) if is_of_one_peer(&error) => continue,
                 Err(error) => {
-                    self.delay = next_delay(self.delay, &error);
-                    Accepted::Refused { error, delay: self.delay }
+                    let delay = self.backoff.next_nominal(delays_after(&error));
+                    Accepted::Refused { error, delay }
                 }
             };
         }
@@ -251,9 +258,8 @@ fn is_transient(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
 }
 
-fn next_delay(last: Duration, error: &io::Error) -> Duration {
-    let max = if is_transient(error) { DELAY_TRANSIENT_MAX } else { DELAY_OTHER_MAX };
-    if last.is_zero() { DELAY_FIRST } else { (last * 2).min(max) }
+fn delays_after(error: &io::Error) -> Delays {
+    DELAY_FIRST..=if is_transient(error) { DELAY_TRANSIENT_MAX } else { DELAY_OTHER_MAX }
 }
 
 #[cfg(test)]
@@ -265,13 +271,8 @@ mod tests {
     #[test]
     fn delays_double_up_to_a_cap_that_the_error_sets() {
         for (errno, max_ms) in [(Errno::MFILE, 1000), (Errno::NFILE, 1000), (Errno::INVAL, 5000)] {
-            let error = io::Error::from(errno);
-            let mut delay = Duration::ZERO;
-            let mut seen = Vec::new();
-            for _ in 0..12 {
-                delay = next_delay(delay, &error);
-                seen.push(delay.as_millis());
-            }
+            let (error, mut backoff) = (io::Error::from(errno), Backoff::default());
+            let seen = [(); 12].map(|()| backoff.next_nominal(delays_after(&error)).as_millis());
             assert_eq!(&seen[..4], [5, 10, 20, 40], "{errno:?}");
             assert_eq!(&seen[10..], [max_ms, max_ms], "{errno:?}");
         }

@@ -130,13 +130,17 @@ impl Server {
     /// inputs.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let rules = self.server_rules.next(&self.settings, &self.forwarding);
-        let others = [self.health.next(), rules, self.agent.next(&self.forwarding)];
-        self.deadlines().into_iter().map(|(_, at)| at).chain(others).flatten().min()
+        self.timers().into_iter().filter_map(|(_, at)| at).min()
+    }
+
+    /// Returns the first of the deadlines by name. [`Machine::deadlines`](super::Machine::deadlines) has them all.
+    pub fn deadlines(&self) -> [(&'static str, Option<Instant>); 21] {
+        let timers = self.timers();
+        std::array::from_fn(|nth| timers[nth])
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub fn deadlines(&self) -> [(&'static str, Option<Instant>); 21] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 24] {
         let goes_on = self.parking.has_work() || self.sources.has_pending_notifications();
         let [heartbeats, ends, sessions, resealing, backups] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
@@ -163,6 +167,9 @@ impl Server {
             ("sessions of nodes", self.node_sessions.next()),
             draining,
             handing_over,
+            ("health", self.health.next()),
+            ("rules of the servers", self.server_rules.next(&self.settings, &self.forwarding)),
+            ("node agent", self.agent.next(&self.forwarding)),
         ]
     }
 

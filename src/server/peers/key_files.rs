@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::var::encryption::VariableCipher;
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::id::Index;
 use crate::base::time::Instant;
@@ -51,7 +52,7 @@ pub(in crate::server) struct KeyFiles {
     is_recording: bool,
     correction: Correction,
     retry_at: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl KeyFiles {
@@ -105,11 +106,10 @@ impl KeyFiles {
         let correction = loaded.map(|loaded| self.difference(state, loaded)).unwrap_or_default();
         if correction != self.correction {
             self.retry_at = (correction != Correction::default()).then_some(now);
-            (self.correction, self.pause) = (correction, RETRY_MIN);
+            (self.correction, self.backoff) = (correction, Backoff::default());
         }
         self.retry_at.filter(|at| *at <= now)?;
-        self.retry_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(RETRY_MAX);
+        self.retry_at = Some(now + self.backoff.next_nominal(RETRY_MIN..=RETRY_MAX));
         Some(self.correction.clone())
     }
 

@@ -12,6 +12,7 @@ use log::Level;
 
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
+use crate::base::backoff::Backoff;
 use crate::base::id::{ConnId, ReplicaId};
 use crate::base::time::Instant;
 use crate::state::State;
@@ -44,8 +45,7 @@ pub(in crate::server) struct KeyExchange {
     /// IDs of the keys that the log names and the local disk lacks.
     wanted: BTreeSet<String>,
     ask_at: Option<Instant>,
-    /// Delay before the request that follows the one at `ask_at`.
-    pause: Duration,
+    backoff: Backoff,
     another: ReplacementKey,
     reads: VecDeque<(Read, Vec<String>)>,
     /// Whether the first of `reads` is in progress.
@@ -280,7 +280,7 @@ impl KeyExchange {
         } else if is_news {
             let text = format!("asking other servers for missing keys: keys={}", self.wanted.len());
             self.actions.push_back(KeyAction::Log(Level::Info, text));
-            (self.ask_at, self.pause) = (Some(ring.now), RETRY_MIN);
+            (self.ask_at, self.backoff) = (Some(ring.now), Backoff::default());
             self.ask(ring.now, lines);
         }
     }
@@ -289,8 +289,7 @@ impl KeyExchange {
         if self.ask_at.is_none_or(|at| now < at) {
             return;
         }
-        self.ask_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(RETRY_MAX);
+        self.ask_at = Some(self.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX));
         let key_ids: Vec<String> = self.wanted.iter().take(KEYS_MAX).cloned().collect();
         for conn in lines.usable() {
             lines.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });

@@ -22,6 +22,7 @@ use log::Level;
 
 use crate::api::outcome::{Outcome, Reply};
 use crate::api::{Access, Method, Weight};
+use crate::base::backoff::Backoff;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::conn::report::Cause;
@@ -77,8 +78,8 @@ struct ServerWatch {
     /// The term of that table, if it was current and named a leader.
     led_term: Option<u64>,
     next_at: Instant,
-    /// Queries in a row that failed.
-    failures: u32,
+    /// Counts the queries in a row that failed.
+    backoff: Backoff,
     /// Whether the last query was answered, and the watch has not been idle since.
     is_answered: bool,
     /// Servers in a row that failed or named no current leader.
@@ -248,10 +249,9 @@ impl Discovery {
         watch.asked = None;
         watch.is_answered = after.is_some();
         match after {
-            Some(wait) => (watch.next_at, watch.failures) = (now + wait, 0),
+            Some(wait) => (watch.next_at, watch.backoff) = (now + wait, Backoff::default()),
             None => {
-                let wait = RETRY_MIN.saturating_mul(1 << watch.failures.min(8)).min(RETRY_MAX);
-                (watch.next_at, watch.failures) = (now + wait, watch.failures.saturating_add(1));
+                watch.next_at = watch.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX);
                 watch.move_on();
             }
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::time::Instant;
 use crate::forward::outbound::Ticket;
 use crate::forward::servers::Neighbour;
@@ -55,7 +56,7 @@ struct Target {
     /// Time at which the last answered probe was sent.
     alive_at: Instant,
     /// Probes in a row that failed.
-    failures: u32,
+    backoff: Backoff,
     is_silent: bool,
     /// Whether the table no longer calls the server alive, so that it is kept only until its probe has ended.
     is_unlisted: bool,
@@ -144,7 +145,7 @@ impl Probes {
         }
         let mut is_news = false;
         if let ProbeResult::Answered(leader) = result {
-            (target.failures, target.is_silent) = (0, false);
+            (target.backoff, target.is_silent) = (Backoff::default(), false);
             (target.alive_at, target.not_before) = (probe.sent_at, now + LATE);
             if let Some(leader) = leader {
                 is_news = *target.leader != *leader && *self.leader != *leader;
@@ -154,9 +155,9 @@ impl Probes {
                 }
             }
         } else {
-            target.is_silent |= result == ProbeResult::TimedOut || target.failures > 0;
-            target.not_before = now + RETRY_MIN.saturating_mul(1 << target.failures.min(8)).min(RETRY_MAX);
-            (target.due, target.failures) = (Some(target.not_before), target.failures.saturating_add(1));
+            target.is_silent |= result == ProbeResult::TimedOut || target.backoff.failures > 0;
+            target.not_before = target.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX);
+            target.due = Some(target.not_before);
         }
         let is_silent = target.is_silent;
         if self.polls {
@@ -171,7 +172,7 @@ impl Probes {
             self.leader = "".into();
         }
         let interval = if self.leader.is_empty() || self.is_silent(&self.leader) { POLL_LEADERLESS } else { POLL };
-        for target in self.targets.values_mut().filter(|target| target.failures == 0) {
+        for target in self.targets.values_mut().filter(|target| target.backoff.failures == 0) {
             target.want_probe(if has_changed { now } else { now + interval });
         }
     }

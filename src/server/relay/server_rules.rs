@@ -11,6 +11,7 @@ use log::Level;
 use serde_json::Value;
 
 use crate::api::http::OriginPolicy;
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::host::TrustedOrigin;
 use crate::base::time::Instant;
@@ -63,7 +64,7 @@ pub(in crate::server) struct ServerRules {
     due: Instant,
     not_before: Instant,
     /// Inquiries in a row that failed.
-    failures: u32,
+    backoff: Backoff,
     /// Number of calls made, by which the servers take turns.
     turn: usize,
 }
@@ -142,7 +143,7 @@ impl ServerRules {
         let acls = match result {
             Ok(body) if self.wants_origins => {
                 self.origins = origins_in(&body).unwrap_or_default();
-                (self.wants_origins, self.has_asked, self.failures) = (false, true, 0);
+                (self.wants_origins, self.has_asked, self.backoff) = (false, true, Backoff::default());
                 return;
             }
             Ok(body) => match token_in(&body) {
@@ -166,13 +167,13 @@ impl ServerRules {
         if self.wants_origins {
             self.due = cx.now;
         } else {
-            (self.has_asked, self.failures) = (true, 0);
+            (self.has_asked, self.backoff) = (true, Backoff::default());
         }
     }
 
     fn on_failure(&mut self, now: Instant) {
-        self.due = now + INTERVAL_MIN.saturating_mul(1 << self.failures.min(8)).min(INTERVAL);
-        (self.wants_origins, self.has_asked, self.failures) = (false, true, self.failures.saturating_add(1));
+        self.due = self.backoff.next_attempt(now, INTERVAL_MIN..=INTERVAL);
+        (self.wants_origins, self.has_asked) = (false, true);
     }
 
     /// Returns the condition that follows from the relay's region or token, if any.

@@ -10,7 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::{ConnId, StreamId};
+use crate::base::rng::Rng;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::preview::{Defect, Preview};
@@ -51,7 +53,7 @@ pub(super) struct Moving {
     tried: Vec<Arc<str>>,
     /// The servers that were rejected for a defect that a forced move accepts if no server is better.
     passed_over: Vec<Arc<str>>,
-    failures: u32,
+    backoff: Backoff,
     last_error: String,
     step: Step,
 }
@@ -93,7 +95,7 @@ impl Moving {
             reason,
             deadline: cx.now + cx.settings.transfer_timeout(),
             passed_over: Vec::new(),
-            failures: 0,
+            backoff: Backoff::default(),
             last_error: "no other server is available".to_owned(),
             step: Step::Backoff(cx.now),
         }
@@ -355,8 +357,9 @@ impl ServedStreams {
         source.report(cx, &moving, MoveResult::Recoverable { to: server, error });
         moving.tried.retain(|tried| tried != server);
         moving.tried.push(Arc::clone(server));
-        moving.step = Step::Backoff(cx.now + RETRY_MIN.saturating_mul(1 << moving.failures.min(8)).min(RETRY_MAX));
-        moving.failures += 1;
+        // The streams of many clients fail at once.
+        let mut rng = Rng::from_seed(cx.now.as_nanos() ^ source.conn.0.rotate_left(32));
+        moving.step = Step::Backoff(cx.now + moving.backoff.next_delay(RETRY_MIN..=RETRY_MAX, &mut rng));
         moving.last_error = format!("{server}: {error}");
         source.moving = Some(moving);
         self.continue_move(cx, key);

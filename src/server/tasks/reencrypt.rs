@@ -12,6 +12,7 @@ use log::Level;
 
 use crate::api::Ctx;
 use crate::api::var::encryption::DecryptError;
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::id::Index;
 use crate::base::time::Instant;
@@ -45,7 +46,7 @@ pub(in crate::server) struct Reencryption {
     /// Number of the current job, by which the results of outdated jobs are recognized.
     run: u64,
     /// Number of steps in a row that have failed.
-    failures: u32,
+    backoff: Backoff,
     /// Whether the last pass left variables that could not be decrypted.
     is_blocked: bool,
     /// Index of the keyring when the last pass began.
@@ -167,7 +168,7 @@ impl Reencryption {
 
     /// Reports that re-encryption cannot continue.
     pub(in crate::server) fn condition(&self) -> Option<Condition> {
-        let (cause, remedy) = match (self.is_blocked, self.failures) {
+        let (cause, remedy) = match (self.is_blocked, self.backoff.failures) {
             (false, 0) => return None,
             (true, 0) => (
                 "re-encryption cannot finish because some variables cannot be decrypted",
@@ -192,12 +193,11 @@ impl Reencryption {
 
     /// Stops re-encryption. The next leader resumes it.
     pub(in crate::server) fn stop(&mut self) {
-        (self.step, self.failures, self.is_blocked) = (Step::Idle, 0, false);
+        (self.step, self.backoff.failures, self.is_blocked) = (Step::Idle, 0, false);
     }
 
     fn retry_later(&mut self, now: Instant) {
-        self.step = Step::Waiting(now + RETRY.saturating_mul(2u32.saturating_pow(self.failures)).min(RETRY_MAX));
-        self.failures = self.failures.saturating_add(1);
+        self.step = Step::Waiting(now + self.backoff.next_nominal(RETRY..=RETRY_MAX));
     }
 
     fn go_on(&mut self, actions: &mut TaskActions) {
@@ -232,7 +232,7 @@ impl Reencryption {
             self.step = Step::Waiting(now);
             return;
         }
-        (self.failures, self.is_blocked) = (0, damaged > 0);
+        (self.backoff.failures, self.is_blocked) = (0, damaged > 0);
         self.step = if self.is_blocked { Step::Blocked } else { Step::Idle };
         actions.push_back(match damaged {
             0 if self.is_for_secrets => TaskAction::Log(Level::Info, "all secrets are encrypted".to_owned()),
@@ -258,11 +258,11 @@ impl Reencryption {
         }
         match resolution {
             Resolution::Applied { .. } => {
-                (self.failures, self.is_blocked) = (0, false);
+                (self.backoff.failures, self.is_blocked) = (0, false);
                 self.go_on(actions);
             }
             Resolution::Rejected(error) => {
-                if self.failures == 0 {
+                if self.backoff.failures == 0 {
                     actions
                         .push_back(TaskAction::Log(Level::Warn, format!("re-encryption is paused: error={error:?}")));
                 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::wire::entry::Command;
 
@@ -29,8 +30,8 @@ pub(in crate::server) struct TokenExpiry {
     /// The earliest expiration time when the deletion in flight was proposed.
     in_flight: Option<i64>,
     delete_not_before: Instant,
-    /// Delay after the last deletion. It doubles while deletions have no effect.
-    pause: Duration,
+    /// Counts the deletions since the last one that had an effect.
+    backoff: Backoff,
 }
 
 impl TokenExpiry {
@@ -78,8 +79,10 @@ impl TokenExpiry {
     /// Schedules the next deletion, once the last one is resolved.
     pub(super) fn on_settled(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         let was_in_vain = self.in_flight.take() == at.state.next_token_expiry();
-        self.pause = if was_in_vain { (self.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE) } else { MIN_PAUSE };
-        self.delete_not_before = at.now + self.pause;
+        if !was_in_vain {
+            self.backoff.reset();
+        }
+        self.delete_not_before = at.now + self.backoff.next_nominal(MIN_PAUSE..=MAX_PAUSE);
         self.time = SteadyTime::default();
         self.check(at, actions);
     }

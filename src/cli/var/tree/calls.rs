@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::base::backoff::Backoff;
 use crate::base::rng::Rng;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree};
 use crate::cli::var::{DEFAULT_NAMESPACE, PAGE_ITEMS, query, write};
@@ -30,23 +31,22 @@ const BATCH_BYTES: usize = 48 * 1024;
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Exponential backoff with jitter, up to a deadline.
-pub(in crate::cli::var) struct Backoff {
+/// The pauses between attempts, up to a deadline.
+pub(in crate::cli::var) struct Pauses {
     deadline: Instant,
-    pause: Duration,
+    backoff: Backoff,
     rng: Rng,
 }
 
-impl Backoff {
-    pub(in crate::cli::var) fn until(deadline: Instant) -> Backoff {
-        Backoff { deadline, pause: FIRST_PAUSE, rng: Rng::from_seed(RandomState::new().hash_one(0)) }
+impl Pauses {
+    pub(in crate::cli::var) fn until(deadline: Instant) -> Pauses {
+        Pauses { deadline, backoff: Backoff::default(), rng: Rng::from_seed(RandomState::new().hash_one(0)) }
     }
 
     /// Sleeps for the next pause. Returns false, without sleeping, if the deadline has passed.
     pub(in crate::cli::var) fn wait(&mut self) -> bool {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        thread::sleep(left.min(self.pause / 2 + self.rng.jitter(self.pause / 2)));
-        self.pause = LONGEST_PAUSE.min(self.pause * 2);
+        thread::sleep(left.min(self.backoff.next_delay(FIRST_PAUSE..=LONGEST_PAUSE, &mut self.rng)));
         !left.is_zero()
     }
 }
@@ -77,7 +77,7 @@ impl<'a> Calls<'a> {
                 Err(error) if error.class() == Class::Refused => return Err(error),
                 Err(error) => error,
             };
-            let backoff = backoff.get_or_insert_with(|| Backoff::until(Instant::now() + self.context.settings.timeout));
+            let backoff = backoff.get_or_insert_with(|| Pauses::until(Instant::now() + self.context.settings.timeout));
             if !self.has_connected.load(Ordering::Relaxed) || !backoff.wait() {
                 // An earlier attempt may have been applied, even if the last one was not sent.
                 return Err(unknown.unwrap_or(error));

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 
@@ -149,12 +150,12 @@ impl Links {
         if settled {
             target.failures = 0;
         }
-        let wait = match target.refusals {
-            0 => (REDIAL_MIN * 2u32.saturating_pow(target.failures.min(8))).min(REDIAL_MAX),
-            refusals => (REDIAL_MAX * 2u32.saturating_pow((refusals - 1).min(8))).min(REFUSED_MAX),
+        let (mut backoff, delays) = match target.refusals {
+            0 => (Backoff { failures: target.failures }, REDIAL_MIN..=REDIAL_MAX),
+            refusals => (Backoff { failures: refusals - 1 }, REDIAL_MAX..=REFUSED_MAX),
         };
         target.failures += 1;
-        target.state = DialState::Idle(now + wait / 2 + self.rng.jitter(wait / 2));
+        target.state = DialState::Idle(now + backoff.next_delay(delays, &mut self.rng));
     }
 
     /// Marks the address of an outbound link as leading to this server.

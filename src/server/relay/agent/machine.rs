@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -17,7 +18,7 @@ use super::checks::{Checks, Instance};
 use super::publisher::Publisher;
 use super::registration::{Registration, not_registered};
 use super::requests::{Facts, Site};
-use super::step::{Action, Backoff, Lane, Step};
+use super::step::{Action, Lane, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
@@ -143,7 +144,7 @@ impl Agent {
                 if !had_failed {
                     step.log(Level::Warn, format!("the node's address cannot be found: error={error:?}"));
                 }
-                self.lookup_at = Some(self.lookups.fail(step, Backoff::UNAVAILABLE_MAX));
+                self.lookup_at = Some(step.back_off(&mut self.lookups, UNAVAILABLE));
             }
         }
     }

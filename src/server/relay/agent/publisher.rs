@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -17,7 +18,7 @@ use crate::wire::msgpack::Msg;
 
 use super::checks::{Health, Instance, describe};
 use super::requests::Facts;
-use super::step::{Action, Backoff, Lane, Step};
+use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a publication.
 const REPLY_LIMIT: Duration = Duration::from_secs(15);
@@ -152,7 +153,7 @@ impl Publisher {
             self.due = self.repeat_after.map(|time| step.within(time));
             self.repeat_after = self.repeat_after.map(|time| time * 4).filter(|time| *time <= REPEAT_MAX);
         } else {
-            self.due = Some(self.backoff.fail(step, Backoff::REFUSED_MAX));
+            self.due = Some(step.back_off(&mut self.backoff, REFUSED));
         }
     }
 
@@ -164,7 +165,7 @@ impl Publisher {
         if !sent.is_empty() && self.error.as_ref().is_none_or(|last| is_refused && last.text != error.text) {
             step.log(Level::Warn, format!("the services are not published: error={:?}", error.text));
         }
-        let at = self.backoff.fail(step, if is_refused { Backoff::REFUSED_MAX } else { Backoff::UNAVAILABLE_MAX });
+        let at = step.back_off(&mut self.backoff, if is_refused { REFUSED } else { UNAVAILABLE });
         (self.due, self.not_before, self.error) = (Some(at), at, Some(error));
     }
 

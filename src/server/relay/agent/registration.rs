@@ -13,6 +13,7 @@ use log::Level;
 
 use crate::api::auth::identity::introduction_has_expired;
 use crate::api::node::to_node::NO_PATH;
+use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -22,7 +23,7 @@ use crate::wire::class::{Class, PERMISSION_DENIED};
 use crate::wire::msgpack::Msg;
 
 use super::requests::Facts;
-use super::step::{Action, Backoff, Lane, Step};
+use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a registration, for a heartbeat, for the holder's answer, and for the last heartbeat of a process.
 const REGISTER_LIMIT: Duration = Duration::from_secs(10);
@@ -256,7 +257,7 @@ impl Registration {
     fn start_over(&mut self, step: &mut Step<'_>) {
         step.actions.push(Action::CloseSession);
         (self.standing, self.next_call, self.awaits_publication) = (Standing::Unregistered, None, false);
-        self.register_at = Some(self.backoff.fail(step, Backoff::UNAVAILABLE_MAX));
+        self.register_at = Some(step.back_off(&mut self.backoff, UNAVAILABLE));
     }
 
     fn on_error(&mut self, step: &mut Step<'_>, request: Request, error: &Refusal) {
@@ -278,13 +279,13 @@ impl Registration {
                 step.log(Level::Error, format!("the servers refuse to register the node: error={text:?}"));
             }
             // A holder goes on sending heartbeats for its previous registration.
-            let at = self.refusals.fail(step, Backoff::REFUSED_MAX);
+            let at = step.back_off(&mut self.refusals, REFUSED);
             self.register_at.get_or_insert(at);
         } else {
             if self.failure.replace(text.clone()).is_none() {
                 step.log(Level::Warn, format!("the node's registration or heartbeat failed: error={text:?}"));
             }
-            let at = self.backoff.fail(step, Backoff::UNAVAILABLE_MAX);
+            let at = step.back_off(&mut self.backoff, UNAVAILABLE);
             if is_heartbeat || self.is_holder() {
                 self.next_call = Some((Request::Heartbeat, at));
             }
@@ -318,7 +319,7 @@ impl Registration {
         self.standing = Standing::Contested(silence);
         let is_silent = !silence.is_zero();
         self.register_at =
-            Some(if is_silent { step.now + pause } else { self.backoff.fail(step, Backoff::UNAVAILABLE_MAX) });
+            Some(if is_silent { step.now + pause } else { step.back_off(&mut self.backoff, UNAVAILABLE) });
     }
 
     /// Notes that a machine has asked for the holder of the node.

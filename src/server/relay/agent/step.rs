@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::backoff::{Backoff, Delays};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::server::io::NodeOutput;
@@ -54,30 +55,14 @@ impl Step<'_> {
     pub(super) fn within(&mut self, time: Duration) -> Instant {
         self.now + time / 2 + self.rng.jitter(time / 2)
     }
-}
-
-/// An exponential backoff with jitter.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    failures: u32,
-}
-
-impl Backoff {
-    /// Delay after the first failure.
-    const MIN: Duration = Duration::from_millis(250);
-    /// Longest delay while the servers cannot be reached or have no leader.
-    pub(super) const UNAVAILABLE_MAX: Duration = Duration::from_secs(4);
-    /// Longest delay after a refusal, which lasts until an operator acts.
-    pub(super) const REFUSED_MAX: Duration = Duration::from_secs(30);
 
     /// Records a failure, and returns the time of the next attempt.
-    pub(super) fn fail(&mut self, step: &mut Step<'_>, max: Duration) -> Instant {
-        let time = Backoff::MIN.saturating_mul(1 << self.failures.min(10)).min(max);
-        self.failures = self.failures.saturating_add(1);
-        step.within(time)
-    }
-
-    pub(super) fn reset(&mut self) {
-        self.failures = 0;
+    pub(super) fn back_off(&mut self, backoff: &mut Backoff, delays: Delays) -> Instant {
+        self.now + backoff.next_delay(delays, self.rng)
     }
 }
+
+/// Delays while the servers cannot be reached or have no leader.
+pub(super) const UNAVAILABLE: Delays = Duration::from_millis(250)..=Duration::from_secs(4);
+/// Delays after a refusal, which lasts until an operator acts.
+pub(super) const REFUSED: Delays = Duration::from_millis(250)..=Duration::from_secs(30);

@@ -17,7 +17,7 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
     assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
     assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, Some(now + REPLY_LIMIT)));
     scout.end(now, 0, None);
-    assert_eq!(scout.next(), Some(now + RETRY_MIN));
+    assert!(scout.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
     let again = scout.pop_due(now + RETRY_MIN, &[]);
     assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
     assert_eq!(Discovery::new(None).next(), None);

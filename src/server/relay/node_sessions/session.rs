@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::ProvenNode;
+use crate::base::backoff::Backoff;
 use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
@@ -89,7 +90,7 @@ pub(super) struct NodeSession {
     /// The servers that have failed this session, the most recent last.
     failed: Vec<Arc<str>>,
     /// Failures since the session last had a stable link.
-    failures: u32,
+    backoff: Backoff,
     /// Attempts that have timed out since the last success.
     timeouts: u32,
     /// Whether the node has registered since it was introduced.
@@ -107,7 +108,7 @@ impl NodeSession {
             due,
             moving: None,
             failed: Vec::new(),
-            failures: 0,
+            backoff: Backoff::default(),
             timeouts: 0,
             is_outdated: false,
         }
@@ -130,7 +131,7 @@ impl NodeSession {
 
     /// Whether no server can reach the node, for a reason other than that the session is new.
     pub(super) fn is_failing(&self) -> bool {
-        self.link.is_none() && self.failures > 0
+        self.link.is_none() && self.backoff.failures > 0
     }
 
     /// Whether the session is replacing a connection, so that the servers have known the node for some time.
@@ -203,10 +204,8 @@ impl NodeSession {
     fn back_off(&mut self, step: &mut Step<'_>, to: Arc<str>) {
         self.failed.retain(|server| *server != to);
         self.failed.push(to);
-        let half = RETRY_MIN.saturating_mul(1 << self.failures.min(8)).min(RETRY_MAX) / 2;
-        self.failures = self.failures.saturating_add(1);
+        let time = self.backoff.next_delay(RETRY_MIN..=RETRY_MAX, step.rng);
         if self.attempt.is_none() {
-            let time = half + step.rng.jitter(half);
             self.wait(step, time);
         }
     }
@@ -214,7 +213,7 @@ impl NodeSession {
     /// Clears the record of failures if the link has proven to be stable.
     fn forgive(&mut self, now: Instant) {
         if self.moving.is_none() && self.link.as_ref().is_some_and(|link| now.since(link.since) >= STABLE_AFTER) {
-            self.failures = 0;
+            self.backoff.reset();
             self.failed.clear();
         }
     }
@@ -281,7 +280,7 @@ impl NodeSession {
     /// only had an identity, which may be what the servers refuse.
     pub(super) fn on_proven(&mut self, step: &mut Step<'_>, node: ProvenNode) {
         if is_better(&node, &self.node) && self.link.is_none() {
-            self.failures = self.failures.min(1);
+            self.backoff.failures = self.backoff.failures.min(1);
             self.due = if self.attempt.is_some() { self.due } else { Some(step.now) };
         }
         if !is_better(&self.node, &node) {

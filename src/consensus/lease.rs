@@ -162,6 +162,7 @@ impl LeaseReplica {
             }
             io::Input::Surveyed { timeline, floor } => self.on_surveyed(now, timeline, floor),
             io::Input::PeerTimeline(timeline) => self.on_peer_timeline(now, timeline),
+            io::Input::KeysLoaded(key_ids) => self.succession.on_keys(key_ids),
             io::Input::Removed => self.succession.on_removed(),
             io::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
             io::Input::Released => {

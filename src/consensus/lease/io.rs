@@ -86,6 +86,8 @@ pub enum Input {
         /// The API index above which the log must continue.
         floor: u64,
     },
+    /// The key ring has these keys now. A server gets them from others before it becomes a member.
+    KeysLoaded(Vec<String>),
     /// Another server has seen this timeline.
     PeerTimeline(Timeline),
     /// The leader has told this server that it was removed from the cluster.

@@ -27,6 +27,10 @@ impl Succession {
         (self.key_ids, self.has_secret) = (memory.key_ids, memory.has_secret);
     }
 
+    pub(super) fn on_keys(&mut self, key_ids: Vec<String>) {
+        self.key_ids = key_ids;
+    }
+
     pub(super) fn on_removed(&mut self) {
         self.is_removed = true;
     }

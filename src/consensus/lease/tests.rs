@@ -322,3 +322,20 @@ fn a_restarted_leader_finishes_the_removal_of_readable_secrets() {
         assert_eq!(count, due);
     }
 }
+
+#[test]
+fn a_server_that_got_the_keys_but_no_membership_succeeds_the_only_member() {
+    let mut rig = Rig::new();
+    let key = Command::SigningKeyAdd { key_id: "k".to_owned(), public_key: vec![0; 32], create_time: 1 };
+    let members = Voters { voters: vec![OTHER.0] }.to_bytes();
+    let key = Entry { time_unix_nanos: 0, session: None, command: key }.encode();
+    for (index, kind, data) in [(1, MEMBERS, members), (2, 0, key)] {
+        rig.log.push(LogEntry { index: Index(index), term: Term(1), kind, data });
+    }
+    rig.read();
+    rig.claimed(Claim::Nobody);
+    let later = rig.now + LeaseTimes::default().duration;
+    assert!(!rig.replica.may_succeed(later));
+    rig.input(Input::Lease(io::Input::KeysLoaded(vec!["k".to_owned()])));
+    assert!(rig.replica.may_succeed(later));
+}

@@ -166,13 +166,7 @@ impl Acceptor {
                 PolledSocket::Unix(socket)
             }
         };
-        Ok(Acceptor {
-            listener,
-            socket,
-            ready: false,
-            paused_until: None,
-            backoff: Backoff::default()
-        })
+        Ok(Acceptor { listener, socket, ready: false, paused_until: None, backoff: Backoff::default() })
     }
 
     /// Duplicates the socket's descriptor so that a child process inherits it.

@@ -8,7 +8,7 @@ use crate::api::outcome::Finish;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{CallId, Index};
 use crate::base::time::Instant;
-use crate::consensus::Resolution;
+use crate::consensus::{self, Resolution, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
@@ -20,7 +20,7 @@ use crate::server::tables::calls::Step;
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskContext, WritePurpose};
 use crate::state::State;
-use crate::state::events::{Event, NODE_DRAIN, Payload, TOPIC_NODE};
+use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
 use crate::wire::entry::{Command, CommandTag};
 
@@ -108,6 +108,10 @@ impl Server {
 
     /// Puts loaded or generated keys to use.
     pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, sealer: Arc<VariableCipher>) {
+        if self.settings.shares_log {
+            let key_ids = sealer.ids().map(str::to_owned).collect();
+            self.writes.send_input(consensus::Input::Lease(lease::io::Input::KeysLoaded(key_ids)));
+        }
         self.with_keyring(now, |keys, facts| keys.on_keys(facts, signer, sealer));
         self.check_key_files(now);
         self.drive_tasks(now, tasks::Input::KeysLoaded);
@@ -162,7 +166,9 @@ impl Server {
                 self.writes
                     .propose_own(Command::NodeDrainComplete { node_id: node.id.to_string() }, OwnProposal::Other);
             }
-            if written.modify_index == api_index.0 && node.status != NodeStatus::Down {
+            // An operator's write is no sign of life. Its node has a timer, unless that has just expired.
+            let is_by_agent = event.kind != NODE_DRAIN && event.kind != NODE_ELIGIBILITY;
+            if is_by_agent && written.modify_index == api_index.0 && node.status != NodeStatus::Down {
                 // The reply, if one is sent, replaces this timer with one for the TTL that it names.
                 self.tasks.heartbeat_expiry.heartbeats.lead(now, std::iter::once(&node.id));
             }

@@ -141,6 +141,7 @@ impl Forwarding {
             // A follower may have read from the database an entry that this server has not applied yet.
             Decision::Here if is_default_read && cx.settings.shares_log && is_writing(cx) => holding::catch_up(cx, id),
             Decision::Here => Next::Run,
+            Decision::HereOnceCaughtUp if holding::gives_up_on_replica(cx, id, known) => self.forward_to_leader(cx, id),
             Decision::HereOnceCaughtUp => holding::catch_up(cx, id),
             // Another server may still reach a leader that this relay cannot.
             Decision::Leader if known.is_relay && self.servers.leader_has_failed() => self.forward_to_any(cx, id),

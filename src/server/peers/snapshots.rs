@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::backoff::{Backoff, Delays};
 use crate::base::id::{ConnId, ReplicaId};
 use crate::base::time::Instant;
 use crate::consensus::raft;
@@ -35,11 +36,21 @@ const LINK_BYTES: usize = 128 * 1024;
 /// Delay before checking a busy link again.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
+/// Delays before a snapshot is offered again to a replica that has refused one.
+const AFTER_REFUSAL: Delays = Duration::from_secs(2)..=Duration::from_secs(16);
+/// Time after a refusal in which a receiver ignores offers. A released leader repeats a refused offer at once, and an
+/// ignored one after [`STALLED`].
+const IGNORES_OFFERS: Duration = Duration::from_millis(500);
+/// A receiver's error while its disk has no room for a snapshot.
+const NO_ROOM: &str = "the disk has no room for a snapshot";
+
 /// All transfers.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Transfers {
     /// Outgoing transfers, by receiving replica.
     sending: BTreeMap<u64, Sending>,
+    /// The replicas that have refused the last offers, each with the time at which raft may make the next.
+    refused: BTreeMap<u64, (Option<Instant>, Backoff)>,
     receiving: Option<Receiving>,
     /// ID of the last completed incoming transfer, for a sender that missed the confirmation. It is confirmed only once
     /// more: a further offer means that this replica could not use the snapshot and needs it again.
@@ -50,6 +61,8 @@ pub(in crate::server) struct Transfers {
     /// Whether the last transfer failed because a chunk could not be stored. The next offer is then ignored, which delays
     /// the leader's retry by [`STALLED`].
     backs_off: bool,
+    /// Time at which this replica last refused a snapshot for lack of room.
+    refused_at: Option<Instant>,
     actions: VecDeque<TransferAction>,
 }
 
@@ -121,7 +134,7 @@ impl Transfers {
             .values()
             .map(|one| (one.progress + STALLED).min(one.look_at.unwrap_or(one.progress + STALLED)));
         let receiving = self.receiving.iter().flat_map(|one| one.ack_at.into_iter().chain([one.progress + KEPT]));
-        sending.chain(receiving).min()
+        sending.chain(receiving).chain(self.refused.values().filter_map(|(at, _)| *at)).min()
     }
 
     /// Whether no snapshot is being sent.
@@ -161,6 +174,7 @@ impl Transfers {
             return;
         }
         self.end(to);
+        self.refused.entry(to).and_modify(|(at, _)| *at = None);
         if self.sending.len() >= SENDING_MAX || lines.to_replica(to).is_none() {
             return self.tell_sent(to, false);
         }
@@ -256,16 +270,20 @@ impl Transfers {
         }
     }
 
-    fn on_done(&mut self, to: u64, transfer: u64, error: &str) {
+    fn on_done(&mut self, now: Instant, to: u64, transfer: u64, error: &str) {
         if self.sending.get(&to).is_none_or(|one| one.transfer != transfer) {
             return;
         }
         self.end(to);
-        match error {
-            "" => self.log(Level::Info, format!("snapshot sent: replica={to}")),
-            _ => self.log(Level::Warn, format!("snapshot refused: replica={to} error={error:?}")),
+        if error.is_empty() {
+            self.refused.remove(&to);
+            self.log(Level::Info, format!("snapshot sent: replica={to}"));
+            return self.tell_sent(to, true);
         }
-        self.tell_sent(to, error.is_empty());
+        self.log(Level::Warn, format!("snapshot refused: replica={to} error={error:?}"));
+        // Raft makes the next offer as soon as it hears of the failure.
+        let (at, backoff) = self.refused.entry(to).or_default();
+        *at = Some(backoff.next_attempt(now, AFTER_REFUSAL));
     }
 
     fn tell_sent(&mut self, to: u64, ok: bool) {
@@ -282,6 +300,7 @@ impl Transfers {
     pub(in crate::server) fn end_all(&mut self) {
         let all: Vec<u64> = self.sending.keys().copied().collect();
         all.into_iter().for_each(|to| self.end(to));
+        self.refused.clear();
     }
 
     // The receiver's side.
@@ -299,8 +318,10 @@ impl Transfers {
             return;
         }
         let is_new = self.receiving.as_ref().is_none_or(|one| one.transfer != transfer);
-        if !lines.has_room() || (is_new && self.lacks_space) || std::mem::take(&mut self.backs_off) {
-            // Stay silent: a refused leader retries at once, whereas one that gets no answer retries later.
+        if !lines.has_room() || (is_new && self.lacks_space) {
+            return self.refuse(now, lines, conn, transfer);
+        }
+        if std::mem::take(&mut self.backs_off) {
             return self.forget();
         }
         if is_new {
@@ -329,7 +350,7 @@ impl Transfers {
         let (number, bytes, last) = chunk;
         if !lines.has_room() {
             // The log needs the space that the chunks take.
-            return self.forget();
+            return self.refuse(now, lines, conn, transfer);
         }
         if number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
             return;
@@ -367,6 +388,14 @@ impl Transfers {
         lines.send(one.conn, &RaftFrame::SnapshotDone { transfer: one.transfer, error });
     }
 
+    /// Gives up a transfer for lack of room, and tells its sender.
+    fn refuse(&mut self, now: Instant, lines: &mut impl LinkSender, conn: ConnId, transfer: u64) {
+        self.forget();
+        if self.refused_at.replace(now).is_none_or(|at| now.since(at) >= IGNORES_OFFERS) {
+            lines.send(conn, &RaftFrame::SnapshotDone { transfer, error: NO_ROOM.to_owned() });
+        }
+    }
+
     fn forget(&mut self) {
         if let Some(one) = self.receiving.take() {
             self.want(ClusterOutput::ForgetChunks { ticket: one.transfer });
@@ -394,7 +423,7 @@ impl Transfers {
             RaftFrame::SnapshotAck { transfer, next, window } => {
                 self.on_ack(now, lines, from, transfer, (next, window));
             }
-            RaftFrame::SnapshotDone { transfer, error } => self.on_done(from, transfer, &error),
+            RaftFrame::SnapshotDone { transfer, error } => self.on_done(now, from, transfer, &error),
             _ => {}
         }
     }
@@ -409,6 +438,10 @@ impl Transfers {
         for to in late {
             self.end(to);
             self.log(Level::Warn, format!("sending a snapshot stopped, no progress: replica={to}"));
+            self.tell_sent(to, false);
+        }
+        let is_due = |(to, (at, _)): (&u64, &mut (Option<Instant>, Backoff))| at.take_if(|at| *at <= now).map(|_| *to);
+        for to in self.refused.iter_mut().filter_map(is_due).collect::<Vec<_>>() {
             self.tell_sent(to, false);
         }
         looks.into_iter().for_each(|to| self.send_chunks(now, lines, to));
@@ -446,6 +479,29 @@ mod tests {
         }
         fn has_room(&self) -> bool {
             true
+        }
+    }
+
+    #[test]
+    fn a_receiver_without_room_refuses_and_is_offered_a_snapshot_again_within_seconds() {
+        let (mut sender, mut receiver) = (Transfers::default(), Transfers::default());
+        let (mut there, mut back, mut now) = (Recorder::default(), Recorder::default(), Instant::ZERO);
+        let offer = || RaftMessage { from: 1, to: 2, ..RaftMessage::default() };
+        sender.send(now, &mut there, offer(), Arc::default());
+        let mut offers = 1;
+        while receiver.receiving.is_none() {
+            assert!(now < Instant::ZERO + Duration::from_secs(15) && offers <= 4, "{offers} offers by {now}");
+            receiver.lacks_space = now < Instant::ZERO + Duration::from_secs(5);
+            there.0.drain(..).for_each(|frame| receiver.on_frame(now, &mut back, ConnId(1), 1, frame));
+            back.0.drain(..).for_each(|frame| sender.on_frame(now, &mut there, ConnId(1), 2, frame));
+            now += Duration::from_millis(100);
+            sender.on_due(now, &mut there);
+            while let Some(action) = sender.poll_action() {
+                if matches!(action, TransferAction::Consensus(raft::Input::SnapshotSent { ok: false, .. })) {
+                    offers += 1;
+                    sender.send(now, &mut there, offer(), Arc::default());
+                }
+            }
         }
     }
 

@@ -48,3 +48,23 @@ fn a_write_is_audited_although_its_caller_has_left() {
     let [line] = rig.audited.as_slice() else { panic!("{:?}", rig.audited) };
     assert!(line.contains(&node_id(1)) && line.contains(r#""result":"unknown""#), "{line}");
 }
+
+#[test]
+fn a_node_that_is_drained_as_its_ttl_expires_goes_down_at_once() {
+    let mut rig = Rig::new();
+    rig.call("Node.Register", &registration(1, "n"));
+    let expiry = rig.server.tasks.heartbeat_expiry.heartbeats.next().unwrap();
+    rig.wait(expiry.since(rig.now) - Duration::from_millis(100));
+    rig.log = Log::Waits;
+    let drain_strategy = Some(DrainStrategy::default());
+    rig.call(
+        "Node.UpdateDrain",
+        &NodeUpdateDrainRequest { node_id: node_id(1), drain_strategy, write: write(), ..Default::default() },
+    );
+    rig.wait(Duration::from_millis(500));
+    assert_eq!(rig.waiting.len(), 2, "the drain, and the entry that marks the node down");
+    rig.log = Log::Applies;
+    rig.agree();
+    rig.wait(Duration::from_secs(2));
+    assert_eq!(rig.root.load().node(&node_id(1)).unwrap().status, NodeStatus::Down);
+}

@@ -17,6 +17,15 @@ use crate::server::tables::calls::{ActiveCall, Step};
 /// A held call is retried after a random delay below the hold timeout divided by this (Nomad's JitterFraction).
 pub(in crate::server) const JITTER_FRACTION: u32 = 16;
 
+/// Time for which a read waits for this replica to catch up before it goes to the leader, if that is known.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
+
+/// Returns whether a read has waited too long for this replica, and can be forwarded to the leader instead.
+pub(in crate::server) fn gives_up_on_replica(cx: &mut ServerContext<'_>, id: CallId, known: RouteStatus) -> bool {
+    let Some(active) = cx.calls.active(id).filter(|active| known.elsewhere && !active.fields.hop) else { return false };
+    cx.now >= active.retries.wait(cx.now) + CATCH_UP_LIMIT
+}
+
 /// Returns a call's hold timeout: this server's, unless the call's forwarder has less time left.
 pub(in crate::server) fn timeout_of(active: &ActiveCall, settings: &Settings) -> Duration {
     let left = active.fields.forwarded.then(|| number_at(&active.query.body, HOLD_LEFT)).flatten();
@@ -48,10 +57,12 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
 pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let (leader, draining) = (cx.leader.view(), cx.shutdown.is_draining());
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
-    let deadline = active.retries.wait(cx.now) + timeout_of(active, cx.settings);
+    let since = active.retries.wait(cx.now);
+    let deadline = since + timeout_of(active, cx.settings);
     if cx.now >= deadline || draining {
         return Next::fail(after_hold(leader));
     }
+    let deadline = if cx.now < since + CATCH_UP_LIMIT { deadline.min(since + CATCH_UP_LIMIT) } else { deadline };
     cx.calls.enter(id, Step::CatchingUp { deadline });
     cx.writes.send_input(consensus::Input::ReadIndex { id });
     Next::Wait

@@ -163,9 +163,10 @@ fn a_follower_without_room_is_sent_no_snapshot_until_it_has_some() {
     world.run(Duration::from_secs(40));
     assert!(world.said(leader, "sending a snapshot"), "{:#?}", world.hosts[leader].lines);
     let offers = world.hosts[leader].lines.iter().filter(|line| line.contains("sending a snapshot")).count();
-    assert!(world.chunks.is_empty() && offers <= 3, "{:?} {offers}", world.chunks);
+    assert!(world.chunks.is_empty() && offers <= 8, "{:?} {offers}", world.chunks);
+    assert!(world.said(leader, "no room for a snapshot"), "{:#?}", world.hosts[leader].lines);
     world.has_free(full, PLENTY);
-    world.run(Duration::from_secs(40));
+    world.run(Duration::from_secs(18));
     assert_eq!(world.server(full).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 

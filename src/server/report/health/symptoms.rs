@@ -314,7 +314,7 @@ impl Observations {
             self.lag = Some((beat.applied, cx.now));
         }
         let (_, since) = self.lag?;
-        let cause = "this server is behind the leader: stale reads are old and consistent reads fail";
+        let cause = "this server is behind the leader: stale reads are old and consistent reads are slow";
         let remedy = "wait if it is receiving a snapshot; otherwise check its disk and its connection to the leader";
         (cx.now.since(since) >= GRACE).then(|| Condition::degraded("behind", cause, remedy))
     }

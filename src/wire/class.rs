@@ -5,8 +5,10 @@
 //! replies from Nomad, the class is derived from the error text. holdfast-protocol(7) documents the classes for client
 //! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
+#[cfg(feature = "server")]
 mod kind;
 
+#[cfg(feature = "server")]
 pub use self::kind::ErrorKind;
 #[cfg(feature = "server")]
 pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
@@ -113,6 +115,7 @@ enum MatchAt {
     Start,
     End,
     Whole,
+    #[cfg(feature = "server")]
     Anywhere,
 }
 
@@ -122,6 +125,7 @@ impl MatchAt {
             MatchAt::Start => text.starts_with(known),
             MatchAt::End => text.ends_with(known),
             MatchAt::Whole => text == known,
+            #[cfg(feature = "server")]
             MatchAt::Anywhere => text.contains(known),
         }
     }
@@ -219,6 +223,7 @@ pub(crate) fn with_status(status: u16, text: impl std::fmt::Display) -> String {
 }
 
 /// Splits an error that begins with a status into that status and its text.
+#[cfg(feature = "server")]
 pub(crate) fn split_status(text: &str) -> Option<(u16, &str)> {
     let (status, rest) = text.strip_prefix(CODED)?.split_once(',')?;
     Some((status.parse().ok()?, rest))

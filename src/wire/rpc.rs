@@ -24,7 +24,7 @@ wire_structs! {
         service_method: String = "ServiceMethod",
         /// Name of the error's [`crate::wire::class::Class`]. Sent only between holdfast peers.
         class: String = "HoldfastClass",
-        /// Name of the error's [`crate::wire::class::ErrorKind`]. Sent only with the class.
+        /// Name of the error's kind. Sent only with the class.
         kind: String = "HoldfastKind",
     }
 }

@@ -248,3 +248,16 @@ fn a_database_that_refuses_ends_the_start() {
     assert_eq!(daemon.exit().code(), Some(2));
     daemon.log.until("the database refuses");
 }
+
+#[test]
+fn a_server_that_restarts_alone_still_names_the_other_member_to_relays() {
+    let Pair { database: _database, servers: [first, second] } = Pair::start();
+    write(&second, "linked");
+    let address = second.rpc.to_string();
+    let file = first.setup.data_dir().join("cluster.json");
+    eventually("the record of the link", || std::fs::read_to_string(&file).ok().filter(|text| text.contains(&address)));
+    drop(second);
+    let first = first.killed_and_again();
+    let table = call_once(first.rpc, "Holdfast.Servers", &json!({ "Region": "global" })).ok();
+    assert!(table.to_string().contains(&address), "{table}");
+}

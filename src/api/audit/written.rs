@@ -15,7 +15,7 @@ use super::{MAX_NAME_BYTES, Subject, cut};
 /// Maximum number of objects in the line of a write that was proposed.
 const MAX_WRITTEN_OBJECTS: usize = 65_536;
 /// Maximum number of further objects that are counted, which happens on the event loop.
-const MAX_COUNTED_OBJECTS: usize = 1_000_000;
+const MAX_COUNTED_OBJECTS: usize = 100_000;
 
 /// The objects that a log command concerns.
 #[derive(Clone, Debug, Default)]

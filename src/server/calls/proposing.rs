@@ -58,7 +58,9 @@ pub(in crate::server) fn settle(
                 _ => result,
             };
             active.written = Some(Written::of(index, &result));
-            if cx.settings.audit && !result.is_refusal() {
+            if result.is_refusal() {
+                active.written_objects = None;
+            } else if cx.settings.audit {
                 active.written_ids = match &finish {
                     Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),
                     Finish::OneTimeToken(id) | Finish::Exchanged(id) => [id.clone()].into(),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
-use crate::api::outcome::{Effect, Reply, ReplyResult};
+use crate::api::outcome::{Effect, Reply};
 use crate::base::id::{CallId, ConnId};
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
@@ -136,10 +136,5 @@ pub(super) enum Next {
 impl Next {
     pub(super) fn fail(text: impl Into<String>) -> Next {
         Next::Fail(text.into())
-    }
-
-    /// Returns a [`Next::Answer`] without effects.
-    pub(super) fn answer(result: ReplyResult) -> Next {
-        Next::Answer(Reply::of(result))
     }
 }

@@ -249,10 +249,11 @@ impl Forwarding {
             self.on_query_left(cx, id, &elsewhere.to, Some("stream closed"));
         }
         let leader = self.servers.leader();
-        // A leader that has kept a server's call waiting says this when it steps down, often before anybody else knows.
+        // A leader that has kept a call waiting says this when it steps down, often before anybody else knows.
+        let waits_for_lock = cx.calls.active(id).is_some_and(|active| active.lock_wait_deadline(most).is_some());
         let stepped_down = matches!(ended, ForwardFailure::Error(NO_LEADER, _))
             && now.since(elsewhere.since) >= hold
-            && !cx.settings.is_relay();
+            && (waits_for_lock || !cx.settings.is_relay());
         let leads_another = matches!(elsewhere.destination, Destination::Leader)
             && (stepped_down
                 || cx.leader.leads_with_lease(now)

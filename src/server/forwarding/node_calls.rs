@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::outcome::{ReplyResult, ToNode};
+use crate::api::outcome::{Reply, ReplyResult, ToNode};
 use crate::base::id::{CallId, ConnId};
 use crate::forward::outbound::OutboundResult;
 use crate::server::context::{Next, ServerContext};
@@ -54,10 +54,10 @@ impl Forwarding {
         if !self.cancel_node_call(cx, id) {
             return Next::Wait;
         }
-        Next::answer(match how {
-            OutboundResult::Answered(Ok(body)) => ReplyResult::Body(body.into()),
-            OutboundResult::Answered(Err(refusal)) => ReplyResult::Error(refusal.text),
-            _ => ReplyResult::Error(NODE_LOST.to_owned()),
+        Next::Answer(match how {
+            OutboundResult::Answered(Ok(body)) => Reply::of(ReplyResult::Body(body.into())),
+            OutboundResult::Answered(Err(refusal)) => Reply::error(refusal.kind, refusal.text),
+            _ => Reply::of(ReplyResult::Error(NODE_LOST.to_owned())),
         })
     }
 

@@ -169,8 +169,9 @@ impl Peers {
             http_addr: record.http_addr.clone(),
             build: split_build(&record.build).0.to_owned(),
             status: ServerStatus::Failed,
-            // Nothing tells a database from its copy, except that the original's servers accept no link.
-            may_be_foreign: self.machine.ignores_former_peers || cx.settings.shares_log,
+            // Nothing tells a database from its copy, except that the original's servers have never accepted a link.
+            may_be_foreign: self.machine.ignores_former_peers
+                || (cx.settings.shares_log && cx.settings.cluster.known.iter().all(|(id, _)| *id != record.id)),
             ..ServerEntry::default()
         }
     }

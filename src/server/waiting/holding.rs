@@ -56,9 +56,11 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
 /// Requests a read index, so that the call runs once this replica has applied everything committed so far.
 pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let (leader, draining) = (cx.leader.view(), cx.shutdown.is_draining());
+    let has_leader = cx.leader.known.leader.is_some();
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
     let since = active.retries.wait(cx.now);
-    let deadline = since + timeout_of(active, cx.settings);
+    // A forwarder limits only the wait for a leader.
+    let deadline = since + if has_leader { cx.settings.hold_timeout } else { timeout_of(active, cx.settings) };
     if cx.now >= deadline || draining {
         return Next::fail(after_hold(leader));
     }

@@ -111,7 +111,6 @@ const WRAPPED: &[(&str, MatchAt, ErrorKind)] = &[
 
 impl ErrorKind {
     /// Returns the name used on the wire.
-    #[cfg(feature = "server")]
     pub(crate) fn word(self) -> &'static str {
         WORDS.iter().find(|(kind, _)| *kind == self).map_or("", |(_, word)| word)
     }
@@ -147,7 +146,6 @@ impl ErrorKind {
     }
 
     /// Returns the text of the kinds whose errors all have the same one.
-    #[cfg(feature = "server")]
     pub(crate) fn fixed_text(self) -> Option<&'static str> {
         match self {
             ErrorKind::Denied => Some(PERMISSION_DENIED),
@@ -161,27 +159,23 @@ impl ErrorKind {
     }
 
     /// Whether the token lacks a permission, does not exist or has expired.
-    #[cfg(feature = "server")]
     pub(crate) fn is_denial(self) -> bool {
         matches!(self, ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::ExpiredToken)
     }
 
     /// Whether the token is denied, or is no token at all.
-    #[cfg(feature = "server")]
     pub(crate) fn rejects_token(self) -> bool {
         self.is_denial() || matches!(self, ErrorKind::MalformedToken | ErrorKind::InvalidIdentity)
     }
 }
 
 /// The class and the kind of an error, which travel beside its text.
-#[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ErrorCode {
     pub(crate) class: Class,
     pub(crate) kind: ErrorKind,
 }
 
-#[cfg(feature = "server")]
 impl ErrorCode {
     /// Returns the code of an error that a server has written outside a handler.
     pub(crate) fn of_own(text: &str) -> ErrorCode {
@@ -196,7 +190,6 @@ impl ErrorCode {
 
 /// Returns the name of the method in an error of the kind [`ErrorKind::UnknownMethod`], and whether its whole service
 /// is missing.
-#[cfg(feature = "server")]
 pub(crate) fn unknown_method(text: &str) -> Option<(&str, bool)> {
     let (what, name) = text.split_once(UNKNOWN_METHOD)?.1.split_once(' ')?;
     Some((name, what == "service"))
@@ -208,7 +201,7 @@ pub(crate) fn without_position(text: &str) -> &str {
     text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest)
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::pair::{ALL, Pair};
+use crate::server::tests::rig::{Rig, node_id, registration};
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
 
@@ -63,5 +64,20 @@ fn an_error_of_no_particular_kind_keeps_its_status_across_a_hop() {
         for quoted in QUOTED {
             assert_eq!(status(quoted), usual, "{via:?}: {quoted}");
         }
+    }
+}
+
+#[test]
+fn an_error_of_a_node_keeps_its_status() {
+    for (error, status) in [("Permission denied", "403"), ("No path to node", "404"), ("broken", "500")] {
+        let mut rig = Rig::new();
+        rig.call("Node.Register", &registration(1, "n"));
+        let (link, wall) = (rig.dial(6), rig.server.ctx.wall);
+        rig.server.conns.bind_node(link, &node_id(1).into(), wall);
+        let conn = rig.dial_http();
+        let target = format!("/v1/client/stats?node_id={}", node_id(1));
+        rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+        super::answer(&mut rig, Err(error));
+        assert_eq!(&String::from_utf8_lossy(&rig.heard(conn))[9..12], status, "{error}");
     }
 }

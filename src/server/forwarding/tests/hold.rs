@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use super::follow;
 use super::pair::{ALL, Pair, Via};
+use super::{follow, follower};
 use crate::base::id::ConnId;
+use crate::consensus::Notice;
+use crate::server::io::Input;
 use crate::wire::body::operator::SchedulerConfiguration;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
-use crate::wire::msgpack::Raw;
+use crate::wire::body::var::{Variable, VariablesApplyRequest};
+use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::patch::{Patch, patched};
 
 const HOLD: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_millis(100);
@@ -70,5 +74,45 @@ fn a_blocking_query_fails_one_hold_timeout_after_the_leader_is_lost() {
         pair.wait(HOLD * 2);
         lose_leader(&mut pair, via);
         assert_refused_after_the_hold_timeout(&mut pair, conn, &format!("{via:?}"));
+    }
+}
+
+#[test]
+fn a_forwarder_without_time_left_does_not_cut_a_consistent_read_short() {
+    let mut rig = follower(2);
+    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let patch = Patch { consistent: true, forwarded: true, hold_left: Some(0), ..Patch::default() };
+    let conn = rig.call("Status.Peers", &Raw(patched(&GenericRequest { query }.to_bytes(), &patch).unwrap().into()));
+    let id = rig.server.calls.ids().next().expect("the read waits");
+    rig.feed(Input::Notices(vec![Notice::ReadReady { id, ok: true }]));
+    assert!(rig.answer::<Raw>(conn).is_ok());
+}
+
+#[test]
+fn a_lock_waiter_behind_a_relay_outlasts_a_handover_at_any_time() {
+    for waited in [3_000, 5_000, 5_500, 7_000] {
+        let mut pair = Pair::new(Via::Relay);
+        let acquire = |pair: &mut Pair| {
+            let conn = pair.entry().dial(1);
+            let var = Some(Variable { path: "lock".to_owned(), ..Variable::default() });
+            let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
+            let (op, wait_time) = ("lock-acquire".to_owned(), 60_000_000_000);
+            pair.send(
+                conn,
+                "Variables.Apply",
+                &VariablesApplyRequest { op, var, wait_time, write, ..Default::default() },
+            );
+            conn
+        };
+        let holder = acquire(&mut pair);
+        pair.wait(Duration::from_secs(1));
+        assert!(pair.entry().answer::<Raw>(holder).is_ok());
+        let waiter = acquire(&mut pair);
+        pair.wait(Duration::from_millis(waited));
+        follow(&mut pair.leader, None);
+        pair.exchange();
+        pair.leader.lead(10);
+        pair.wait(Duration::from_secs(1));
+        assert_eq!(String::from_utf8_lossy(&pair.entry().heard(waiter)), "", "after {waited} ms");
     }
 }

@@ -23,7 +23,7 @@ use holdfast::wire::body::session::{
 use holdfast::wire::body::var::VariablesApplyRequest;
 use holdfast::wire::class::Class;
 use holdfast::wire::msgpack::{Decoder, Msg};
-use holdfast::wire::rpc::{decode_request_head, encode_classed_head};
+use holdfast::wire::rpc::{ReplyHead, decode_request_head};
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
@@ -342,13 +342,13 @@ fn the_protocol_page_has_every_class_of_error() {
 fn the_protocol_page_has_every_field() {
     let page = read(PROTOCOL);
     let of_bodies: BTreeSet<String> =
-        [STAMP, "HoldfastResent", "HoldfastJSON", SEEN, HOP, CALLER, CONSISTENT].map(str::to_owned).into();
+        [STAMP, "HoldfastResent", "HoldfastJSON", "HoldfastHoldLeft", SEEN, HOP, CALLER, CONSISTENT]
+            .map(str::to_owned)
+            .into();
     assert_eq!(named(&section(&page, ".Ss Fields of a body")), of_bodies);
-    let mut head = holdfast::wire::msgpack::Encoder::new();
-    encode_classed_head(&mut head, "", Class::Refused, 1, "");
-    let of_head = named(&section(&page, ".Ss Field of a reply's head"));
-    let head = String::from_utf8_lossy(&head.out).into_owned();
-    assert!(of_head.len() == 1 && of_head.iter().all(|name| head.contains(name.as_str())), "{of_head:?}");
+    let mut of_head = fields(&ReplyHead::default());
+    of_head.retain(|name| name.starts_with("Holdfast"));
+    assert_eq!(named(&section(&page, ".Ss Fields of a reply's head")), of_head);
     let stamp = section(&page, ".Sh SESSIONS");
     assert_eq!(named(stamp.split(".El").next().unwrap()), fields(&WriteStamp::default()));
 

@@ -133,7 +133,8 @@ impl Server {
         self.timers().into_iter().filter_map(|(_, at)| at).min()
     }
 
-    /// Returns the first of the deadlines by name. [`Machine::deadlines`](super::Machine::deadlines) has them all.
+    /// Returns the first of the deadlines by name. [`Machine::deadlines`](crate::server::machine::Machine::deadlines)
+    /// has them all.
     pub fn deadlines(&self) -> [(&'static str, Option<Instant>); 21] {
         let timers = self.timers();
         std::array::from_fn(|nth| timers[nth])

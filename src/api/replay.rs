@@ -326,7 +326,7 @@ fn may_see(
     match kept {
         Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. } => {
             state.node(node_id).is_none_or(|node| {
-                is_original(node.create_index) && (has_private_key(state, ctx) || is_by_node(node_id, run_again()))
+                is_original(node.create_index) && (is_key_unstored(state, ctx) || is_by_node(node_id, run_again()))
             })
         }
         // The exchange has used up its only credential.
@@ -343,7 +343,7 @@ fn may_see(
 }
 
 /// Whether the key of the request's session has never been stored, so that no backup has it.
-fn has_private_key(state: &State, ctx: &Ctx) -> bool {
+fn is_key_unstored(state: &State, ctx: &Ctx) -> bool {
     let session = ctx.stamp.as_ref().and_then(|stamp| state.session(stamp.id));
     state.stores_digests() && session.is_some_and(|session| !session.was_key_stored())
 }
@@ -355,10 +355,10 @@ fn is_by_node(id: &str, outcome: Outcome) -> bool {
             finish: Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. },
             ..
         } => *node_id == *id,
-        Outcome::Reply(reply) => {
-            let is_about_node = |effect: &Effect| matches!(effect, Effect::ResetHeartbeat(node_id) | Effect::ClearHeartbeat(node_id) if **node_id == *id);
-            reply.effects.iter().any(is_about_node)
-        }
+        Outcome::Reply(reply) => reply.effects.iter().any(|effect| match effect {
+            Effect::ResetHeartbeat(node_id) | Effect::ClearHeartbeat(node_id) => **node_id == *id,
+            _ => false,
+        }),
         _ => false,
     }
 }

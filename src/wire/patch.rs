@@ -174,17 +174,7 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<Field<'_>>) -
 
 /// Whether `body` has a field called `name`. Mostly used to tell kinds of request apart.
 pub fn has_field(body: &[u8], name: &str) -> bool {
-    let mut d = Decoder::new(body);
-    let mut found = || -> Option<bool> {
-        for _ in 0..d.map().ok()?? {
-            if d.bytes().ok()? == name.as_bytes() {
-                return Some(true);
-            }
-            d.raw().ok()?;
-        }
-        Some(false)
-    };
-    !body.is_empty() && found().unwrap_or(false)
+    from_field(body, name).is_some()
 }
 
 /// Returns the string at a path of field names in `body`, such as a node's ID.

@@ -29,7 +29,7 @@ use crate::api::list::page;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 
-/// Error text while this server has none of the key ring's keys.
+/// The error while this server has none of the key ring's keys.
 pub(in crate::api) const NO_KEY_RING: HandlerError =
     HandlerError::fixed(ErrorKind::MissingKey, "key ring is not ready");
 

@@ -37,7 +37,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
     let lock = held_lock(args.lock_file.as_deref(), namespace, &path)?;
     let refused = |why: &str| Failure::Other(format!("{path} was not written: {why} (namespace {namespace})"));
     let client = context.client();
-    let mut backoff = Pauses::until(Instant::now() + context.settings.timeout);
+    let mut pauses = Pauses::until(Instant::now() + context.settings.timeout);
     let mut refused_at = None;
     loop {
         let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
@@ -89,7 +89,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
             return done(context, out, what, (namespace, &path), reply.meta.index);
         }
         refused_at = Some(index);
-        if !backoff.wait() {
+        if !pauses.wait() {
             return Err(refused("other clients kept changing it; see --timeout"));
         }
     }

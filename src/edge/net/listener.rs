@@ -144,7 +144,7 @@ pub(in crate::edge) struct Acceptor {
     pub(in crate::edge) ready: bool,
     /// Time until which accepting is paused after a failure.
     pub(in crate::edge) paused_until: Option<Instant>,
-    /// Delay after the last failure; zero after a success.
+    /// Counts the failures since the last accepted connection.
     backoff: Backoff,
 }
 

@@ -66,12 +66,14 @@ impl LargeRequest {
     }
 
     fn read(&self, method: &Method, body: &[u8], base: u64, view: Option<RenderOptions>) -> ParsedRequest {
+        let fields = read_fields(method, body, base);
+        let is_stamped = matches!(&fields, Some(Ok(fields)) if fields.stamp.is_some());
         ParsedRequest {
             body: body.into(),
-            fields: read_fields(method, body, base),
+            fields,
             note: CallerNote::find(body).and_then(|note| note.attach(b"", &Patch::default())).unwrap_or_default(),
             audit: self.is_audited.then(|| Box::new(Extract::of(method.name, body))),
-            content_hash: method.takes_stamp().then(|| replay::content_hash(body)),
+            content_hash: is_stamped.then(|| replay::content_hash(body)),
             refusal: exceeded_limit(body),
             view,
         }

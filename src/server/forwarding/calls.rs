@@ -1,4 +1,4 @@
-//! Forwards a single call to another server: prepares its body, sends it, and handles the reply, loss or timeout.
+//! Forwards a single call to another server: sends it, and handles the reply, loss or timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::{self, OutboundRequest, Ticket};
-use crate::forward::patch::Patch;
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
 use crate::forward::servers::Servers;
@@ -20,12 +19,12 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
-use crate::state::State;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER, says_session_is_full};
 
 use super::Forwarding;
 use super::Purpose;
-use super::callers::{Note, early_effects, effects_of, for_client, node_of, token_for};
+use super::body::body_for;
+use super::callers::{early_effects, effects_of, for_client};
 use super::errors::{no_path_to_region, reply_too_large, request_too_large};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
@@ -80,7 +79,7 @@ impl Forwarding {
         let now = cx.now;
         let own_region = &*cx.settings.region;
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
-        let is_own = active.fields.region == own_region || active.fields.region.is_empty();
+        let is_own = active.is_for_own_region(cx.settings);
         let is_of_us = matches!(toward, Destination::Leader) || (is_own && matches!(toward, Destination::Any { .. }));
         if is_of_us && self.stamps.assign_sequence(cx, id, true) == SequenceGrant::Waits {
             return Next::Hold;
@@ -432,13 +431,17 @@ impl Forwarding {
 
 impl ActiveCall {
     /// Returns whether the call cannot be served without a leader in this server's region.
-    fn needs_own_leader(&self, settings: &Settings) -> bool {
+    pub(super) fn needs_own_leader(&self, settings: &Settings) -> bool {
         let needs_leader = match self.query.method.access {
             Access::Write => true,
             Access::Read | Access::LocalRegion => !self.fields.allow_stale,
             Access::Local | Access::AnyServer => false,
         };
-        needs_leader && (self.fields.region == settings.region || self.fields.region.is_empty())
+        needs_leader && self.is_for_own_region(settings)
+    }
+
+    pub(super) fn is_for_own_region(&self, settings: &Settings) -> bool {
+        self.fields.region == settings.region || self.fields.region.is_empty()
     }
 
     /// Returns whether the call can take long only by waiting for a change or for a lock.
@@ -447,56 +450,10 @@ impl ActiveCall {
     }
 
     /// Returns the deadline of the call's wait for a lock, if it asked to wait.
-    fn lock_wait_deadline(&self, most: Duration) -> Option<Instant> {
+    pub(super) fn lock_wait_deadline(&self, most: Duration) -> Option<Instant> {
         let wait = u64::try_from(self.fields.wait_time).ok().filter(|wait| *wait > 0)?;
         Some(wait_deadline(self.since, Duration::from_nanos(wait), most))
     }
-}
-
-/// Returns the call's body patched for the other server, or `None` if it cannot be decoded.
-fn body_for(
-    now: Instant,
-    active: &mut ActiveCall,
-    settings: &Settings,
-    state: &State,
-    toward: &Destination,
-) -> Option<Arc<[u8]>> {
-    // A server picked by a relay may have to forward the call again, even to another region.
-    let is_own = active.fields.region == settings.region || active.fields.region.is_empty();
-    let (forwarded, hop) = match toward {
-        Destination::Leader | Destination::Node { .. } => (true, true),
-        Destination::Region { .. } => (true, false),
-        Destination::Any { .. } => (is_own, false),
-    };
-    let node = node_of(&active.query, &active.fields.region, &settings.region, state);
-    let note = Note { settings, caller: &active.query.caller, node, resumes: false };
-    let mut patch = Patch {
-        forwarded,
-        hop,
-        auth_token: node.and_then(|node| token_for(&active.query, node)),
-        stamp: active.stamp.as_deref(),
-        resent: active.is_resent(),
-        ..Patch::default()
-    };
-    if active.fields.min_query_index > 0 {
-        let asked = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
-        let wait = if asked.is_zero() { settings.default_query_time } else { asked }.min(settings.max_query_time);
-        let until = *active.until.get_or_insert(now + wait);
-        let until = if node_proof::is_wanted(active, settings, state) { now } else { until };
-        // Zero would select the default wait time.
-        let left = until.since(now).max(Duration::from_millis(1));
-        patch.max_query_time = i64::try_from(left.as_nanos()).ok();
-    }
-    if let Some(until) = active.lock_wait_deadline(settings.max_query_time) {
-        patch.wait_time = i64::try_from(until.since(now).as_nanos()).ok();
-    }
-    if matches!(toward, Destination::Leader | Destination::Any { .. }) && active.needs_own_leader(settings) {
-        patch.hold_left = i64::try_from(active.retries.left(now, timeout_of(active, settings)).as_nanos()).ok();
-    }
-    if active.fields.region.is_empty() {
-        patch.region = Some(&settings.region);
-    }
-    note.attach(&active.query.body, &patch).map(Arc::from)
 }
 
 /// Classifies a call by whether it is safe to repeat.

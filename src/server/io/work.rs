@@ -38,7 +38,7 @@ pub struct ParsedRequest {
     /// A body that holds only the forwarder's note; empty if there is none.
     pub(in crate::server) note: Vec<u8>,
     pub(in crate::server) audit: Option<Box<Extract>>,
-    /// The hash of a write's body, for its fingerprint.
+    /// The hash of the body of a write in a session, for its fingerprint.
     pub(in crate::server) content_hash: Option<u64>,
     /// The error for a request that exceeds a limit.
     pub(in crate::server) refusal: Option<String>,

@@ -67,7 +67,7 @@ impl<'a> Calls<'a> {
 
     /// Makes a call, and repeats it for up to `--timeout` after a failure that is not a refusal.
     pub(super) fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
-        let (mut backoff, mut unknown) = (None, None);
+        let (mut pauses, mut unknown) = (None, None);
         loop {
             let error = match self.client.call(method, request) {
                 Ok(reply) => {
@@ -77,8 +77,8 @@ impl<'a> Calls<'a> {
                 Err(error) if error.class() == Class::Refused => return Err(error),
                 Err(error) => error,
             };
-            let backoff = backoff.get_or_insert_with(|| Pauses::until(Instant::now() + self.context.settings.timeout));
-            if !self.has_connected.load(Ordering::Relaxed) || !backoff.wait() {
+            let pauses = pauses.get_or_insert_with(|| Pauses::until(Instant::now() + self.context.settings.timeout));
+            if !self.has_connected.load(Ordering::Relaxed) || !pauses.wait() {
                 // An earlier attempt may have been applied, even if the last one was not sent.
                 return Err(unknown.unwrap_or(error));
             }

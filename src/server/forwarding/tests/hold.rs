@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::pair::{ALL, Pair, Via};
-use super::{follow, follower};
+use super::{SECOND, answer, connect, follow, follower, in_flight};
 use crate::base::id::ConnId;
 use crate::consensus::Notice;
 use crate::server::io::Input;
@@ -115,4 +115,19 @@ fn a_lock_waiter_behind_a_relay_outlasts_a_handover_at_any_time() {
         pair.wait(Duration::from_secs(1));
         assert_eq!(String::from_utf8_lossy(&pair.entry().heard(waiter)), "", "after {waited} ms");
     }
+}
+
+#[test]
+fn a_follower_that_stays_behind_forwards_a_consistent_read() {
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let patch = Patch { consistent: true, ..Default::default() };
+    let body = patched(&GenericRequest { query }.to_bytes(), &patch).unwrap();
+    let conn = rig.call("Status.Peers", &Raw(body.into()));
+    rig.wait(Duration::from_millis(900));
+    assert!(in_flight(&rig.server.forwarding).is_empty());
+    rig.wait(Duration::from_millis(200));
+    answer(&mut rig, Ok(vec![SECOND.to_owned()].to_bytes()));
+    assert_eq!(rig.answer::<Vec<String>>(conn).unwrap(), [SECOND]);
 }

@@ -403,21 +403,6 @@ fn a_consistent_read_waits_until_this_replica_has_caught_up() {
 }
 
 #[test]
-fn a_follower_that_stays_behind_forwards_a_consistent_read() {
-    let mut rig = follower(2);
-    connect(&mut rig, SECOND);
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
-    let patch = crate::forward::patch::Patch { consistent: true, ..Default::default() };
-    let body = crate::forward::patch::patched(&GenericRequest { query }.to_bytes(), &patch).unwrap();
-    let conn = rig.call("Status.Peers", &crate::wire::msgpack::Raw(body.into()));
-    rig.wait(Duration::from_millis(900));
-    assert!(in_flight(&rig.server.forwarding).is_empty());
-    rig.wait(Duration::from_millis(200));
-    answer(&mut rig, Ok(vec![SECOND.to_owned()].to_bytes()));
-    assert_eq!(rig.answer::<Vec<String>>(conn).unwrap(), [SECOND]);
-}
-
-#[test]
 fn what_a_key_is_missing_for_is_read_at_the_leader() {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);

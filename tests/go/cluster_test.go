@@ -2,7 +2,6 @@ package interop
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -38,25 +37,10 @@ type variableFound struct {
 	Data *variable
 }
 
-// freePorts gives ports that were free a moment ago.
-func freePorts(t *testing.T, count int) []string {
-	t.Helper()
-	var addresses []string
-	for range count {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		addresses = append(addresses, listener.Addr().String())
-		defer listener.Close()
-	}
-	return addresses
-}
-
 // three starts three servers that found a cluster, with the addresses that they keep.
 func three(t *testing.T) []*daemon {
 	t.Helper()
-	ports := freePorts(t, 6)
+	ports := []string{reservePort(t), reservePort(t), reservePort(t)}
 	var all []*daemon
 	for nth := range 3 {
 		dir := t.TempDir()
@@ -73,7 +57,7 @@ func three(t *testing.T) []*daemon {
 		started.Add(1)
 		go func() {
 			defer started.Done()
-			d.run(t, ports[nth], ports[3+nth])
+			d.run(t, ports[nth], reservePort(t))
 		}()
 		t.Cleanup(func() { d.stop(syscall.SIGKILL) })
 	}

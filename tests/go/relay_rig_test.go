@@ -50,7 +50,7 @@ func startRelay(t *testing.T, servers []string, keys string) *relay {
 			t.Logf("the relay's log:\n%s", r.text())
 		}
 	})
-	r.run(t, "127.0.0.1:0", "127.0.0.1:0")
+	r.run(t, reservePort(t), reservePort(t))
 	return r
 }
 

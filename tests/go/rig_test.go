@@ -60,7 +60,7 @@ func start(t *testing.T, config string) *daemon {
 		t.Fatal(err)
 	}
 	d := &daemon{config: file}
-	d.run(t, "127.0.0.1:0", "127.0.0.1:0")
+	d.run(t, reservePort(t), reservePort(t))
 	t.Cleanup(func() { d.stop(syscall.SIGKILL) })
 	return d
 }

@@ -76,7 +76,7 @@ func startStandIn(t *testing.T) *standIn {
 	t.Helper()
 	c := &standIn{ended: make(chan struct{}), secrets: map[string]string{}}
 	for range 3 {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		listener, err := net.Listen("tcp", reservePort(t))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{NO_LEADER, PERMISSION_DENIED, with_status};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::text_at;
 
 use super::answer::{HandlerError, HandlerResult, arguments, body, coded};
 use super::auth::access::access;
@@ -94,9 +95,14 @@ pub(super) fn join(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     Ok(body(&JoinResponse { error, ..JoinResponse::default() }))
 }
 
-/// Holdfast.ForceLeave: there is no gossip that could remember a server that left.
+/// Holdfast.ForceLeave: there is no gossip that could remember a server that left. A member would stay, so its name is
+/// refused.
 pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
+    if let Some(member) = text_at(request.body, &["Name"]).and_then(|name| server_named(name, ctx)) {
+        let remedy = "\"holdfast operator raft remove-peer\" removes a member";
+        return Err(coded(400, format_args!("force-leave has no effect on {}: {remedy}", member.name)));
+    }
     Ok(Outcome::Reply(Reply::default()))
 }
 
@@ -164,14 +170,19 @@ fn is_this_server(wanted: &str, ctx: &Ctx) -> Result<(), (u16, String)> {
     if wanted == "leader" && ctx.leader_rpc_addr.is_empty() {
         return Err((400, NO_LEADER.to_owned()));
     }
-    let named = |server: &&ServerEntry| wanted == server.id || wanted == server.name || wanted == full(&server.name);
     let other = match wanted {
         "leader" => Some(ctx.leader_rpc_addr.to_string()),
-        _ => ctx.servers.iter().find(named).map(|server| server.rpc_addr.clone()),
+        _ => server_named(wanted, ctx).map(|server| server.rpc_addr.clone()),
     };
     // The first server has already forwarded the call. It reached the wrong server and is not forwarded again.
     Err(match other {
         Some(addr) => (400, format!("this server is not {wanted}, which is reached at {addr}")),
         None => (400, format!("unknown Nomad server {wanted}")),
     })
+}
+
+/// Finds a server of this region by its ID, or by its name with or without the region.
+fn server_named<'a>(wanted: &str, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
+    let short = wanted.strip_suffix(&*ctx.server.region).and_then(|name| name.strip_suffix('.'));
+    ctx.servers.iter().find(|server| wanted == server.id || wanted == server.name || short == Some(&server.name))
 }

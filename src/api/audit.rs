@@ -31,8 +31,41 @@ pub(super) struct Audit {
     fields: &'static [Field],
     /// Whether the method acts in a namespace, so that a request without one is logged as `default`.
     namespaced: bool,
-    /// Whether every call is recorded, because the method changes something outside the log or hands out secrets.
-    is_always: bool,
+    recorded: Recorded,
+}
+
+/// The calls of a method that are recorded besides its writes and denials.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recorded {
+    NoOthers,
+    /// Every call, because the method changes something outside the log or hands out secrets.
+    Always,
+    /// Every call, with the result `ignored`: the method exists for Nomad's tools, and has no effect.
+    AsIgnored,
+    /// Lists that have the values of Consul's keys.
+    WithValues,
+    /// Lists by a management token while a lock is held, because they may have its ID.
+    WithLockIds,
+}
+
+impl Recorded {
+    /// Looks up a method.
+    pub(crate) fn of(method: &str) -> Recorded {
+        Audit::of(method).recorded
+    }
+
+    /// Whether a call is among these. `request` is called only if the answer depends on it.
+    pub(crate) fn includes<'a>(self, state: &State, request: impl FnOnce() -> &'a Extract) -> bool {
+        match self {
+            Recorded::NoOthers => false,
+            Recorded::Always | Recorded::AsIgnored => true,
+            Recorded::WithValues => !request().is_keys_only,
+            Recorded::WithLockIds => {
+                state.lock_count() > 0
+                    && state.token_by_secret(&request().token).is_some_and(|token| token.is_management())
+            }
+        }
+    }
 }
 
 /// For a method whose objects and secrets are all in [`COMMON_FIELDS`], or that has none.
@@ -40,19 +73,19 @@ pub(super) const COMMON: Audit = Audit::with(&[]);
 /// Like [`COMMON`], for a method that acts in a namespace.
 pub(super) const NAMESPACED: Audit = Audit { namespaced: true, ..COMMON };
 /// Like [`COMMON`], for a method whose every call is recorded.
-pub(super) const ALWAYS: Audit = COMMON.always();
+pub(super) const ALWAYS: Audit = COMMON.records(Recorded::Always);
 /// For a method about a session, whose ID is a number rather than a string.
 pub(super) const SESSION: Audit = Audit::with(&[Field::Number("ID")]);
 
 impl Audit {
     /// For a method with these fields in addition to the common ones.
     pub(super) const fn with(fields: &'static [Field]) -> Audit {
-        Audit { fields, namespaced: false, is_always: false }
+        Audit { fields, namespaced: false, recorded: Recorded::NoOthers }
     }
 
-    /// Records every call of the method, also one that succeeds without a log entry.
-    pub(super) const fn always(self) -> Audit {
-        Audit { is_always: true, ..self }
+    /// Records these calls too, although they succeed without a log entry.
+    pub(super) const fn records(self, recorded: Recorded) -> Audit {
+        Audit { recorded, ..self }
     }
 
     /// Looks up a method. One that this build does not know, but forwards as a relay, is read like its family.
@@ -158,11 +191,6 @@ pub struct Subject {
     secrets: Vec<String>,
 }
 
-/// Whether every call of a method is recorded, also one that succeeds without a log entry.
-pub(crate) fn is_always_recorded(method: &str) -> bool {
-    Audit::of(method).is_always
-}
-
 /// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.
 pub fn refusal(error: &str) -> Option<&'static str> {
     denial_label(ErrorKind::of_foreign(error))
@@ -210,11 +238,6 @@ impl Extract {
     /// Names the objects of the write's log command instead of those of its request.
     pub(crate) fn set_written(&mut self, written: &WrittenObjects) {
         written.replace_in(&mut self.subject);
-    }
-
-    /// Whether the request lists Consul's keys without their values.
-    pub(crate) fn is_keys_only(&self) -> bool {
-        self.is_keys_only
     }
 
     /// Identifies the caller.

@@ -11,6 +11,7 @@ use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
 use super::audit::Field::{MapKeys, Name, Objects, Secret};
+use super::audit::Recorded::{Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
@@ -137,12 +138,12 @@ methods! {
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
-    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", ALWAYS;
+    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
     "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
-    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), ALWAYS;
+    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
     "Holdfast.KVApply" Light => kv::write::apply, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"),
-        Audit::with(&[Name("Prefix")]).always();
+        Audit::with(&[Name("Prefix")]).records(WithValues);
     "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
@@ -160,7 +161,7 @@ methods! {
     "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
-    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]).always();
+    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
     "Holdfast.Reload" Light => agent::reload, "agent:write", ALWAYS;
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
@@ -212,13 +213,13 @@ methods! {
     "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
     "Operator.RaftGetConfiguration" Light => operator::raft::raft_configuration, "management", COMMON;
     "Operator.RaftRemovePeerByAddress" Light => operator::raft::raft_remove_peer_by_address,
-        "management", Audit::with(&[Name("Address")]).always();
+        "management", Audit::with(&[Name("Address")]).records(Always);
     "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", ALWAYS;
     "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
     "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
     "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
     "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
-        "management", Audit::with(&[Name("Address")]).always();
+        "management", Audit::with(&[Name("Address")]).records(Always);
     "Region.List" Light => status::regions, "none", COMMON;
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
@@ -239,7 +240,7 @@ methods! {
     "Status.RaftStats" Light => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
     "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
-    "Variables.List" Heavy => var::read::list, "filtered", NAMESPACED;
+    "Variables.List" Heavy => var::read::list, "filtered", NAMESPACED.records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
     "Variables.RenewLock" Light => var::lock::renew_lock, "variables:write", NAMESPACED;
 }

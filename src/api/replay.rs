@@ -6,8 +6,8 @@
 //!
 //! The request that asks for a replay is not trusted to be the original one, and its caller may have lost permissions
 //! since. Variables, locks, roles and created tokens are therefore shown only to a request that may see them now. For a
-//! bootstrap and an exchange, the session's key is the only credential that is checked. It suffices for a node's
-//! identity only if no backup can have it.
+//! bootstrap and an exchange, the session's key is the only credential, so it counts no more once the conversion
+//! has marked it as stored. It suffices for a node's identity only if no backup can have it.
 
 mod fingerprint;
 
@@ -31,6 +31,7 @@ use super::outcome::{Effect, Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
 
+use self::fingerprint::Fingerprint;
 pub(crate) use self::fingerprint::content_hash;
 
 /// Defines [`Kind`] and its decoder from one list, so that [`read`] has to handle every tag that [`kept`] can write.
@@ -157,7 +158,7 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
 /// Like [`kept`], for a call of `method` with this stamp. Once the state is converted, a lock's ID is stored as a digest,
 /// and a client's write leaves its fingerprint.
 pub(crate) fn kept_in(
-    state: &State,
+    (state, ctx): (&State, &Ctx),
     stamp: &WriteStamp,
     (method, content_hash): (&str, impl FnOnce() -> u64),
     finish: &Finish,
@@ -170,26 +171,25 @@ pub(crate) fn kept_in(
         }
         _ => kept(finish),
     };
-    // With a key from a backup, a fingerprint would confirm guesses of the items.
-    let session = state.session(stamp.id).filter(|session| !session.was_key_stored());
-    if session.is_none_or(|session| !session.open.server_id.is_empty()) {
-        return continuation;
-    }
+    let session = state.session(stamp.id).filter(|session| session.open.server_id.is_empty());
+    let fingerprint =
+        session.map(|session| Fingerprint::new(fingerprint::of(stamp, method, content_hash()), session, ctx));
+    let Some(fingerprint) = fingerprint else { return continuation };
     shared(|e| {
         e.array(3);
         e.u64(Kind::Fingerprinted as u64);
-        e.u64(fingerprint::of(stamp, method, content_hash()));
+        fingerprint.encode(e);
         e.bytes(&continuation);
     })
 }
 
 /// Splits the output of [`kept_in`] into the fingerprint, if it has one, and the output of [`kept`].
-fn split(bytes: &[u8]) -> (Option<u64>, &[u8]) {
+fn split(bytes: &[u8]) -> (Option<Fingerprint>, &[u8]) {
     let mut d = Decoder::new(bytes);
     let mut parts = || {
         d.array().ok()??;
         d.u64().ok().filter(|kind| *kind == Kind::Fingerprinted as u64)?;
-        Some((Some(d.u64().ok()?), d.bytes().ok()?))
+        Some((Some(Fingerprint::decode(&mut d).ok()?), d.bytes().ok()?))
     };
     parts().unwrap_or((None, bytes))
 }
@@ -257,10 +257,11 @@ pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
 
 /// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
-    if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp)
-        && stored != fingerprint::of(stamp, method.name, content_hash(request.body))
-    {
-        return refuse_as_another(ctx);
+    if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp) {
+        let Some(stored) = stored.value(ctx) else { return lost(answered) };
+        if stored != fingerprint::of(stamp, method.name, content_hash(request.body)) {
+            return refuse_as_another(ctx);
+        }
     }
     let resolved = Resolved { index: answered.index, result: answered.result.clone() };
     let run_again = || (method.run)(&Request { last_run: true, ..request.clone() }, state, ctx);
@@ -323,29 +324,27 @@ fn may_see(
 ) -> bool {
     // An object that was created after the write is another one, although it has the same ID.
     let is_original = |create_index: u64| create_index <= answered.index.0;
+    let session = ctx.stamp.as_ref().and_then(|stamp| state.session(stamp.id));
+    let is_key_trusted = session.is_some_and(|session| !session.was_key_stored());
+    let may_see_by_key = |accessor: &String| {
+        is_key_trusted && state.token(accessor).is_none_or(|token| is_original(token.body.create_index))
+    };
     match kept {
         Finish::NodeRegister { node_id, .. } | Finish::NodeUpdateStatus { node_id, .. } => {
             state.node(node_id).is_none_or(|node| {
-                is_original(node.create_index) && (is_key_unstored(state, ctx) || is_by_node(node_id, run_again()))
+                is_original(node.create_index)
+                    && ((is_key_trusted && state.stores_digests()) || is_by_node(node_id, run_again()))
             })
         }
         // The exchange has used up its only credential.
-        Finish::Exchanged(accessor) => state.token(accessor).is_none_or(|token| is_original(token.body.create_index)),
+        Finish::Exchanged(accessor) => may_see_by_key(accessor),
         Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),
-        Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => {
-            ids.iter().filter_map(|id| state.token(id)).all(|token| is_original(token.body.create_index))
-        }
+        Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => ids.iter().all(may_see_by_key),
         Finish::AclTokens(_) | Finish::AclRoles(_) => {
             begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
         }
         _ => true,
     }
-}
-
-/// Whether the key of the request's session has never been stored, so that no backup has it.
-fn is_key_unstored(state: &State, ctx: &Ctx) -> bool {
-    let session = ctx.stamp.as_ref().and_then(|stamp| state.session(stamp.id));
-    state.stores_digests() && session.is_some_and(|session| !session.was_key_stored())
 }
 
 /// Whether the outcome of a registration or a heartbeat shows that its caller has proven to be this node.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::rig::Setup;
 use crate::rig::cli::{Ran, program};
+use crate::rig::{Setup, eventually};
 
 const FIRST: &str = "6b1d0c5e8f7a4d3c9e2b1a0f6b1d0c5e";
 const SECOND: &str = "f0a1b2e9c3d4a7f8e5c0d1b6f0a1b2e9";
@@ -52,6 +52,8 @@ fn the_key_ring_opens_only_with_its_wrapping_key() {
         assert!(files(&plain.data_dir()) == before);
     }
     assert!(Ran::of(named.command().arg("-t").output().unwrap()).failed(1).contains("another wrapping key"));
+    let doctor = program().args(["doctor", "--config"]).arg(named.config_file()).output().unwrap();
+    assert!(!doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains("another wrapping key"));
 
     assert_eq!(serve(&by_credential, &format!("{SECOND}\r\n{FIRST}\r\n")), [true; 3]);
     assert_eq!(serve(&named, SECOND), [true; 4]);
@@ -63,4 +65,29 @@ fn the_key_ring_opens_only_with_its_wrapping_key() {
     assert!(export(&["--wrapping-key", file.to_str().unwrap()]).ok().contains("web"));
     assert_eq!(serve(&named, &format!("none\n{SECOND}")), [false; 5]);
     assert_eq!(serve(&plain, ""), [false; 6]);
+}
+
+#[test]
+fn the_cluster_secret_is_stored_encrypted_also_after_its_rotation() {
+    let plain = Setup::new("");
+    let (file, stored) = (plain.folder().join("wrapping-key"), plain.data_dir().join("cluster-secret"));
+    let show = |more: &[&str]| {
+        Ran::of(program().args(["operator", "secret", "show"]).arg(plain.data_dir()).args(more).output().unwrap())
+    };
+    let with_key = || show(&["--wrapping-key", file.to_str().unwrap()]).ok();
+    let is_encrypted = || fs::read(&stored).unwrap().starts_with(b"holdfast wrapped key 1\n");
+    let mut daemon = plain.start().with_keys();
+    eventually("the stored secret", || stored.exists().then_some(()));
+    daemon.stop();
+    let first = show(&[]).ok();
+
+    fs::write(&file, FIRST).unwrap();
+    let named = plain.clone().config(&format!("[cluster]\nwrapping_key_file = {file:?}"));
+    named.write_config();
+    let daemon = named.start().with_keys();
+    assert!(is_encrypted() && with_key() == first);
+    assert!(show(&[]).failed(1).contains("--wrapping-key"));
+    daemon.holdfast(&["operator", "secret", "rotate"]).ok();
+    eventually("the new secret", || (with_key() != first).then_some(()));
+    assert!(is_encrypted());
 }

@@ -232,7 +232,7 @@ fn every_method_and_route_that_changes_something_is_recorded() {
         Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs";
     let is_recorded = |name: &str| {
         let access = crate::wire::methods::find(name).map(|method| method.access);
-        access == Some(crate::api::Access::Write) || is_always_recorded(name)
+        access == Some(crate::api::Access::Write) || Recorded::of(name) != Recorded::NoOthers
     };
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
@@ -242,7 +242,7 @@ fn every_method_and_route_that_changes_something_is_recorded() {
     let missing: Vec<&str> = served.map(|row| row.name).filter(|name| !is_recorded(name) && !is_read(name)).collect();
     assert_eq!(missing, [""; 0]);
     for name in ["ACL.GetTokens", "Operator.SnapshotSave", "Operator.SnapshotRestore"] {
-        assert!(is_always_recorded(name), "{name}");
+        assert!(Recorded::of(name) != Recorded::NoOthers, "{name}");
     }
     let routes = include_str!("../../../tests/rights.txt").lines().map(|line| line.split_whitespace().collect());
     let changing = routes.filter(|words: &Vec<&str>| matches!(words.first(), Some(&("PUT" | "POST" | "DELETE"))));

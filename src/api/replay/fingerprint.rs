@@ -5,9 +5,12 @@
 
 use ring::hmac;
 
+use crate::api::Ctx;
 use crate::base::rng::Rng;
+use crate::state::session::Session;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::msgpack::{Decoder, Kind, Result};
+use crate::wire::entry::var::EncryptedItems;
+use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Result};
 
 /// Depth from which values are skipped.
 const DEPTH_MAX: usize = 16;
@@ -15,6 +18,51 @@ const DEPTH_MAX: usize = 16;
 const ENVELOPE: [&str; 6] = ["AuthToken", "Consistent", "Forwarded", "MaxQueryTime", "Region", "WaitTime"];
 /// The fields whose values are maps of users' data, in which an empty value differs from none.
 const USER_MAPS: [&str; 3] = ["Attributes", "Items", "Meta"];
+/// The namespace under which fingerprints are encrypted. No variable can be in it.
+const NAMESPACE: &str = "\u{1}fingerprint";
+
+/// A fingerprint as it is stored with a write's result.
+pub(super) enum Fingerprint {
+    Plain(u64),
+    /// For a session whose key may be in a backup: with that key, a plain one would confirm guesses of the items.
+    Encrypted(EncryptedItems),
+}
+
+impl Fingerprint {
+    /// Returns the stored form of the output of [`of`]. A server without any key stores one that no retry matches.
+    pub(super) fn new(value: u64, session: &Session, ctx: &Ctx) -> Fingerprint {
+        if !session.was_key_stored() {
+            return Fingerprint::Plain(value);
+        }
+        let encrypted = ctx.sealer.as_ref().and_then(|cipher| cipher.seal(NAMESPACE, "", 0, &value.to_be_bytes()).ok());
+        Fingerprint::Encrypted(encrypted.unwrap_or_default())
+    }
+
+    /// Returns the value, or `None` if this server cannot decrypt it.
+    pub(super) fn value(&self, ctx: &Ctx) -> Option<u64> {
+        match self {
+            Fingerprint::Plain(value) => Some(*value),
+            Fingerprint::Encrypted(encrypted) => {
+                let bytes = ctx.sealer.as_ref()?.open(NAMESPACE, "", encrypted).ok()?;
+                bytes.try_into().ok().map(u64::from_be_bytes)
+            }
+        }
+    }
+
+    pub(super) fn encode(&self, e: &mut Encoder) {
+        match self {
+            Fingerprint::Plain(value) => e.u64(*value),
+            Fingerprint::Encrypted(encrypted) => encrypted.encode(e),
+        }
+    }
+
+    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Fingerprint> {
+        match d.kind()? {
+            Kind::Int => d.u64().map(Fingerprint::Plain),
+            _ => Msg::decode(d).map(Fingerprint::Encrypted),
+        }
+    }
+}
 
 /// Hashes the part of a request's body that all its attempts share.
 pub(crate) fn content_hash(body: &[u8]) -> u64 {

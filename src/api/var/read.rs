@@ -54,7 +54,7 @@ pub(in crate::api) enum LockView<'a> {
     WithoutId,
     /// The lock with this ID, which its holder has presented.
     Own(&'a str),
-    /// The lock with its ID, unless this server cannot decrypt that.
+    /// The lock with its ID, which the reply to a write omits if this server cannot decrypt it.
     Whole(&'a State, &'a Ctx),
 }
 
@@ -62,6 +62,18 @@ impl<'a> LockView<'a> {
     /// Returns the view for reads: only management tokens see locks.
     pub(super) fn of_reads(acl: &Acl, state: &'a State, ctx: &'a Ctx) -> LockView<'a> {
         if acl.management { LockView::Whole(state, ctx) } else { LockView::Hidden }
+    }
+
+    /// Fails if this view shows the ID of the variable's lock, and this server cannot decrypt that.
+    fn check(self, var: &Var) -> Result<(), HandlerError> {
+        let (LockView::Whole(state, ctx), Some(lock)) = (self, &var.lock) else { return Ok(()) };
+        match reveal(Holder::Lock(&var.namespace, &var.path), &lock.id, state, ctx) {
+            Err(HandlerError::Text(kind, why)) => {
+                let Var { namespace, path, .. } = var;
+                Err(HandlerError::new(kind, format_args!("the lock on {path} in namespace {namespace}: {why}")))
+            }
+            revealed => revealed.map(drop),
+        }
     }
 
     /// Returns a variable's lock if it is visible, and the ID to show for it.
@@ -88,11 +100,13 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let var = state.var(namespace, path);
     let keys = || vec![WatchKey::var(namespace, path)];
     blocking_on_part(request, ctx, &args.query, changes_of(state, (namespace, path), var), keys, |meta| {
+        let lock = LockView::of_reads(&access.acl, state, ctx);
         let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
+        var.map_or(Ok(()), |var| lock.check(var))?;
         Ok(reply(|e| {
             e.raw(b"\x85\xa4Data");
             match var {
-                Some(var) => push_var(e, var, LockView::of_reads(&access.acl, state, ctx), &items),
+                Some(var) => push_var(e, var, lock, &items),
                 None => e.nil(),
             }
             meta.encode_fields(e);
@@ -203,6 +217,7 @@ fn page_of<'a>(
         if !for_all.unwrap_or_else(|| acl.allows_variable(&var.namespace, &var.path, VarCapability::List)) {
             return Ok(false);
         }
+        lock.check(var)?;
         filter.map_or(Ok(true), |filter| filter.matches_row(&filtered(var, lock)).map_err(page::unreadable))
     })?;
     Ok((vars, next.map_or_else(String::new, |var| token_of(var))))

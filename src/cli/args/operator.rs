@@ -162,6 +162,9 @@ pub enum SecretCommand {
         /// Data directory of the member
         #[arg(value_name = "DATA_DIR")]
         data_dir: PathBuf,
+        /// File with the wrapping key, if the secret is encrypted
+        #[arg(long, value_name = "FILE")]
+        wrapping_key: Option<PathBuf>,
     },
     /// Create a new secret, which servers need to join from now on
     #[command(after_help = "Example: holdfast operator secret rotate")]

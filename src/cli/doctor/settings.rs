@@ -9,6 +9,7 @@ use crate::base::secret;
 use crate::cli::Failure;
 use crate::config::Config;
 use crate::edge::sys::service_user::ServiceUser;
+use crate::edge::workers::keyring::check_wrapping_key;
 use crate::edge::workers::reload::ConfigSource;
 
 use super::finding::Finding;
@@ -44,13 +45,14 @@ pub(super) fn read(source: &ConfigSource) -> Result<(Option<Config>, Vec<Finding
     }
 }
 
-/// Checks who may read the secrets on disk: the TLS key and the key ring.
+/// Checks who may read the secrets on disk: the TLS key, the wrapping key and the key ring.
 pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding> {
     let mut found = Vec::from_iter(open_to_all(config));
     let data_dir = config.data_dir.as_deref();
     if let Some(key_file) = config.tls.key_file.as_deref() {
         found.extend(key_finding("tls.key_file", key_file));
     }
+    found.extend(wrapping_key(config));
     if let Some(user) = user {
         found.extend(user.cannot_read(config).iter().map(Finding::of_fault));
     }
@@ -74,6 +76,21 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
         }
     }
     found
+}
+
+/// Checks that the wrapping key opens the data directory, and that other users cannot read it.
+fn wrapping_key(config: &Config) -> Option<Finding> {
+    let (what, file) = ("cluster.wrapping_key_file", config.wrapping_key_file.as_deref());
+    if let Some(Err(error)) = file.map(fs::File::open)
+        && error.kind() == io::ErrorKind::PermissionDenied
+    {
+        return Some(Finding::unseen(what, &error));
+    }
+    match check_wrapping_key(config) {
+        Err(why) => Some(Finding::fail(what, why, "see holdfastd.toml(5)")),
+        Ok(Some(warning)) => Some(Finding::note(what, warning, "")),
+        Ok(None) => key_finding(what, file?),
+    }
 }
 
 /// Warns if ACLs are off and other hosts can reach the ports, which gives them full access.

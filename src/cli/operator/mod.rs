@@ -16,6 +16,7 @@ use crate::cli::server;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::storage::secret_file;
+use crate::edge::storage::wrapping::WrappingKeys;
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::operator::{
     ConnectionStub, ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftPeerByIdRequest,
@@ -197,8 +198,9 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
 
 fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Result<Exit, Failure> {
     match command {
-        SecretCommand::Show { data_dir } => {
-            let kept = secret_file::read(data_dir).map_err(Failure::Other)?;
+        SecretCommand::Show { data_dir, wrapping_key } => {
+            let wrapping = WrappingKeys::given(wrapping_key.as_deref()).map_err(Failure::Usage)?;
+            let kept = secret_file::read_wrapped(data_dir, &wrapping.unwrap_or_default()).map_err(Failure::Other)?;
             if kept.number == 0 {
                 let folder = data_dir.display();
                 let text = format!("{folder} has no cluster secret: its server gets one once there is a leader");

@@ -162,7 +162,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         Some(_) => cluster_file::read(folder.path())?,
         None => cluster_file::read_and_check_log(folder.path())?,
     };
-    let belonging = cluster_secrets(config, folder.path())?;
+    let belonging = cluster_secrets(config, folder.path(), keyring.wrapping())?;
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
     let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
@@ -248,8 +248,8 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
 }
 
 /// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.
-fn cluster_secrets(config: &Config, data_dir: &Path) -> Result<ClusterSecrets, String> {
-    let kept = secret_file::read(data_dir)?;
+fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) -> Result<ClusterSecrets, String> {
+    let kept = secret_file::read_wrapped(data_dir, wrapping)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
         Err(why) if kept.number > 0 => {
             warn!(target: LOG_TARGET, "{why}");

@@ -16,9 +16,10 @@ use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::direct_read;
 use super::files::{unusable, write_whole};
+use super::wrapping::WrappingKeys;
 
 /// The file's name in the data folder.
-const FILE: &str = "cluster-secret";
+pub(in crate::edge) const FILE: &str = "cluster-secret";
 /// Prefix of a secret's text form.
 const PREFIX: &str = "hfs1-";
 /// Bytes of a secret.
@@ -47,6 +48,11 @@ fn from_text(text: &str) -> Option<KeyFile> {
 /// # Errors
 /// The file is damaged or unreadable. The message names the file and the remedy.
 pub fn read(data_dir: &Path) -> Result<SecretFile, String> {
+    read_wrapped(data_dir, &WrappingKeys::default())
+}
+
+/// Like [`read`], for a file that may be encrypted.
+pub(crate) fn read_wrapped(data_dir: &Path, wrapping: &WrappingKeys) -> Result<SecretFile, String> {
     let path = data_dir.join(FILE);
     match fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SecretFile::default()),
@@ -55,6 +61,8 @@ pub fn read(data_dir: &Path) -> Result<SecretFile, String> {
         Err(error) => return Err(unusable("reading", &path, &error)),
     }
     let bytes = direct_read::read(&path).map_err(|error| unusable("reading", &path, &error))?;
+    let bytes =
+        wrapping.unwrap(FILE, &bytes).map_err(|why| format!("{}: {why}; see --wrapping-key", path.display()))?;
     std::str::from_utf8(&bytes).ok().and_then(parse).ok_or_else(|| damaged(&path))
 }
 
@@ -102,8 +110,14 @@ fn whole(file: &SecretFile) -> String {
 /// # Errors
 /// The write failed. The message names the file.
 pub fn keep(data_dir: &Path, file: &SecretFile) -> Result<(), String> {
+    keep_wrapped(data_dir, file, &WrappingKeys::default())
+}
+
+/// Like [`keep`], and encrypts the file if there is a wrapping key.
+pub(in crate::edge) fn keep_wrapped(data_dir: &Path, file: &SecretFile, wrapping: &WrappingKeys) -> Result<(), String> {
     let path = data_dir.join(FILE);
-    write_whole(&path, whole(file).as_bytes()).map_err(|error| unusable("writing", &path, &error))
+    write_whole(&path, &wrapping.wrap(FILE, whole(file).as_bytes())?)
+        .map_err(|error| unusable("writing", &path, &error))
 }
 
 /// Returns the path of an operator-supplied secret: the configured file, or else the systemd credential `name`.

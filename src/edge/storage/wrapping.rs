@@ -1,7 +1,7 @@
-//! Encrypts the files of the key ring with a wrapping key that the operator keeps outside the data directory.
+//! Encrypts the key ring and the cluster secret with a wrapping key that the operator keeps outside the data directory.
 //!
 //! A wrapped file has the line [`HEADER`], then the nonce, the ciphertext and the tag of AES-256-GCM. The cipher's key
-//! derives from the wrapping key, and the key's ID is authenticated.
+//! derives from the wrapping key, and the key's ID, or the name of the secret's file, is authenticated.
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +32,7 @@ impl WrappingKeys {
     ///
     /// # Errors
     /// As [`WrappingKeys::read`].
-    pub(in crate::edge) fn given(named: Option<&Path>) -> Result<Option<WrappingKeys>, String> {
+    pub(crate) fn given(named: Option<&Path>) -> Result<Option<WrappingKeys>, String> {
         let path = super::secret_file::source(named, CREDENTIAL, std::env::var_os("CREDENTIALS_DIRECTORY"));
         path.as_deref().map(WrappingKeys::read).transpose()
     }

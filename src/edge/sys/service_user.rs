@@ -80,8 +80,9 @@ impl ServiceUser {
             ("relay.key_file", &tls.relay_key_file),
         ];
         let used = named.iter().filter(|_| tls.rpc || tls.http || tls.dials);
-        let secret = ("cluster.secret_file", &config.secret_file);
-        let files = used.chain([&secret]).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
+        let secrets =
+            [("cluster.secret_file", &config.secret_file), ("cluster.wrapping_key_file", &config.wrapping_key_file)];
+        let files = used.chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
         let node = &config.node;
         let of_node = [("node.token_file", &node.token_file), ("node.intro_token_file", &node.intro_token_file)];

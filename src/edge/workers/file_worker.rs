@@ -102,7 +102,7 @@ impl Worker {
                 InboxMessage::ClusterKept
             }
             FileRequest::KeepSecret(file) => {
-                self.keep(|| secret_file::keep(&self.data_dir, &file))?;
+                self.keep(|| secret_file::keep_wrapped(&self.data_dir, &file, self.keyring.wrapping()))?;
                 InboxMessage::SecretKept
             }
             FileRequest::ReadKeys(key_ids) => InboxMessage::KeyFiles(self.read_keys(key_ids)),

@@ -12,11 +12,12 @@ use ring::signature::Ed25519KeyPair;
 
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
+use crate::config::Config;
 
 use super::inbox::{InboxMessage, InboxSender};
-use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable, write_whole};
 use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::storage::{direct_read, secret_file};
 use crate::edge::sys::entropy;
 
 const LOG_TARGET: &str = "holdfast::edge::keyring";
@@ -41,25 +42,26 @@ impl Keyring {
         Keyring { folder: data_folder.join(FOLDER), wrapping: Arc::default() }
     }
 
-    /// Returns this keyring with keys that encrypt its files. Changes no file.
+    /// Returns this keyring with keys that encrypt its files and the cluster secret. Changes no file.
     ///
     /// # Errors
     /// The keys do not open every file. The message names one.
     pub(in crate::edge) fn wrapped_with(self, wrapping: WrappingKeys) -> Result<Keyring, String> {
-        let keyring = Keyring { wrapping: Arc::new(wrapping), ..self };
-        // A file that cannot be read is reported when its key is loaded.
-        for (key_id, path) in key_files(&keyring.folder).unwrap_or_default() {
-            if let Ok(Some(file)) = read_file(&path) {
-                keyring.wrapping.unwrap(&key_id, &file).map_err(|why| {
-                    format!(
-                        "{}: {why}. Give its wrapping key in cluster.wrapping_key_file or in the systemd credential \
-                         cluster.wrapping_key. Nothing was changed",
-                        path.display()
-                    )
-                })?;
-            }
+        for (name, path, file) in self.secret_files() {
+            wrapping.unwrap(&name, &file).map_err(|why| {
+                format!(
+                    "{}: {why}. Give its wrapping key in cluster.wrapping_key_file or in the systemd credential \
+                     cluster.wrapping_key. Nothing was changed",
+                    path.display()
+                )
+            })?;
         }
-        Ok(keyring)
+        Ok(Keyring { wrapping: Arc::new(wrapping), ..self })
+    }
+
+    /// Returns the keys that encrypt the files.
+    pub(in crate::edge) fn wrapping(&self) -> &WrappingKeys {
+        &self.wrapping
     }
 
     /// Writes again each file that is not as the first wrapping key makes it. Needs the lock on the data directory.
@@ -67,15 +69,22 @@ impl Keyring {
     /// # Errors
     /// A file cannot be written. The message names it.
     pub(in crate::edge) fn rewrap(&self) -> Result<(), String> {
-        for (key_id, path) in key_files(&self.folder).unwrap_or_default() {
-            let Ok(Some(file)) = read_file(&path) else { continue };
-            let key = self.wrapping.unwrap(&key_id, &file).map_err(|why| format!("{}: {why}", path.display()))?;
-            if self.wrapping.wrap(&key_id, &key)? != file {
-                self.write(&key_id, &path, &key)?;
-                log::info!(target: LOG_TARGET, "key file rewritten as the first line of the wrapping key file asks: key_id={key_id}");
+        for (name, path, file) in self.secret_files() {
+            let secret = self.wrapping.unwrap(&name, &file).map_err(|why| format!("{}: {why}", path.display()))?;
+            if self.wrapping.wrap(&name, &secret)? != file {
+                self.write(&name, &path, &secret)?;
+                log::info!(target: LOG_TARGET, "file rewritten as the first line of the wrapping key file asks: path={path:?}");
             }
         }
         Ok(())
+    }
+
+    /// Returns the name, path and contents of each file that a wrapping key covers. The cluster secret is among them,
+    /// because a server that has it is sent the keys. A file that cannot be read is reported when it is loaded.
+    fn secret_files(&self) -> impl Iterator<Item = (String, PathBuf, Vec<u8>)> {
+        let cluster_secret = (secret_file::FILE.to_owned(), self.folder.with_file_name(secret_file::FILE));
+        let files = key_files(&self.folder).unwrap_or_default().into_iter().chain([cluster_secret]);
+        files.filter_map(|(name, path)| read_file(&path).ok()?.map(|file| (name, path, file)))
     }
 
     /// Reads and decrypts a key's file. Returns `None` if it does not exist.
@@ -327,6 +336,22 @@ fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
         }
     }
     Ok(files)
+}
+
+/// Checks that the wrapping key opens the data directory. Returns a warning if that needs one and none is given here,
+/// because the server's unit may still have a credential.
+///
+/// # Errors
+/// The wrapping key is unreadable, malformed or wrong.
+pub(crate) fn check_wrapping_key(config: &Config) -> Result<Option<String>, String> {
+    let given = WrappingKeys::given(config.wrapping_key_file.as_deref())?;
+    let Some(keyring) = config.data_dir.as_deref().map(Keyring::new) else { return Ok(None) };
+    let warning = "the key ring is encrypted and cluster.wrapping_key_file is not set: the server starts only with the \
+                   systemd credential cluster.wrapping_key, which was not checked";
+    match given {
+        Some(wrapping) => keyring.wrapped_with(wrapping).map(|_| None),
+        None => Ok(keyring.wrapped_with(WrappingKeys::default()).err().map(|_| warning.to_owned())),
+    }
 }
 
 /// Reads a key's file. Returns `None` if it does not exist.

@@ -14,11 +14,10 @@ use crate::config::{Config, Overrides, RelayConfig};
 use crate::server::io::{NodeSetup, Relay, Reload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
-use super::keyring::Keyring;
+use super::keyring::check_wrapping_key;
 use crate::edge::net::own_address;
 use crate::edge::node::{self, NodeFiles};
 use crate::edge::storage::secret_file;
-use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::edge::tls;
@@ -123,13 +122,10 @@ impl ConfigSource {
             return Err(lines(&faults));
         }
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
-        // Without a wrapping key here, the unit may still have one as a credential.
-        let wrapping = WrappingKeys::given(read.config.wrapping_key_file.as_deref()).map_err(|why| vec![why])?;
-        if let Some((wrapping, data_dir)) = wrapping.zip(data_dir) {
-            Keyring::new(data_dir).wrapped_with(wrapping).map_err(|why| vec![why])?;
-        }
+        let lacks_wrapping_key = check_wrapping_key(&read.config).map_err(|why| vec![why])?;
         node::check_state_dir(&read.config.node, user.as_ref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
+        known.extend(lacks_wrapping_key);
         known.extend(read.tls.overdue_list(clock::wall()));
         known.extend(read.tls.warnings);
         let implicit = own_address::implicit_advertised(&read.config);

@@ -4,17 +4,19 @@
 //! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
 //! are extracted by `api::audit`, which reveals no secrets.
 
+use std::cell::OnceCell;
 use std::fmt::Write as _;
 
 use log::Level;
 
-use crate::api::audit::{self, Extract, Subject, WrittenObjects};
+use crate::api::audit::{self, Extract, Recorded, Subject, WrittenObjects};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Access, Caller};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::conn::report::Cause;
+use crate::state::State;
 use crate::wire::class::{ErrorCode, ErrorKind, LEADERSHIP_LOST, OUTCOME_UNKNOWN};
 use crate::wire::patch::text_at;
 
@@ -30,8 +32,8 @@ struct AuditRecord<'a> {
     method: &'a str,
     via: &'static str,
     body: &'a [u8],
-    /// The details of a large body, which is not read again.
-    extract: Option<&'a Extract>,
+    /// The details of the body, if it has been read already.
+    extract: Option<Extract>,
     caller: &'a Caller,
     result: &'static str,
     error: &'a str,
@@ -44,7 +46,13 @@ struct AuditRecord<'a> {
 
 impl<'a> AuditRecord<'a> {
     /// Returns the record for an answered call, or `None` if the call is not audited.
-    fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<AuditRecord<'a>> {
+    fn of(
+        call: &'a Call,
+        parked: Option<&'a Query>,
+        error: &'a str,
+        is_refusal: bool,
+        state: &State,
+    ) -> Option<AuditRecord<'a>> {
         let (query, extract, written) = match &call.phase {
             // The server that served the call has audited it.
             Phase::Active(active) if active.answered_remotely || active.is_audited => return None,
@@ -54,18 +62,15 @@ impl<'a> AuditRecord<'a> {
         // A keepalive does not count as a write.
         let is_sign = matches!(query.method.name, "Session.KeepAlive" | "Holdfast.KVSessionRenew");
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
-        let is_keys_only = || match extract {
-            Some(extract) => extract.is_keys_only(),
-            None => Extract::of(query.method.name, &query.body).is_keys_only(),
-        };
-        let is_always = || {
-            audit::is_always_recorded(query.method.name) && !(query.method.name == "Holdfast.KVList" && is_keys_only())
-        };
-        if !is_write && !is_refusal && !is_always() {
+        let extract = extract.cloned().map_or_else(OnceCell::new, OnceCell::from);
+        let request = || extract.get_or_init(|| Extract::of(query.method.name, &query.body));
+        let recorded = Recorded::of(query.method.name);
+        if !is_write && !is_refusal && !recorded.includes(state, request) {
             return None;
         }
         let result = match (error, written) {
             ("", Some(Written { conflict: true, .. })) => "conflict",
+            ("", _) if recorded == Recorded::AsIgnored => "ignored",
             _ => result_of_error(error),
         };
         let via = match call.origin {
@@ -83,7 +88,7 @@ impl<'a> AuditRecord<'a> {
             method: query.method.name,
             via,
             body: &query.body,
-            extract,
+            extract: extract.into_inner(),
             caller: &query.caller,
             result,
             error,
@@ -142,7 +147,7 @@ pub(in crate::server) fn answer(
         cx.outputs.metrics.count_labelled(Id::Refused, reason);
     }
     if cx.settings.audit
-        && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some())
+        && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some(), &cx.current_state.load())
     {
         write(cx, &record);
     }
@@ -159,7 +164,7 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
         _ => active.written.is_some() || active.maybe_applied,
     };
     let error = if active.written.is_some() { "" } else { OUTCOME_UNKNOWN };
-    if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false) {
+    if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false, &cx.current_state.load()) {
         let line = line_of(cx, &record);
         emit(cx, line);
     }
@@ -199,7 +204,11 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
     let Some(active) = cx.calls.active(id) else { return };
     // A server has only answered a question about the token.
     active.answered_remotely = false;
-    let Some(record) = cx.calls.get(id).and_then(|call| AuditRecord::of(call, None, error, true)) else { return };
+    let Some(record) =
+        cx.calls.get(id).and_then(|call| AuditRecord::of(call, None, error, true, &cx.current_state.load()))
+    else {
+        return;
+    };
     let mut subject = audit::subject(record.method, record.body, &cx.current_state.load(), cx.ctx, record.caller);
     subject.accessor = accessor;
     let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
@@ -226,7 +235,7 @@ pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &Se
 
 /// Audits a streaming call that its handler has accepted, if every call of its method is recorded.
 pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) {
-    if sources.starting(key).is_some_and(|(_, _, method, _)| audit::is_always_recorded(method.name)) {
+    if sources.starting(key).is_some_and(|(_, _, method, _)| Recorded::of(method.name) == Recorded::Always) {
         write_of_stream(cx, sources, key, "started", "");
     }
 }
@@ -255,7 +264,7 @@ fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
 }
 
 fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
-    let mut extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
+    let mut extract = record.extract.clone().unwrap_or_else(|| Extract::of(record.method, record.body));
     if let Some(objects) = record.objects {
         extract.set_written(objects);
     }

@@ -25,7 +25,7 @@ use crate::server::tables::calls::{Step, Written};
 pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command: Command, finish: Finish) {
     let Some(active) = cx.calls.active(id) else { return };
     let state = cx.current_state.load();
-    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, active, &finish, &state));
+    let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, active, &finish, &state, cx.ctx));
     if cx.settings.audit {
         active.written_objects = WrittenObjects::of(&command, &finish, &state).map(Box::new);
     }

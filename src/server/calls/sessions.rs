@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::api::Ctx;
 use crate::api::outcome::{Finish, Reply, ReplyResult};
 use crate::api::replay::{self, kept_in};
 use crate::base::id::CallId;
@@ -97,13 +98,19 @@ pub(in crate::server) fn applied_meanwhile(active: &ActiveCall, state: &State) -
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.
-pub(super) fn entry_stamp(stamp: &WriteStamp, call: &ActiveCall, finish: &Finish, state: &State) -> SessionStamp {
+pub(super) fn entry_stamp(
+    stamp: &WriteStamp,
+    call: &ActiveCall,
+    finish: &Finish,
+    state: &State,
+    ctx: &Ctx,
+) -> SessionStamp {
     let content = || call.content_hash.unwrap_or_else(|| replay::content_hash(&call.query.body));
     SessionStamp {
         session: stamp.id,
         sequence: stamp.sequence,
         acknowledged_below: stamp.acknowledged_below,
-        finish: kept_in(state, stamp, (call.query.method.name, content), finish),
+        finish: kept_in((state, ctx), stamp, (call.query.method.name, content), finish),
         forgets_refusal: matches!(finish, Finish::VarApply(of) if !of.wait.is_zero()),
     }
 }

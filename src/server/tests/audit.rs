@@ -100,7 +100,34 @@ fn a_join_and_a_forced_leave_name_their_target() {
         let conn = rig.dial_http();
         rig.say(conn, request(line, &root, "").as_bytes());
         assert_eq!(last_line(&rig)["objects"], json!([target]));
+        assert_eq!(last_line(&rig)["result"], "ignored");
     }
+}
+
+#[test]
+fn a_forced_leave_of_a_member_is_refused() {
+    let (mut rig, root) = audited();
+    learn_members(&mut rig);
+    let (conn, line) = (rig.dial_http(), format!("PUT /v1/agent/force-leave?node={}.global", rig.server.settings.name));
+    rig.say(conn, request(&line, &root, "").as_bytes());
+    let (status, text) = response(&mut rig, conn);
+    assert!(status == 400 && text.contains("remove-peer"), "{status} {text}");
+    assert_eq!(last_line(&rig)["result"], "refused");
+}
+
+#[test]
+fn a_list_that_may_show_lock_ids_is_recorded() {
+    let (mut rig, root) = audited();
+    let mut lines_of = |line: &str, token: &str| {
+        let conn = rig.dial_http();
+        rig.audited.clear();
+        rig.say(conn, request(line, token, "{}").as_bytes());
+        assert_eq!(response(&mut rig, conn).0, 200, "{line}");
+        rig.audited.len()
+    };
+    assert_eq!(lines_of("GET /v1/vars", &root), 0);
+    lines_of("PUT /v1/var/held?lock-acquire", &root);
+    assert_eq!([lines_of("GET /v1/vars", &root), lines_of("GET /v1/vars", "")], [1, 0]);
 }
 
 #[test]

@@ -410,7 +410,7 @@ fn writes_and_refusals_are_audited_and_reads_are_not() {
         auth_token: allowed.write.auth_token.clone(),
         ..QueryOptions::default()
     };
-    rig.call("Variables.List", &GenericRequest { query });
+    rig.call("Node.List", &GenericRequest { query });
     let lines: Vec<serde_json::Value> = rig.audited.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
     let results: Vec<_> =
         lines.iter().map(|line| (line["result"].as_str().unwrap(), line["accessor"].as_str())).collect();

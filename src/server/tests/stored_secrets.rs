@@ -125,6 +125,15 @@ fn saved(rig: &Rig) -> Vec<u8> {
     snapshot::write(&rig.root.load()).flatten().collect()
 }
 
+/// Returns a leader with the state of `rig` and with none of its keys.
+fn without_keys(rig: &Rig) -> Rig {
+    let mut keyless = Rig::with(rig.server.settings.clone(), snapshot::read(&saved(rig)).unwrap(), Default::default());
+    // The rig derives a key from its ID, so a new key needs another one.
+    keyless.keys = [("00000000-0000-4000-8000-0000000000ff".to_owned(), [9; 32])].into();
+    keyless.server.ctx.sealer = Some(keyless.sealer("00000000-0000-4000-8000-0000000000ff").into());
+    keyless
+}
+
 #[test]
 fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_entry() {
     let mut rig = leader_on(State::new(), None);
@@ -207,10 +216,7 @@ fn a_full_rotation_frees_the_old_key_and_a_server_without_the_key_still_authenti
     let (first, root) = (rig.newest(), bootstrap(&mut rig));
     let secrets = Secrets::create(&mut rig, &root, "lock");
 
-    let mut keyless = Rig::with(rig.server.settings.clone(), snapshot::read(&saved(&rig)).unwrap(), Default::default());
-    // The rig derives a key from its ID, so a new key needs another one.
-    keyless.keys = [("00000000-0000-4000-8000-0000000000ff".to_owned(), [9; 32])].into();
-    keyless.server.ctx.sealer = Some(keyless.sealer("00000000-0000-4000-8000-0000000000ff").into());
+    let mut keyless = without_keys(&rig);
     assert_eq!(text_at(ask(&mut keyless, "GET /v1/acl/token/self", &root, &Value::Null), "/SecretID"), root);
     let (_, error) = ask(&mut keyless, &format!("GET /v1/acl/token/{}", secrets.accessor), &root, &Value::Null);
     assert!(error.as_str().is_some_and(|error| error.contains(&first)), "{error}");
@@ -264,4 +270,46 @@ fn another_write_of_the_same_object_under_a_used_number_is_refused() {
         secrets.numbered(&mut rig, 7, "PUT /v1/acl/policy/p", &policy).0 == 200
     };
     assert_eq!(["read", "read", "deny"].map(&mut is_put), [true, true, false]);
+}
+
+#[test]
+fn a_session_from_before_the_conversion_refuses_another_write_under_a_used_number() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    convert(&mut rig);
+    let put = |rig: &mut Rig, value: &str| old.numbered(rig, 3, "PUT /v1/var/a", &json!({ "Items": { "k": value } }));
+    assert_eq!(["one", "one", "two"].map(|value| put(&mut rig, value).0), [200, 200, 400]);
+    // A snapshot and the session's key do not tell a right guess from a wrong one.
+    let mut keyless = without_keys(&rig);
+    assert_eq!(put(&mut keyless, "one"), put(&mut keyless, "two"));
+}
+
+#[test]
+fn a_session_key_from_a_backup_replays_no_exchange() {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let mut old = Secrets::create(&mut rig, &root, "old");
+    let token = std::mem::take(&mut old.token);
+    let exchange = |rig: &mut Rig, secret: &str| {
+        old.numbered(rig, 3, "POST /v1/acl/token/onetime/exchange", &json!({ "OneTimeSecretID": secret }))
+    };
+    assert_eq!(text_at(exchange(&mut rig, &old.one_time), "/Token/SecretID"), token);
+    convert(&mut rig);
+    let (_, replayed) = exchange(&mut rig, "a guess");
+    assert!(replayed.to_string().contains("its answer is lost"), "{replayed}");
+}
+
+#[test]
+fn a_lock_whose_key_is_missing_fails_reads_instead_of_showing_no_id() {
+    let mut rig = leader_on(State::new(), None);
+    convert(&mut rig);
+    let root = bootstrap(&mut rig);
+    let secrets = Secrets::create(&mut rig, &root, "held");
+    let mut keyless = without_keys(&rig);
+    for line in ["GET /v1/var/held", "GET /v1/vars"] {
+        let error = ask(&mut keyless, line, &root, &Value::Null).1.to_string();
+        assert!(error.contains("the lock on held") && error.contains(&rig.newest()), "{line}: {error}");
+    }
+    assert_eq!(secrets.renew(&mut keyless, 3, &secrets.lock), 200);
 }

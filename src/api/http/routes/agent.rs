@@ -121,7 +121,7 @@ fn servers(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 wire_structs! {
-    /// Arguments of Holdfast.Join and Holdfast.ForceLeave. Only the audit log reads the name.
+    /// Arguments of Holdfast.Join and Holdfast.ForceLeave.
     pub struct MemberRequest {
         /// The address to join, or the server that is to leave.
         name: String = "Name",

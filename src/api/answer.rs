@@ -10,7 +10,7 @@ use crate::base::id::Index;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
-use crate::wire::msgpack::{DecodeError, Decoder, Msg};
+use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
 use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult};
 use super::{Ctx, Request};
@@ -83,7 +83,12 @@ pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
 
 /// Decodes a request's arguments, using memory proportional to their encoded size.
 pub(super) fn arguments<T: Msg>(request: &Request<'_>) -> Result<T, DecodeError> {
-    T::decode(&mut Decoder::with_base(request.body, request.base).within_own_size())
+    let mut d = Decoder::with_base(request.body, request.base).within_own_size();
+    // The audit log finds the caller and the objects by the names of their fields.
+    if d.kind() == Ok(Kind::Array) && super::audit::records_success(request.method) {
+        return Err(d.error("the arguments of this method must be a map"));
+    }
+    T::decode(&mut d)
 }
 
 /// Returns the namespace that a request means.

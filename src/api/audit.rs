@@ -11,7 +11,7 @@ use crate::wire::msgpack::{Decoder, Kind, Result};
 
 use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
-use super::{Caller, Ctx, methods};
+use super::{Access, Caller, Ctx, methods};
 
 pub(crate) use self::written::WrittenObjects;
 
@@ -191,6 +191,11 @@ pub struct Subject {
     secrets: Vec<String>,
 }
 
+/// Whether a successful call of a method can leave a line.
+pub(super) fn records_success(method: &str) -> bool {
+    Recorded::of(method) != Recorded::NoOthers || super::method(method).is_ok_and(|known| known.access == Access::Write)
+}
+
 /// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.
 pub fn refusal(error: &str) -> Option<&'static str> {
     denial_label(ErrorKind::of_foreign(error))
@@ -315,24 +320,32 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
 }
 
 fn read_top(d: &mut Decoder<'_>, fields: &[Field], read: &mut Extract) -> Result<()> {
-    let Extract { subject, token, is_keys_only } = read;
     for _ in 0..d.map()?.unwrap_or(0) {
-        match d.bytes()? {
-            b"AuthToken" => *token = text(d)?.unwrap_or_default().to_owned(),
-            b"Namespace" => {
-                let namespace = text(d)?.unwrap_or_default();
-                if subject.namespace.is_empty() {
-                    subject.namespace = cut(namespace, MAX_NAME_BYTES);
-                }
+        let (key, value) = (d.bytes()?, &mut d.clone());
+        // A handler skips the fields that it does not know, so a malformed one must not hide those that follow.
+        let _ = read_field(key, value, fields, read);
+        d.skip()?;
+    }
+    Ok(())
+}
+
+fn read_field(key: &[u8], d: &mut Decoder<'_>, fields: &[Field], read: &mut Extract) -> Result<()> {
+    let Extract { subject, token, is_keys_only } = read;
+    match key {
+        b"AuthToken" => *token = d.str().unwrap_or_default().to_owned(),
+        b"Namespace" => {
+            let namespace = text(d)?.unwrap_or_default();
+            if subject.namespace.is_empty() {
+                subject.namespace = cut(namespace, MAX_NAME_BYTES);
             }
-            b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
-            b"KeysOnly" => *is_keys_only = Decoder::new(d.raw()?).bool().unwrap_or(false),
-            b"Var" => read_variable(d, subject)?,
-            b"Ops" => each(d, |d| read_op(d, subject))?,
-            key => match fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key) {
-                Some(field) => field.read(d, subject)?,
-                None => d.skip()?,
-            },
+        }
+        b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
+        b"KeysOnly" => *is_keys_only = d.bool().unwrap_or(false),
+        b"Var" => read_variable(d, subject)?,
+        b"Ops" => each(d, |d| read_op(d, subject))?,
+        _ => {
+            let field = fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key);
+            field.map_or(Ok(()), |field| field.read(d, subject))?;
         }
     }
     Ok(())

@@ -190,19 +190,22 @@ pub(crate) fn number_at(body: &[u8], name: &str) -> Option<u64> {
     Decoder::new(from_field(body, name)?).u64().ok()
 }
 
-/// Returns the rest of `body` from the value of a field on.
+/// Returns the rest of `body` from the value of a field on. The last of repeated fields counts, as it does for a handler.
 fn from_field<'a>(body: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let mut d = Decoder::new(body);
+    let (mut d, mut found) = (Decoder::new(body), None);
     if body.is_empty() || d.kind().ok()? != Kind::Map {
         return None;
     }
     for _ in 0..d.map().ok()?? {
-        if d.bytes().ok()? == name.as_bytes() {
-            return body.get(d.position()..);
+        let Ok(key) = d.bytes() else { break };
+        if key == name.as_bytes() {
+            found = body.get(d.position()..);
         }
-        d.skip().ok()?;
+        if d.skip().is_err() {
+            break;
+        }
     }
-    None
+    found
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let (mut accessors, mut secrets) = (BTreeSet::new(), BTreeSet::new());
     for (nth, token) in tokens.iter_mut().enumerate() {
         complete(token, nth, state, ctx)?;
-        if !accessors.insert(token.accessor_id.clone()) || !secrets.insert(token.secret_id.clone()) {
+        let is_secret_repeated = !token.secret_id.is_empty() && !secrets.insert(token.secret_id.clone());
+        if !accessors.insert(token.accessor_id.clone()) || is_secret_repeated {
             return Err(coded(400, format_args!("token {nth} invalid: {}", errors(&["it is given twice"]))));
         }
     }
@@ -58,7 +59,8 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
     let ends = end_of(token);
     match known {
         Some(known) => {
-            token.secret_id.clone_from(&known.body.secret_id);
+            // The row keeps its secret. With one here, an update that follows a deletion in the log would undo that.
+            token.secret_id.clear();
             token.create_time.clone_from(&known.body.create_time);
         }
         None => make(token, nth, ctx)?,

@@ -227,19 +227,16 @@ proptest! {
 }
 
 #[test]
-fn every_method_and_route_that_changes_something_is_recorded() {
+fn every_method_and_route_that_changes_something_records_success() {
     const READS: &str = "Get List Read Stat Health Members Peers Leader Ping Servers Conditions Connections AgentSelf \
         Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs";
-    let is_recorded = |name: &str| {
-        let access = crate::wire::methods::find(name).map(|method| method.access);
-        access == Some(crate::api::Access::Write) || Recorded::of(name) != Recorded::NoOthers
-    };
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
         READS.split(' ').any(|word| verb.contains(word)) || name == "Holdfast.Relay"
     };
     let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
-    let missing: Vec<&str> = served.map(|row| row.name).filter(|name| !is_recorded(name) && !is_read(name)).collect();
+    let missing: Vec<&str> =
+        served.map(|row| row.name).filter(|name| !records_success(name) && !is_read(name)).collect();
     assert_eq!(missing, [""; 0]);
     for name in ["ACL.GetTokens", "Operator.SnapshotSave", "Operator.SnapshotRestore"] {
         assert!(Recorded::of(name) != Recorded::NoOthers, "{name}");
@@ -247,6 +244,6 @@ fn every_method_and_route_that_changes_something_is_recorded() {
     let routes = include_str!("../../../tests/rights.txt").lines().map(|line| line.split_whitespace().collect());
     let changing = routes.filter(|words: &Vec<&str>| matches!(words.first(), Some(&("PUT" | "POST" | "DELETE"))));
     let called: Vec<&str> = changing.map(|words| words[2]).filter(|name| *name != "none").collect();
-    let missing: Vec<&&str> = called.iter().filter(|name| !is_recorded(name) && !is_read(name)).collect();
+    let missing: Vec<&&str> = called.iter().filter(|name| !records_success(name) && !is_read(name)).collect();
     assert!(called.len() > 40 && missing.is_empty(), "{missing:?}");
 }

@@ -10,7 +10,7 @@ use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::object::ObjectWrite;
 use crate::wire::entry::var::VarOp;
 
-use super::{MAX_NAME_BYTES, Subject, cut};
+use super::{MAX_NAME_BYTES, MAX_OBJECTS, Subject, cut};
 
 /// Maximum number of objects in the line of a write that was proposed.
 const MAX_WRITTEN_OBJECTS: usize = 65_536;
@@ -83,6 +83,12 @@ impl WrittenObjects {
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
             _ => return None,
         })
+    }
+
+    /// Keeps only as many names as the line of a refused request has.
+    pub(crate) fn truncate_for_refusal(&mut self) {
+        self.more += self.names.len().saturating_sub(MAX_OBJECTS);
+        self.names.truncate(MAX_OBJECTS);
     }
 
     fn within(self, namespace: &str) -> WrittenObjects {

@@ -137,10 +137,10 @@ fn prepare(
         return Ok(op);
     }
     op.flags = asked.flags;
-    if !asked.value.0.is_empty() {
+    // An index that stays would tell a caller who may not read the value that it has guessed right.
+    let may_compare = rights.allow(key, VarCapability::Read);
+    if !asked.value.0.is_empty() || !may_compare {
         let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
-        // An index that stays would tell a caller who may not read the value that it has guessed right.
-        let may_compare = rights.allow(key, VarCapability::Read);
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };
         op.sealed = Some(cipher.seal_value_with(seed, key, &asked.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.

@@ -336,9 +336,9 @@ fn a_refused_transaction_does_not_tell_a_writer_whether_it_guessed_the_value() {
 #[test]
 fn the_index_of_a_write_does_not_tell_a_writer_whether_it_guessed_the_value() {
     let (mut world, token) = world_with_hidden_key(r#""write""#);
-    for _ in 0..2 {
+    for value in ["right", "right", "", ""] {
         let index = world.entry("hidden/a").unwrap().modify_index;
-        world.kv_as(&token, "Holdfast.KVTxn", vec![op("set", "hidden/a", "right", "")]);
+        world.kv_as(&token, "Holdfast.KVTxn", vec![op("set", "hidden/a", value, "")]);
         assert!(world.entry("hidden/a").unwrap().modify_index > index);
     }
 }

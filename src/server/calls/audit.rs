@@ -89,7 +89,7 @@ impl<'a> AuditRecord<'a> {
             via,
             body: &query.body,
             extract: extract.into_inner(),
-            caller: &query.caller,
+            caller: call.caller(),
             result,
             error,
             index,

@@ -59,7 +59,7 @@ pub(in crate::server) fn settle(
             };
             active.written = Some(Written::of(index, &result));
             if result.is_refusal() {
-                active.written_objects = None;
+                active.written_objects.iter_mut().for_each(|objects| objects.truncate_for_refusal());
             } else if cx.settings.audit {
                 active.written_ids = match &finish {
                     Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),

@@ -16,12 +16,13 @@ pub(in crate::server) fn replaced_nodes<'e>(root: &ArcSwap<State>, index: Index,
     of_nodes.map(|event| &*event.key).filter(is_replaced).collect()
 }
 
-/// Unbinds the connections of a previous holder of this node ID, and returns them.
+/// Unbinds the connections of a previous holder of this node ID and those that claimed it before it existed, and
+/// returns them.
 pub(in crate::server) fn unbind_others(conns: &mut Connections, state: &State, id: &str) -> Vec<ConnId> {
     let mut bound: Vec<ConnId> = conns.nodes.of(id).map(|(conn, _)| conn).collect();
     bound.retain(|conn| {
         let proven = conns.caller_of(*conn).and_then(|caller| caller.proven_node.clone());
-        state.node(id).is_none_or(|node| proven.is_some_and(|proven| proven.id == node.id && !proven.is(node)))
+        state.node(id).is_none_or(|node| proven.is_some_and(|proven| !proven.is(node)))
     });
     bound.iter().for_each(|conn| conns.unbind_node(*conn, id));
     bound

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::api::Caller;
 use crate::api::audit::{Extract, WrittenObjects};
 use crate::api::http::RenderOptions;
 use crate::api::outcome::Finish;
@@ -41,7 +42,12 @@ pub(in crate::server) struct Call {
 /// The state of a call. The parked form is kept small, because very many calls may be parked.
 pub(in crate::server) enum Phase {
     Active(Box<ActiveCall>),
-    Parked { place: GroupPosition, deadline: Instant },
+    /// The call keeps its own caller, because the query of its group has that of the first call.
+    Parked {
+        place: GroupPosition,
+        deadline: Instant,
+        caller: Arc<Caller>,
+    },
 }
 
 /// A call that is being processed, as opposed to parked.
@@ -241,6 +247,14 @@ impl Written {
 }
 
 impl Call {
+    /// Returns the identity of the client that made the call.
+    pub(in crate::server) fn caller(&self) -> &Arc<Caller> {
+        match &self.phase {
+            Phase::Active(active) => &active.query.caller,
+            Phase::Parked { caller, .. } => caller,
+        }
+    }
+
     fn deadline(&self) -> Option<Instant> {
         match &self.phase {
             Phase::Parked { deadline, .. } => Some(*deadline),
@@ -373,7 +387,7 @@ impl Calls {
 
     /// Marks a call as parked at the given position in its group.
     pub(in crate::server) fn park(&mut self, id: CallId, place: GroupPosition, deadline: Instant) {
-        self.change(id, |call| call.phase = Phase::Parked { place, deadline });
+        self.change(id, |call| call.phase = Phase::Parked { place, deadline, caller: Arc::clone(call.caller()) });
     }
 
     /// Records a parked call's new position in its group.
@@ -387,12 +401,13 @@ impl Calls {
     ///
     /// `seen` is the index up to which it has seen every change, and `until` is the deadline of the blocking query.
     pub(in crate::server) fn reactivate(&mut self, id: CallId, now: Instant, query: Query, seen: u64, until: Instant) {
+        let Some(caller) = self.get(id).map(Call::caller).cloned() else { return };
         let fields = route_fields(&query.body, query.base).unwrap_or_default();
         let active = ActiveCall {
             last_run: true,
             step: Step::Running { seen },
             until: Some(until),
-            ..ActiveCall::new(now, query, fields)
+            ..ActiveCall::new(now, Query { caller, ..query }, fields)
         };
         self.change(id, |call| call.phase = Phase::Active(Box::new(active)));
     }

@@ -1,18 +1,22 @@
 //! Tests of what a whole server writes to the audit log.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::large_bodies::{request, response};
 use super::rig::{Rig, settings};
 use super::sessions::manager;
 use super::stored_secrets::learn_members;
-use crate::server::io::{Input, Settings};
+use crate::base::id::ConnId;
+use crate::server::io::{Input, Listener, Settings};
 use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclPolicyUpsertRequest};
 use crate::wire::body::kv::{KvListRequest, KvOperation, KvWriteRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::msgpack::{Decoder, Msg, Raw, owned};
+use crate::wire::rpc::RequestHead;
 
 fn audited() -> (Rig, String) {
     let mut rig =
@@ -153,4 +157,43 @@ fn a_recursive_delete_names_its_keys() {
         rig.call("Holdfast.KVApply", &KvWriteRequest { ops, write });
     }
     assert_eq!(last_line(&rig)["objects"], json!(["app/", "app/a", "app/b"]));
+}
+
+#[test]
+fn no_form_of_a_request_hides_its_caller() {
+    let (mut rig, root) = audited();
+    let accessor = rig.root.load().token_by_secret(&root).unwrap().body.accessor_id.clone();
+    for decoy in ["Var", "Tokens", "Node"] {
+        let body = owned(|e| {
+            e.map(5);
+            e.raw(b"\xa8KeysOnly\xc3");
+            e.str(decoy);
+            e.raw(b"\x81\x01\x01\xa8KeysOnly\xc2");
+            ["Region", "global", "AuthToken", &root].into_iter().for_each(|text| e.str(text));
+        });
+        rig.audited.clear();
+        rig.call("Holdfast.KVList", &Raw(body.into()));
+        assert_eq!([&last_line(&rig)["accessor"], &last_line(&rig)["result"]], [&*accessor, "ok"], "{decoy}");
+    }
+    let conn = rig.call("Holdfast.Reload", &vec!["global".to_owned()]);
+    assert!(rig.answer::<Raw>(conn).unwrap_err().contains("must be a map"));
+}
+
+#[test]
+fn each_caller_of_a_shared_blocking_read_is_recorded_with_its_own_address() {
+    let (mut rig, auth_token) = audited();
+    let (region, min_query_index, max_query_time) = ("global".to_owned(), 1_000, 1_000_000_000);
+    let query = QueryOptions { region, auth_token, min_query_index, max_query_time, ..QueryOptions::default() };
+    let head = RequestHead { seq: 1, service_method: "Holdfast.KVList".to_owned() }.to_bytes();
+    let bytes = [vec![1], head, KvListRequest { query, ..KvListRequest::default() }.to_bytes()].concat();
+    let peers = ["192.0.2.1:1", "192.0.2.2:2"];
+    for peer in peers {
+        rig.conns += 1;
+        let conn = ConnId(rig.conns);
+        rig.feed(Input::Accepted { conn, listener: Listener::Rpc, peer: peer.parse().unwrap() });
+        rig.say(conn, &bytes);
+    }
+    rig.audited.clear();
+    rig.wait(Duration::from_secs(2));
+    assert_eq!(peers.map(|peer| rig.audited.iter().filter(|line| line.contains(peer)).count()), [1, 1]);
 }

@@ -313,3 +313,21 @@ fn a_lock_whose_key_is_missing_fails_reads_instead_of_showing_no_id() {
     }
     assert_eq!(secrets.renew(&mut keyless, 3, &secrets.lock), 200);
 }
+
+#[test]
+fn an_update_that_follows_a_deletion_in_the_log_does_not_revive_the_token() {
+    let mut rig = leader_on(State::new(), None);
+    convert(&mut rig);
+    let root = bootstrap(&mut rig);
+    let Secrets { token, accessor, .. } = Secrets::create(&mut rig, &root, "lock");
+    rig.log = Log::Waits;
+    let body = json!({ "AccessorID": accessor, "Type": "management", "Name": "renamed" }).to_string();
+    let conns = ["DELETE", "POST"].map(|verb| {
+        let conn = rig.dial_http();
+        rig.say(conn, request(&format!("{verb} /v1/acl/token/{accessor}"), &root, &body).as_bytes());
+        conn
+    });
+    rig.agree();
+    assert_eq!(conns.map(|conn| response(&mut rig, conn).0 == 200), [true, false]);
+    assert!(rig.root.load().token_by_secret(&token).is_none());
+}

@@ -135,7 +135,7 @@ impl Parking {
 
     /// Takes a parked call out of its group, to be run alone.
     pub(in crate::server) fn unpark(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
-        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = cx.calls.get(id) else { return false };
+        let Some(Call { phase: Phase::Parked { place, deadline, .. }, .. }) = cx.calls.get(id) else { return false };
         let (place, deadline) = (*place, *deadline);
         let query = self.parked.query(place.group).cloned();
         if let Some(moved) = self.parked.leave(place) {

@@ -54,10 +54,9 @@ pub(crate) fn with_digests(
         Command::AclBootstrap { token, .. } => {
             replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
         }
-        // A caller's token has a UUID for a secret. An update has the digest from the token's row.
         Command::AclUpsertTokens { tokens } => {
             for token in tokens {
-                replace(&mut token.secret_id, Source::Log, Some(Holder::Token(&token.accessor_id)));
+                replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
         }
         Command::OneTimeTokenUpsert { token } => {

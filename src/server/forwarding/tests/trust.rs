@@ -283,3 +283,32 @@ fn only_a_nodes_certificate_registers_a_node_through_an_untrusted_relay() {
         assert_eq!(matches!(next, crate::server::context::Next::Run), is_allowed, "{names:?}");
     }
 }
+
+#[test]
+fn a_repeated_field_proves_only_the_node_that_the_leader_has_judged() {
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    let body = crate::wire::msgpack::owned(|e| {
+        e.map(4);
+        ["Region", "global", "NodeID", "victim", "SecretID", "x", "NodeID", "own"]
+            .into_iter()
+            .for_each(|text| e.str(text));
+    });
+    assert_eq!(NodeSpecificRequest::from_bytes(&body).unwrap().node_id, "own");
+    let conn = send(&mut rig, "192.0.2.7:4000", "Node.GetClientAllocs", &body);
+    answer(&mut rig, Ok(b"\x80".to_vec()));
+    assert_eq!(&*rig.server.conns.caller_of(conn).unwrap().proven_node.as_ref().unwrap().id, "own");
+}
+
+#[test]
+fn a_claim_to_an_unregistered_node_ends_although_its_connection_has_claimed_another() {
+    let mut rig = rig_with(settings());
+    let conn = rig.dial(6);
+    rig.server.conns.bind_node(conn, &node_id(1).into(), rig.server.ctx.wall);
+    rig.server
+        .conns
+        .prove_node(conn, crate::api::ProvenNode { id: "other".into(), secret_id: "x".into(), abroad: None });
+    assert_eq!(rig.server.conns.nodes.of(&node_id(1)).count(), 1);
+    call(&mut rig, "192.0.2.7:4000", "Node.Register", &registration(1, "web").to_bytes()).unwrap();
+    assert_eq!(rig.server.conns.nodes.of(&node_id(1)).count(), 0);
+}

@@ -35,7 +35,7 @@ use crate::bench::net::{Net, Plan};
 use crate::bench::report::Report;
 use crate::console::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::class::PERMISSION_DENIED;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 use crate::wire::msgpack::Msg;
 
 /// A method that every server answers with an empty reply.
@@ -116,7 +116,7 @@ impl Bench<'_> {
 
     /// Names the certificate as a cause if nodes were denied their registration, which needs no token.
     fn explain_denied_nodes(&self, failure: Failure) -> Failure {
-        if self.context.settings.tls.is_none() || !failure.to_string().ends_with(PERMISSION_DENIED) {
+        if self.context.settings.tls.is_none() || failure.kind() != ErrorKind::Denied {
             return failure;
         }
         let remedy = "the benchmark acts as nodes, which need a certificate from \"holdfast tls cert --client\"";

@@ -13,7 +13,7 @@ use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{LockBreakRequest, VariablesApplyRequest};
-use crate::wire::class::{NO_LEADER, NOT_READY, PERMISSION_DENIED, without_prefixes};
+use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
 
 /// Time limit for one question about a failure.
@@ -25,7 +25,7 @@ pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
     let is_leaderless = match &failure {
         Failure::Call(Error::Answered { class, .. }) => *class == Class::NotLeader,
         // The error of a stream.
-        Failure::Other(text) => [NO_LEADER, NOT_READY].contains(&without_prefixes(text)),
+        Failure::Other(_) => failure.kind() == ErrorKind::NoLeader,
         // A read whose time ran out while the server was waiting for a leader.
         Failure::Call(Error::Deadline { sent: true }) => {
             ask::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
@@ -39,9 +39,7 @@ pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
 pub(super) fn detail(context: &Context, failure: &Failure) -> Option<String> {
     match failure {
         Failure::Call(Error::Answered { class: Class::NotLeader, .. }) => why_leaderless(context),
-        Failure::Call(Error::Answered { text, .. }) | Failure::Other(text) if text.ends_with(PERMISSION_DENIED) => {
-            why_denied(context)
-        }
+        _ if failure.kind() == ErrorKind::Denied => why_denied(context),
         _ => None,
     }
 }
@@ -64,11 +62,11 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
     let holder = match ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
-        Err(Error::Answered { text, .. }) if !context.token.is_empty() => {
+        Err(error) if !context.token.is_empty() => {
             // Servers deny a relay's client in the same way if its certificate is revoked.
-            let may_be_revoked = context.settings.tls.is_some() && text.ends_with(PERMISSION_DENIED);
+            let may_be_revoked = context.settings.tls.is_some() && error.kind() == ErrorKind::Denied;
             let or = if may_be_revoked { "; or, behind a relay, the client certificate is revoked" } else { "" };
-            return token_fault(&text).map(|fault| fault + or).or(needs);
+            return token_fault(error.kind()).map(|fault| fault + or).or(needs);
         }
         Err(_) => return needs,
     };
@@ -84,11 +82,11 @@ pub(super) fn warn_if_anonymous(context: &Context) {
 }
 
 /// Interprets the error with which `ACL.WhoAmI` rejects a token.
-fn token_fault(text: &str) -> Option<String> {
-    let fault = match text {
-        _ if text.ends_with("ACL token expired") => "has expired: get a new one from \"holdfast acl token create\"",
-        _ if text.contains("parse signed token") => "is malformed: give the Secret of a token, which is a UUID",
-        _ if text.ends_with(PERMISSION_DENIED) || text.ends_with("ACL token not found") => {
+fn token_fault(kind: ErrorKind) -> Option<String> {
+    let fault = match kind {
+        ErrorKind::ExpiredToken => "has expired: get a new one from \"holdfast acl token create\"",
+        ErrorKind::MalformedToken => "is malformed: give the Secret of a token, which is a UUID",
+        ErrorKind::Denied | ErrorKind::UnknownToken => {
             "is unknown: it has expired, was deleted, belongs to another cluster or region, or is the Accessor instead \
              of the Secret"
         }

@@ -13,6 +13,7 @@ use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestio
 use crate::client::{Client, Error, Scope, Services};
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::service::{PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary};
+use crate::wire::class::{ErrorKind, unknown_method};
 
 const ALL_NAMESPACES: &str = "*";
 /// Number of characters after which a table cuts a list of tags.
@@ -41,12 +42,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceComma
 
 /// Whether the server does not have the method that was called.
 pub(super) fn is_unsupported(error: &Error) -> bool {
-    error.answer().is_some_and(|text| text.contains("rpc: can't find "))
+    error.kind() == ErrorKind::UnknownMethod
 }
 
 /// Whether the server has none of holdfast's own methods.
 fn is_nomad(error: &Error) -> bool {
-    error.answer().is_some_and(|text| text.contains("rpc: can't find service Holdfast."))
+    let missing = error.answer().and_then(unknown_method);
+    missing.is_some_and(|(method, lacks_service)| lacks_service && method.starts_with("Holdfast."))
 }
 
 fn handle(context: &Context, namespace: &str) -> Services<Client> {

@@ -15,7 +15,7 @@ use crate::console::log_line;
 use crate::wire::body::node_call::NodeListResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, RaftStatsResponse, ServerMembersResponse};
-use crate::wire::class::PERMISSION_DENIED;
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 
 /// A part of the answer, or the server's text when it refused just that part.
@@ -42,7 +42,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
         output::json(out, &overview.to_json(&context.settings.address))?;
     } else {
         print(out, &overview)?;
-        let is_denied = overview.nodes.as_ref().is_err_and(|text| text.ends_with(PERMISSION_DENIED));
+        let is_denied = overview.nodes.as_ref().is_err_and(|text| ErrorKind::of_reply(text) == ErrorKind::Denied);
         if let Some(why) = is_denied.then(|| diagnosis::why_denied(context)).flatten() {
             log_line(&output::clean(&why));
         }

@@ -15,6 +15,7 @@ use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::relay::ProcessHealth;
 use crate::wire::body::status::ServerMembersResponse;
+use crate::wire::class::ErrorKind;
 
 /// Maximum body size to read when probing whether a port uses TLS.
 const ANSWER_BYTES: usize = 1024;
@@ -38,7 +39,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
                 url = format!("{url}?ott={}", token.one_time_secret_id);
             }
             // Without ACLs nobody has to log in.
-            Err(client::Error::Answered { text, .. }) if text.ends_with("ACL support disabled") => {}
+            Err(error) if error.kind() == ErrorKind::AclDisabled => {}
             other => drop(other?),
         }
     }

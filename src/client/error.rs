@@ -6,7 +6,8 @@
 use std::fmt;
 
 pub use crate::wire::class::Class;
-use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::class::client::cause_of_unknown_outcome;
+use crate::wire::class::{ErrorKind, OUTCOME_UNKNOWN};
 
 /// The session ID and sequence number that identify a write. They are needed to ask for the write's outcome later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +112,11 @@ impl Error {
         }
     }
 
+    /// Returns the kind of the server's error, or [`ErrorKind::Other`] if no server has answered.
+    pub(crate) fn kind(&self) -> ErrorKind {
+        self.answer().map_or(ErrorKind::Other, ErrorKind::of_reply)
+    }
+
     /// Converts the error of a write that cannot be retried: if the write may have been applied, the result is
     /// [`Error::OutcomeUnknown`].
     pub(crate) fn of_write(self, place: Option<Place>) -> Error {
@@ -133,10 +139,7 @@ impl fmt::Display for Error {
             Error::Deadline { sent: true } => f.write_str("no answer in time"),
             Error::Malformed(what) => write!(f, "answer cannot be read: {what}"),
             Error::OutcomeUnknown { place, cause } => {
-                let cause = cause.to_string();
-                let bare = without_prefixes(&cause);
-                let bare = bare.strip_prefix(OUTCOME_UNKNOWN).map_or(bare, |rest| rest.trim_start_matches([':', ' ']));
-                write!(f, "{OUTCOME_UNKNOWN}: {bare}")?;
+                write!(f, "{OUTCOME_UNKNOWN}: {}", cause_of_unknown_outcome(&cause.to_string()))?;
                 place.map_or(Ok(()), |place| write!(f, " ({place})"))
             }
         }

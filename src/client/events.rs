@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::client::error::{Class, Error};
+use crate::client::error::Error;
 use crate::client::retry::Pauses;
 use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::EventStreamWrapper;
 
@@ -17,8 +18,6 @@ use crate::wire::streaming::EventStreamWrapper;
 const SILENCE_MAX: Duration = Duration::from_secs(75);
 /// Time for which the iterator retries temporary errors before it returns one.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
-/// Suffix of the error with which a server asks the client to reopen the stream.
-const RESUBSCRIBE: &str = "client should resubscribe";
 
 /// An item of an event stream.
 #[derive(Clone, Debug, PartialEq)]
@@ -184,9 +183,7 @@ fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
 
 /// Returns whether the stream may be reopened after `error`: the error is temporary, or the server asks for it.
 fn is_temporary(error: &Error) -> bool {
-    error.class().may_try_again(true)
-        || error.class() == Class::Broken
-        || error.answer().is_some_and(|text| text.ends_with(RESUBSCRIBE))
+    error.class().may_try_again(true) || error.kind() == ErrorKind::SubscriptionClosed
 }
 
 #[cfg(test)]

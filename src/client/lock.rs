@@ -26,6 +26,7 @@ use crate::wire::body::var::{
     Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
     VariablesRenewLockRequest, VariablesRenewLockResponse,
 };
+use crate::wire::class::split_status;
 
 /// Number of renewals per TTL.
 pub(crate) const RENEWALS_A_TTL: u32 = 3;
@@ -439,7 +440,7 @@ impl fmt::Debug for LockGuard {
 /// Returns whether the error of a renewal means that the lock is lost: the variable is missing, is not locked, or has
 /// another holder. Other errors, such as a missing leader, say nothing about the lock.
 pub(crate) fn says_lost(error: &Error) -> bool {
-    error.answer().is_some_and(|text| text.starts_with("RPC Error:: 404,") || text.starts_with("RPC Error:: 409,"))
+    matches!(error.answer().and_then(split_status), Some((404 | 409, _)))
 }
 
 /// Returns whether to retry an acquisition. A retry with the same ID is safe, whatever the outcome of the last attempt.

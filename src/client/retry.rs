@@ -22,7 +22,8 @@ use crate::base::rng::Rng;
 use crate::client::Core;
 use crate::client::counters::add;
 use crate::client::error::{Class, Error};
-use crate::wire::class::{NO_LEADER, PERMISSION_DENIED};
+use crate::wire::class::client::says_first_hop_has_no_leader;
+use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
 
 /// Number of connections that a call is tried on (R3.11). The last is newly dialled.
@@ -140,7 +141,7 @@ impl Core {
                 Err((error, reached)) => {
                     self.counters.error(error.class());
                     if let Some(interactive) = &self.interactive
-                        && error.answer().is_some_and(|text| text.ends_with(PERMISSION_DENIED))
+                        && error.kind() == ErrorKind::Denied
                     {
                         interactive.record(method, &body);
                     }
@@ -226,7 +227,8 @@ impl RetryState<'_> {
     /// connections, as after a change of its certificate, answers late calls as if it had no leader.
     fn leave_draining_connection(&mut self, error: &Error, reached: Reached) -> bool {
         let Some((at, true)) = reached else { return false };
-        let may_be_draining = error.answer() == Some(NO_LEADER) && self.attempted_at.elapsed() < REFUSED_AT_ONCE;
+        let may_be_draining =
+            error.answer().is_some_and(says_first_hop_has_no_leader) && self.attempted_at.elapsed() < REFUSED_AT_ONCE;
         // The probe for a leader reports its result as such a refusal, also on a new connection.
         if !may_be_draining || !self.was_attempted || self.lost >= TRIES - 1 {
             return false;

@@ -13,6 +13,8 @@ use crate::client;
 use crate::client::interactive::Interactive;
 use crate::client::{Client, Settings};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::class::ErrorKind;
+use crate::wire::class::client::{HandshakeFault, display_text};
 
 /// The result of a run, which determines the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,64 +80,23 @@ impl Failure {
             Failure::OutputClosed => Exit::Done,
         }
     }
-}
 
-impl Failure {
+    /// Returns the kind of the server's error. [`Failure::Other`] holds the errors of streams, and errors that a command
+    /// has put a place in front of.
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            Failure::Call(error) => error.kind(),
+            Failure::Other(text) => ErrorKind::of_reply(text),
+            _ => ErrorKind::Other,
+        }
+    }
+
     /// Returns a remedy, if there is one that the error text does not already give.
     pub(crate) fn hint(&self) -> Option<&'static str> {
-        match self {
-            // The cause has the remedy.
-            Failure::Call(client::Error::Connect { cause, .. })
-                if cause.contains("it speaks ") || cause.contains("when TLS began") =>
-            {
-                None
-            }
-            Failure::Call(client::Error::Connect { cause, .. }) if cause.contains("lacks the expected name") => {
-                Some("see --region and --tls-server-name")
-            }
-            Failure::Call(client::Error::Connect { cause, .. }) if cause.contains("invalid peer certificate") => {
-                Some("see --ca-file and HOLDFAST_CA_FILE")
-            }
-            Failure::Call(client::Error::Connect { cause, .. } | client::Error::NotSent(cause))
-                if cause.contains("client certificate") =>
-            {
-                Some("see --cert-file, --key-file and \"holdfast tls cert\"")
-            }
-            Failure::Call(client::Error::Connect { .. }) => {
-                Some("is it up, and is --address or HOLDFAST_RPC_ADDR right?")
-            }
-            Failure::Call(client::Error::Deadline { .. }) => Some("see --timeout"),
-            Failure::Call(client::Error::OutcomeUnknown { .. }) => {
-                Some("it may or may not have been applied: check before retrying")
-            }
-            Failure::Call(client::Error::Answered { text, .. }) | Failure::Other(text)
-                if text.ends_with("Permission denied") =>
-            {
-                Some("see --token-file, HOLDFAST_TOKEN and \"holdfast acl token self\"")
-            }
-            Failure::Call(client::Error::Answered { class: client::Class::NotLeader, .. }) => {
-                Some("the request was not carried out: try again, or see \"holdfast server health\"")
-            }
-            Failure::Call(client::Error::Answered { text, .. }) | Failure::Other(text)
-                if text.ends_with("ACL token expired") =>
-            {
-                Some("get a new one from \"holdfast acl token create\"")
-            }
-            Failure::Call(client::Error::Answered { text, .. })
-                if text.contains("expiration time cannot be more than") =>
-            {
-                Some("see acl.max_token_ttl in holdfastd.toml(5)")
-            }
-            Failure::Call(client::Error::Answered { text, .. }) if text.ends_with("ACL support disabled") => {
-                Some("see acl.enabled in holdfastd.toml(5)")
-            }
-            Failure::Call(client::Error::Answered { text, .. }) if text.contains("invalid path ") => Some(PATH_RULE),
-            Failure::Call(client::Error::Answered { text, .. }) if text.contains("UUID must be 36 characters") => Some(
-                "a token is the Secret that \"holdfast acl token create\" printed, as in 5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9",
-            ),
-            Failure::Call(client::Error::Answered { text, .. }) if text.contains("can't find") => {
-                Some("this server has no such method: it may be another program, or an older one")
-            }
+        match (self, self.kind()) {
+            (_, ErrorKind::Denied) => Some("see --token-file, HOLDFAST_TOKEN and \"holdfast acl token self\""),
+            (_, ErrorKind::ExpiredToken) => Some("get a new one from \"holdfast acl token create\""),
+            (Failure::Call(error), _) => hint_for_call(error),
             _ => None,
         }
     }
@@ -151,21 +112,47 @@ impl Failure {
         }
         json
     }
+}
 
-    /// Returns a server's error text for display: without the status code, and without the header of a list that holds
-    /// a single error.
-    pub(crate) fn display_text(text: &str) -> &str {
-        let numbered = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
-        let text = numbered.filter(|(number, _)| number.parse::<u16>().is_ok()).map_or(text, |(_, words)| words);
-        text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text).trim_end()
-    }
+/// Returns the remedy for a failed call whose token was neither denied nor expired.
+fn hint_for_call(error: &client::Error) -> Option<&'static str> {
+    const CERTIFICATE: &str = "see --cert-file, --key-file and \"holdfast tls cert\"";
+    Some(match error {
+        client::Error::Connect { cause, .. } => match HandshakeFault::of(cause) {
+            // The cause has the remedy.
+            Some(HandshakeFault::Protocol) => return None,
+            Some(HandshakeFault::ServerName) => "see --region and --tls-server-name",
+            Some(HandshakeFault::ServerCertificate) => "see --ca-file and HOLDFAST_CA_FILE",
+            Some(HandshakeFault::ClientCertificate) => CERTIFICATE,
+            None => "is it up, and is --address or HOLDFAST_RPC_ADDR right?",
+        },
+        client::Error::NotSent(cause) if HandshakeFault::of(cause) == Some(HandshakeFault::ClientCertificate) => {
+            CERTIFICATE
+        }
+        client::Error::Deadline { .. } => "see --timeout",
+        client::Error::OutcomeUnknown { .. } => "it may or may not have been applied: check before retrying",
+        client::Error::Answered { class: client::Class::NotLeader, .. } => {
+            "the request was not carried out: try again, or see \"holdfast server health\""
+        }
+        _ => match error.kind() {
+            ErrorKind::TokenTtlTooLong => "see acl.max_token_ttl in holdfastd.toml(5)",
+            ErrorKind::AclDisabled => "see acl.enabled in holdfastd.toml(5)",
+            ErrorKind::InvalidPath => PATH_RULE,
+            ErrorKind::InvalidUuid => {
+                "a token is the Secret that \"holdfast acl token create\" printed, as in \
+                 5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9"
+            }
+            ErrorKind::UnknownMethod => "this server has no such method: it may be another program, or an older one",
+            _ => return None,
+        },
+    })
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Usage(text) | Failure::Other(text) | Failure::Lost(text) => f.write_str(text),
-            Failure::Call(client::Error::Answered { text, .. }) => f.write_str(Failure::display_text(text)),
+            Failure::Call(client::Error::Answered { text, .. }) => f.write_str(display_text(text)),
             Failure::Call(error) => error.fmt(f),
             Failure::OutputClosed => f.write_str("standard output is closed"),
         }

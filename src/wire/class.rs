@@ -5,10 +5,10 @@
 //! replies from Nomad, the class is derived from the error text. holdfast-protocol(7) documents the classes for client
 //! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
-#[cfg(feature = "server")]
+pub(crate) mod client;
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "the client library only looks up kinds"))]
 mod kind;
 
-#[cfg(feature = "server")]
 pub use self::kind::ErrorKind;
 #[cfg(feature = "server")]
 pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
@@ -86,6 +86,9 @@ const PREFIX: &str = "rpc error: ";
 /// The start of an error that has an HTTP status.
 const CODED: &str = "RPC Error:: ";
 
+/// The start of a list of errors that has a single entry.
+const LIST_OF_ONE: &str = "1 error occurred:\n\t* ";
+
 /// Known error texts of holdfast and Nomad, each with the position to match and its class.
 const TEXTS: [(&str, MatchAt, Class); 18] = [
     (OUTCOME_UNKNOWN, MatchAt::Start, Class::OutcomeUnknown),
@@ -115,7 +118,6 @@ enum MatchAt {
     Start,
     End,
     Whole,
-    #[cfg(feature = "server")]
     Anywhere,
 }
 
@@ -125,7 +127,6 @@ impl MatchAt {
             MatchAt::Start => text.starts_with(known),
             MatchAt::End => text.ends_with(known),
             MatchAt::Whole => text == known,
-            #[cfg(feature = "server")]
             MatchAt::Anywhere => text.contains(known),
         }
     }
@@ -207,12 +208,14 @@ impl std::fmt::Display for Class {
     }
 }
 
+/// Strips the prefixes that hops added to an error.
+pub(crate) fn without_hops(text: &str) -> &str {
+    text.trim_start_matches(PREFIX)
+}
+
 /// Strips the prefixes that hops added to an error, and the status code of a coded error.
 pub fn without_prefixes(text: &str) -> &str {
-    let mut bare = text;
-    while let Some(rest) = bare.strip_prefix(PREFIX) {
-        bare = rest;
-    }
+    let bare = without_hops(text);
     bare.strip_prefix(CODED).and_then(|coded| coded.split_once(',')).map_or(bare, |(_, text)| text)
 }
 
@@ -223,7 +226,6 @@ pub(crate) fn with_status(status: u16, text: impl std::fmt::Display) -> String {
 }
 
 /// Splits an error that begins with a status into that status and its text.
-#[cfg(feature = "server")]
 pub(crate) fn split_status(text: &str) -> Option<(u16, &str)> {
     let (status, rest) = text.strip_prefix(CODED)?.split_once(',')?;
     Some((status.parse().ok()?, rest))

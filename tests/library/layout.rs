@@ -222,6 +222,90 @@ fn pem_is_read_in_one_place() {
     }
 }
 
+/// Source code that compares a text with the operand that follows.
+const COMPARISONS: &[&str] = &[
+    ".contains(",
+    ".starts_with(",
+    ".ends_with(",
+    ".strip_prefix(",
+    ".strip_suffix(",
+    ".split_once(",
+    ".find(",
+    ".trim_start_matches(",
+    ".replace(",
+    "== ",
+    "!= ",
+];
+
+/// Places that may look for a phrase: the start of a path below `src`, and a part of the line.
+const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
+    ("wire/class", ""),
+    // The simulation's checkers are independent of the product on purpose.
+    ("sim/", ""),
+    // These libraries report a cause only as text.
+    ("edge/storage/log_store.rs", "Failed to lock file"),
+    ("edge/workers/logging.rs", "Truncating log file"),
+    ("edge/workers/resolver.rs", ""),
+    // The decoder's public error type names its cause by a constant, which quotes no input.
+    ("", ".what == "),
+    // These phrases are not errors.
+    ("base/secret.rs", "PRIVATE KEY"),
+    ("wire/pem", "label"),
+    ("api/", "permission =="),
+    ("edge/net/own_address.rs", "host LOCAL"),
+    ("", "event.message"),
+    ("cli/doctor/host.rs", "Max open files"),
+];
+
+/// Returns whether source code begins with a string literal of several words.
+fn is_phrase(code: &str) -> bool {
+    let literal = code.trim_start().strip_prefix('"').and_then(|rest| rest.split('"').next());
+    literal.is_some_and(|text| text.split(' ').filter(|word| word.contains(char::is_alphanumeric)).count() > 1)
+}
+
+/// Returns the name of each constant, and whether its value is a phrase.
+fn constants(code: &str) -> impl Iterator<Item = (&str, bool)> {
+    code.split("const ").skip(1).filter_map(|rest| Some((rest.split_once(':')?.0, is_phrase(rest.split_once('=')?.1))))
+}
+
+/// Returns the lines that compare a text with a phrase: a literal, a constant of this file, or one of `imported`.
+fn phrase_comparisons<'a>(code: &'a str, imported: &BTreeSet<&str>) -> Vec<&'a str> {
+    let own: BTreeMap<&str, bool> = constants(code).collect();
+    let names_phrase = |operand: &str| {
+        let operand = operand.trim_start_matches("Some(").trim_start_matches('&');
+        let path = operand.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).next().unwrap_or("");
+        let name = path.rsplit(':').next().unwrap_or("");
+        is_phrase(operand) || own.get(name).copied().unwrap_or_else(|| imported.contains(name))
+    };
+    code.lines().filter(|line| COMPARISONS.iter().any(|way| line.split(way).skip(1).any(names_phrase))).collect()
+}
+
+#[test]
+fn only_wire_class_classifies_error_texts() {
+    let (mut files, src) = (Vec::new(), root().join("src"));
+    sources(&src, &mut files);
+    let read = |file: &PathBuf| {
+        let name = file.strip_prefix(&src).expect("below src").display().to_string();
+        (name, code(&fs::read_to_string(file).expect("a source file")))
+    };
+    let files: BTreeMap<String, String> = files.iter().map(read).filter(|(name, _)| !name.contains("test")).collect();
+    let all = files.values().flat_map(|code| constants(code));
+    let phrases = all.filter_map(|(name, is_phrase)| is_phrase.then_some(name)).collect();
+    let mut violations = Vec::new();
+    for (name, code) in &files {
+        for line in phrase_comparisons(code, &phrases) {
+            if !MAY_COMPARE_PHRASES.iter().any(|(path, part)| name.starts_with(path) && line.contains(part)) {
+                violations.push(format!("{name}: {}", line.trim()));
+            }
+        }
+    }
+    assert!(
+        violations.is_empty(),
+        "decide by a `Class` or an `ErrorKind` of `wire::class`:\n{}",
+        violations.join("\n")
+    );
+}
+
 #[test]
 fn the_top_level_holds_what_was_agreed_and_nothing_else() {
     // R6.13
@@ -314,6 +398,14 @@ mod tests {
         let text = "mod a;\n#[cfg(test)]\nmod b;\nuse crate::x;\n#[cfg(test)]\n#[path = \"c.rs\"]\nmod c {\n    fn f() {\n    }\n}\n\
                     impl A {\n    #[cfg(test)]\n    fn g() {\n        h();\n    }\n    fn i() {}\n}";
         assert_eq!(code(text), "mod a;\nuse crate::x;\nimpl A {\n    fn i() {}\n}");
+    }
+
+    #[test]
+    fn comparisons_with_literal_and_named_phrases_are_found() {
+        let found = ["a.contains(\"no leader\")", "a == Some(OWN)", "a.ends_with(class::IMPORTED)"];
+        let others = "const OWN: &str =\n\"not found\";\nconst WORD: &str = \"ok\";\na == WORD\na == \"ok\"\nErr(OWN)";
+        let code = format!("{others}\n{}", found.join("\n"));
+        assert_eq!(phrase_comparisons(&code, &["IMPORTED", "WORD"].into()), found);
     }
 
     #[test]

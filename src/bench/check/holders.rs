@@ -15,6 +15,7 @@ use crate::wire::body::var::{
     Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesRenewLockRequest,
     VariablesRenewLockResponse,
 };
+use crate::wire::class::ErrorKind;
 
 /// Holders that contend for the same lock.
 const HOLDERS_A_LOCK: usize = 2;
@@ -110,8 +111,9 @@ impl Claim {
             self.send_release(worker).map(|reply| reply.result == "ok")
         };
         record.return_ns = worker.shared.now();
-        let reply =
-            reply.or_else(|error| if says_lost(&error) || says_unlocked(&error) { Ok(false) } else { Err(error) });
+        // The errors of a release have no status code.
+        let is_lost = |error: &client::Error| says_lost(error) || error.kind() == ErrorKind::NotLocked;
+        let reply = reply.or_else(|error| if is_lost(&error) { Ok(false) } else { Err(error) });
         (record.outcome, record.class) = match &reply {
             Ok(true) => (Outcome::Ok, String::new()),
             Ok(false) => (Outcome::Fail, NOT_HOLDER.to_owned()),
@@ -143,12 +145,6 @@ impl Claim {
             worker.wait(RETRY);
         }
     }
-}
-
-/// Returns whether the error of a release means that nobody holds the lock. These errors have no status code.
-fn says_unlocked(error: &client::Error) -> bool {
-    let texts = ["variable doesn't exist", "variable doesn't hold a lock"];
-    error.refusal().is_some_and(|text| texts.iter().any(|known| text.ends_with(known)))
 }
 
 /// Returns the path of the lock that the `nth` holder contends for.

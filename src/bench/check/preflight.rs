@@ -10,9 +10,8 @@ use crate::client::{self, Settings};
 use crate::console::{Failure, log_line};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 
-/// The end of the error text for a call that the token does not allow.
-const PERMISSION_DENIED: &str = "Permission denied";
 /// The TTL of the locks unless `--lock-ttl` is given: the default of `locks.min_ttl`.
 const DEFAULT_LOCK_TTL: Duration = Duration::from_secs(10);
 /// The longest TTL that servers accept.
@@ -20,7 +19,7 @@ const LOCK_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether a call was refused for lack of a permission.
 pub(crate) fn is_denied(error: &client::Error) -> bool {
-    error.refusal().is_some_and(|text| text.ends_with(PERMISSION_DENIED))
+    error.kind() == ErrorKind::Denied
 }
 
 fn lacks(capability: &str) -> String {
@@ -71,10 +70,9 @@ pub(crate) fn may_write(worker: &Worker, ask: &CheckLoad, notes: &mut Vec<String
     }
     let claim = Claim::new(&holders::path(&worker.shared.folder, 0), String::new());
     loop {
-        let reply = claim.send_acquire(worker, ttl);
-        match reply.as_ref().err().and_then(client::Error::refusal).filter(|text| text.contains("TTL must be")) {
+        match claim.send_acquire(worker, ttl).err().filter(|error| error.kind() == ErrorKind::InvalidTtl) {
             Some(_) if ask.lock_ttl.is_none() && ttl < LOCK_TTL_MAX => ttl = (ttl * 2).min(LOCK_TTL_MAX),
-            Some(text) => return Err(Failure::Usage(format!("--lock-ttl: {}", Failure::display_text(text)))),
+            Some(error) => return Err(Failure::Usage(format!("--lock-ttl: {}", Failure::Call(error)))),
             None => {
                 // If the release fails, the lock expires and the holders start later.
                 let _ = claim.send_release(worker);

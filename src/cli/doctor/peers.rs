@@ -13,6 +13,7 @@ use crate::edge::tls::expiry::DAY_SECONDS;
 use crate::wire::body::operator::OperatorHealthReply;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{Member, ServerMembersResponse};
+use crate::wire::class::ErrorKind;
 
 use super::finding::Finding;
 use super::ports::own_rpc;
@@ -199,7 +200,7 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     let request = GenericRequest { query: QueryOptions { allow_stale: false, ..query } };
     found.push(match client.call::<_, OperatorHealthReply>("Operator.ServerHealth", &request) {
         Ok(reply) => judge_health(&reply),
-        Err(client::Error::Answered { text, .. }) if text.contains("Permission denied") => {
+        Err(error) if error.kind() == ErrorKind::Denied => {
             Finding::note("health", "cannot be checked without a token", TOKEN_HINT)
         }
         Err(error) => Finding::note("health", format!("cannot be checked: {error}"), ""),

@@ -14,6 +14,7 @@ use crate::client::{Client, Error, Settings};
 use crate::wire::body::node::{LastDrain, NodeEvent, go_time_unix_nanos, go_zero_time};
 use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::service::ServiceInstance;
+use crate::wire::class::client::display_text;
 use crate::wire::msgpack::{Bytes, Msg};
 
 /// Time limit for a call that needs the leader or the node's agent. After it, the node is shown without that part.
@@ -118,7 +119,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
 }
 
 fn print_unavailable(out: &mut dyn Write, title: &str, error: &Error) -> std::io::Result<()> {
-    writeln!(out, "\n{title}\nUnavailable: {}", output::clean(Failure::display_text(&error.to_string())))
+    writeln!(out, "\n{title}\nUnavailable: {}", output::clean(display_text(&error.to_string())))
 }
 
 fn node_json(node: &Node, extras: &Extras) -> Value {

@@ -18,7 +18,7 @@ use crate::state;
 use crate::state::service::Status;
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
-use crate::wire::class::Class;
+use crate::wire::class::client::says_restore_is_unknown;
 use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
@@ -188,10 +188,7 @@ fn restore_result(
     let reply =
         SnapshotRestoreResponse::from_bytes(&reply).map_err(|why| unknown(Error::Malformed(why.to_string())))?;
     let text = &reply.result.error_msg;
-    // An earlier leader does not begin this error with the words of its class.
-    if Class::of_text(text) == Class::OutcomeUnknown
-        || text.ends_with("it is unknown whether the snapshot was restored")
-    {
+    if says_restore_is_unknown(text) {
         return Err(unknown(Error::System(text.clone())));
     }
     refused(&reply.result).map(|()| reply)

@@ -18,6 +18,7 @@ use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::body::node_call::{NodeListItem, NodeListResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::query::{GenericRequest, QueryMeta};
 use crate::wire::body::status::{Member, RaftStatsResponse, ServerMembersResponse};
+use crate::wire::class::client::display_text;
 use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 
 const IDS: [&str; 3] = [
@@ -299,7 +300,7 @@ fn a_servers_errors_are_words() {
         ("RPC Error:: soon, perhaps", "RPC Error:: soon, perhaps"),
         ("No cluster leader", "No cluster leader"),
     ] {
-        assert_eq!(super::Failure::display_text(text), words);
+        assert_eq!(display_text(text), words);
     }
 }
 

@@ -10,6 +10,7 @@ use crate::cli::Failure;
 use crate::cli::var::child::{Mailbox, say};
 use crate::cli::var::connection::Connection;
 use crate::client::boot_now as now;
+use crate::wire::class::without_hops;
 
 /// The wait of one blocking query. A server that has gone silent is noticed after this time and `--timeout`.
 const WAIT: Duration = Duration::from_secs(30);
@@ -87,7 +88,7 @@ impl Trouble {
     pub(super) fn report(&mut self, failure: &Failure, consequence: &str) {
         // An outage shows itself in many errors, which name one server after another.
         let is_outage = matches!(failure, Failure::Call(error) if error.class().may_try_again(true));
-        let text = if is_outage { String::new() } else { failure.to_string().replace("rpc error: ", "") };
+        let text = if is_outage { String::new() } else { without_hops(&failure.to_string()).to_owned() };
         if self.reported.as_ref() != Some(&text) {
             say(&format!("warning: {consequence}: {failure}"));
         }

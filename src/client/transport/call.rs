@@ -8,14 +8,12 @@ use crate::client::MAX_REPLY_BYTES;
 use crate::client::error::{Class, Error};
 use crate::client::transport::socket::Channel;
 use crate::client::transport::tls_failure::is_rejection;
+use crate::wire::class::client::closes_connection;
 use crate::wire::msgpack::{Encoder, Scan, Scanner};
 use crate::wire::rpc;
 
 /// Size of the buffer for one read.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
-
-/// Prefix of the error that a server sends before it closes the connection, when it cannot understand a request.
-const FATAL_ERROR_PREFIX: &str = "rpc: ";
 
 /// The result of a call on one connection.
 #[derive(Debug)]
@@ -37,7 +35,7 @@ impl CallResult {
         let discard = match &outcome {
             _ if rest > 0 => Some("stray"),
             Err(Error::Malformed(_)) => Some("error"),
-            Err(Error::Answered { text, .. }) if text.starts_with(FATAL_ERROR_PREFIX) => Some("refused"),
+            Err(Error::Answered { text, .. }) if closes_connection(text) => Some("refused"),
             _ => None,
         };
         CallResult { outcome, discard }

@@ -37,6 +37,22 @@ kinds! {
     InvalidIdentity = "invalid-identity",
     /// The key does not belong to the client session.
     WrongSessionKey = "wrong-session-key",
+    /// A relay accepts the command only from its own machine.
+    NotLocal = "not-local",
+    /// The servers run without ACLs.
+    AclDisabled = "acl-disabled",
+    /// A new token would live longer than the servers allow.
+    TokenTtlTooLong = "token-ttl-too-long",
+    /// An ID is not a UUID.
+    InvalidUuid = "invalid-uuid",
+    /// A variable's path breaks the rule for paths.
+    InvalidPath = "invalid-path",
+    /// A TTL is outside the range that the servers allow.
+    InvalidTtl = "invalid-ttl",
+    /// The variable does not exist, or nobody holds its lock.
+    NotLocked = "not-locked",
+    /// The server has closed an event stream, and asks the client to open it again.
+    SubscriptionClosed = "subscription-closed",
     /// This server lacks a key of the key ring, which others may have.
     MissingKey = "missing-key",
     /// A working server turns down a valid call for lack of space or capacity.
@@ -197,7 +213,7 @@ pub(crate) fn unknown_method(text: &str) -> Option<(&str, bool)> {
 
 /// Skips the head of a list of errors, and the number of a transaction's write.
 pub(crate) fn without_position(text: &str) -> &str {
-    let text = text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text);
+    let text = text.strip_prefix(super::LIST_OF_ONE).unwrap_or(text);
     text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest)
 }
 

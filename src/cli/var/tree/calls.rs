@@ -19,6 +19,8 @@ use crate::wire::body::var::{
     TxnOp, TxnRequest, TxnResponse, Variable, VariableMetadata, VariablesListResponse, VariablesReadRequest,
     VariablesReadResponse,
 };
+use crate::wire::class::client::display_text;
+use crate::wire::class::without_position;
 use crate::wire::msgpack::Msg;
 
 /// Maximum number of calls in flight, each on a connection of its own. Servers accept 100 from one address by default.
@@ -214,9 +216,9 @@ impl<'a> Calls<'a> {
 
 /// Adds the variable's name to a refusal.
 fn located(error: Error, doing: &str, namespace: &str, path: &str) -> Failure {
-    let Some(text) = error.refusal().map(Failure::display_text) else { return error.into() };
+    let Some(text) = error.refusal().map(display_text) else { return error.into() };
     let place = output::clean(&format!("{doing} {path} in namespace {namespace}"));
-    Failure::Other(format!("{place}: {}", text.strip_prefix("write 1: ").unwrap_or(text)))
+    Failure::Other(format!("{place}: {}", without_position(text)))
 }
 
 /// Splits writes into transactions. A write larger than [`BATCH_BYTES`] goes alone.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::client::error::Error;
-use crate::client::retry::Pauses;
+use crate::client::pauses::Pauses;
 use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
@@ -86,8 +86,7 @@ impl Events {
     /// Returns an error if the server refuses the stream, or if a temporary error lasts longer than `limit`.
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
         let deadline = Instant::now() + limit;
-        let client = self.client.clone();
-        let mut pauses = Pauses::new(&client.core.rng);
+        let mut pauses = Pauses::default();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {

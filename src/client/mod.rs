@@ -40,6 +40,7 @@ pub(crate) mod interactive;
 mod keepalive;
 pub(crate) mod lock;
 mod methods;
+pub(crate) mod pauses;
 mod retry;
 mod scope;
 mod sequence;
@@ -52,12 +53,10 @@ mod transport;
 mod vars;
 mod watch;
 
-use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::base::rng::Rng;
 pub use crate::client::counters::Counters;
 pub use crate::client::error::{Class, Error, Place};
 pub use crate::client::events::{Events, Heard};
@@ -162,8 +161,6 @@ pub(crate) struct Core {
     preferred: AtomicUsize,
     /// Number of the last request. It counts over all connections, as Go clients do.
     last_seq: AtomicU64,
-    /// Source of jitter for the backoff between retries.
-    rng: Mutex<Rng>,
     keeper: KeepAliveThread,
     /// Set for the clients of the command line.
     interactive: Option<Arc<interactive::Interactive>>,
@@ -203,7 +200,6 @@ impl Client {
                 pool,
                 preferred: AtomicUsize::new(0),
                 last_seq: AtomicU64::new(0),
-                rng: Mutex::new(Rng::from_seed(RandomState::new().hash_one(0))),
                 keeper: KeepAliveThread::default(),
                 interactive,
             }),

@@ -13,15 +13,12 @@
 //! (R3.12). Rules: R2.1 to R2.13, R2.21, R3.9 to R3.12.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::base::backoff::Backoff;
-use crate::base::rng::Rng;
 use crate::client::Core;
 use crate::client::counters::add;
 use crate::client::error::{Class, Error};
+use crate::client::pauses::Pauses;
 use crate::wire::class::client::says_first_hop_has_no_leader;
 use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
@@ -29,10 +26,6 @@ use crate::wire::msgpack::Msg;
 /// Number of connections that a call is tried on (R3.11). The last is newly dialled.
 const TRIES: u32 = 3;
 
-/// The initial backoff between two rounds of attempts. It doubles with each round.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-/// The maximum backoff.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Time within which a server without a leader refuses a write: the default of `rpc.hold_timeout`, and a margin.
 const HELD_MAX: Duration = Duration::from_secs(6);
 
@@ -58,35 +51,6 @@ pub(crate) struct Failed {
     pub(crate) may_be_done: bool,
 }
 
-/// The pauses between the attempts of one call.
-pub(crate) struct Pauses<'a> {
-    rng: &'a Mutex<Rng>,
-    backoff: Backoff,
-}
-
-impl<'a> Pauses<'a> {
-    pub(crate) fn new(rng: &'a Mutex<Rng>) -> Pauses<'a> {
-        Pauses { rng, backoff: Backoff::default() }
-    }
-
-    /// Starts again with the shortest pause.
-    pub(crate) fn reset(&mut self) {
-        self.backoff.reset();
-    }
-
-    /// Sleeps for the next pause. Returns false, without sleeping, if the pause would reach the deadline.
-    pub(crate) fn wait(&mut self, deadline: Instant) -> bool {
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        let pause = self.backoff.next_delay(FIRST_PAUSE..=LONGEST_PAUSE, &mut rng);
-        drop(rng);
-        if deadline.saturating_duration_since(Instant::now()) <= pause {
-            return false;
-        }
-        thread::sleep(pause);
-        true
-    }
-}
-
 /// The retry state of one call.
 struct RetryState<'a> {
     core: &'a Core,
@@ -102,7 +66,7 @@ struct RetryState<'a> {
     was_attempted: bool,
     /// Time at which the last attempt began.
     attempted_at: Instant,
-    pauses: Pauses<'a>,
+    pauses: Pauses,
 }
 
 impl Core {
@@ -118,7 +82,6 @@ impl Core {
         body: &mut dyn FnMut() -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
-        let pauses = Pauses::new(&self.rng);
         let mut retry_state = RetryState {
             core: self,
             kind,
@@ -128,7 +91,7 @@ impl Core {
             leaderless: 0,
             was_attempted: false,
             attempted_at: Instant::now(),
-            pauses,
+            pauses: Pauses::default(),
         };
         let mut failed = Failed { error: Error::Deadline { sent: false }, may_be_done: false };
         while let Some(body) = body() {

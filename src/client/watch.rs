@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::Client;
 use crate::client::error::{Class, Error};
-use crate::client::retry::Pauses;
+use crate::client::pauses::Pauses;
 use crate::wire::body::query::QueryOptions;
 
 /// Maximum wait that a blocking query asks for. The server adds up to a sixteenth as jitter.
@@ -60,8 +60,7 @@ impl<T: Clone + PartialEq> Watch<T> {
     /// Returns an error if the server refuses the query, or if a temporary error lasts longer than `limit`.
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<T>, Error> {
         let deadline = Instant::now() + limit;
-        let client = self.client.clone();
-        let mut pauses = Pauses::new(&client.core.rng);
+        let mut pauses = Pauses::default();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {

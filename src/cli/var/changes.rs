@@ -4,22 +4,19 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use crate::base::backoff::Backoff;
-use crate::base::rng::Rng;
+use crate::base::backoff::Delays;
 use crate::cli::Failure;
 use crate::cli::var::child::{Mailbox, say};
 use crate::cli::var::connection::Connection;
-use crate::client::boot_now as now;
+use crate::client::pauses::Pauses;
 use crate::wire::class::without_hops;
 
 /// The wait of one blocking query. A server that has gone silent is noticed after this time and `--timeout`.
 const WAIT: Duration = Duration::from_secs(30);
 /// Minimum time between two queries.
 const QUERY_PAUSE: Duration = Duration::from_millis(100);
-/// The first pause after a failure.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The longest pause after a failure.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The first and the longest pause after a failure.
+pub(super) const RETRY_DELAYS: Delays = Duration::from_millis(250)..=Duration::from_secs(15);
 
 /// The items of a variable.
 pub(super) type Items = BTreeMap<String, String>;
@@ -46,13 +43,14 @@ fn missing(path: &str) -> Failure {
 pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readings: Mailbox<Reading>) {
     thread::spawn(move || {
         connection.reconnect();
-        let (mut index, mut backoff) = (0, Backoff::default());
+        let (mut index, mut pauses) = (0, Pauses::new(RETRY_DELAYS));
         loop {
             connection.reload();
             let wait = if index == 0 { Duration::ZERO } else { WAIT };
             let (items, pause) = match connection.read(&path, index, wait) {
                 Ok(reply) => {
-                    (index, backoff) = (reply.meta.index.max(1), Backoff::default());
+                    index = reply.meta.index.max(1);
+                    pauses.reset();
                     (reply.data.map(|var| var.items.unwrap_or_default()).ok_or_else(|| missing(&path)), QUERY_PAUSE)
                 }
                 // The token expired during the wait, and its successor is there.
@@ -60,7 +58,7 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
                 Err(error) => {
                     index = 0;
                     connection.try_next_server();
-                    (Err(Failure::Call(error)), next_pause(&mut backoff))
+                    (Err(Failure::Call(error)), pauses.next_pause())
                 }
             };
             if !readings.send((nth, items)) {
@@ -69,11 +67,6 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
             thread::sleep(pause);
         }
     });
-}
-
-/// Records a failure, and returns the pause before the next attempt.
-pub(super) fn next_pause(backoff: &mut Backoff) -> Duration {
-    backoff.next_delay(PAUSE_MIN..=PAUSE_MAX, &mut Rng::from_seed(now().as_nanos()))
 }
 
 /// A lasting problem, which is reported when it begins, changes and ends, and not at each retry.

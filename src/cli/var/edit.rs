@@ -5,9 +5,10 @@ use std::io::Write;
 use std::time::Instant;
 
 use crate::cli::args::EditArgs;
-use crate::cli::var::tree::calls::Pauses;
+use crate::cli::var::tree::calls::RETRY_DELAYS;
 use crate::cli::var::{check_size, done, held_lock, item, path, query, write};
 use crate::cli::{Context, Exit, Failure, namespace};
+use crate::client::pauses::Pauses;
 use crate::console::log_line;
 use crate::wire::body::var::{
     Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
@@ -37,7 +38,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
     let lock = held_lock(args.lock_file.as_deref(), namespace, &path)?;
     let refused = |why: &str| Failure::Other(format!("{path} was not written: {why} (namespace {namespace})"));
     let client = context.client();
-    let mut pauses = Pauses::until(Instant::now() + context.settings.timeout);
+    let (mut pauses, deadline) = (Pauses::new(RETRY_DELAYS), Instant::now() + context.settings.timeout);
     let mut refused_at = None;
     loop {
         let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
@@ -89,7 +90,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
             return done(context, out, what, (namespace, &path), reply.meta.index);
         }
         refused_at = Some(index);
-        if !pauses.wait() {
+        if !pauses.wait_to_begin(deadline) {
             return Err(refused("other clients kept changing it; see --timeout"));
         }
     }

@@ -3,18 +3,17 @@
 //! The record is an item of the locked variable, so it needs no further permission, and only the lock's holder can
 //! change it. Both times are the variable's ModifyTime after an acquisition, which the servers set.
 
-use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::base::backoff::Backoff;
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::Failure;
-use crate::cli::var::changes::next_pause;
+use crate::cli::var::changes::RETRY_DELAYS;
 use crate::cli::var::child::say;
 use crate::cli::var::connection::Connection;
 use crate::cli::var::time;
+use crate::client;
 use crate::client::lock::Claim;
-use crate::client::{self, boot_now as now};
+use crate::client::pauses::Pauses;
 use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse};
 
 /// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
@@ -78,20 +77,16 @@ pub(super) fn begin(connection: &Connection, path: &str, period: Duration) -> Re
 /// # Errors
 /// Fails if the lock is gone, or the write is refused or still fails after that time.
 pub(super) fn record(connection: &mut Connection, claim: &Claim, began: WallTime) -> Result<(), Failure> {
-    let give_up = now() + connection.client().settings().timeout;
-    let mut backoff = Backoff::default();
-    loop {
-        connection.reload();
-        match write(connection, claim, began) {
-            Ok(true) => return Ok(()),
-            Ok(false) => return Err(Failure::Other("the lock was lost".to_owned())),
-            Err(error) if now() < give_up && (error.is_outcome_unknown() || error.class().may_try_again(true)) => {
-                connection.try_next_server();
-                thread::sleep(next_pause(&mut backoff).min(give_up.since(now())));
-            }
-            Err(error) => return Err(Failure::Call(error)),
-        }
-    }
+    let deadline = Instant::now() + connection.client().settings().timeout;
+    connection.reload();
+    let is_held = write(connection, claim, began).or_else(|error| {
+        Pauses::new(RETRY_DELAYS).repeat(error, deadline, || {
+            connection.try_next_server();
+            connection.reload();
+            write(connection, claim, began)
+        })
+    })?;
+    if is_held { Ok(()) } else { Err(Failure::Other("the lock was lost".to_owned())) }
 }
 
 /// Adds the record to the variable's items. Returns false if the claim no longer holds the lock.

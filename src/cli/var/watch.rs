@@ -89,7 +89,7 @@ impl Step {
     }
 
     fn failed(&mut self, failure: &Failure, consequence: &str) {
-        self.due = self.due.or(Some(now() + changes::next_pause(&mut self.backoff)));
+        self.due = self.due.or(Some(self.backoff.next_attempt(now(), changes::RETRY_DELAYS)));
         self.trouble.report(failure, consequence);
     }
 }

@@ -9,7 +9,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use crate::client::error::{Class, Error, Place};
-use crate::client::retry::{CallKind, Failed, Pauses};
+use crate::client::pauses::Pauses;
+use crate::client::retry::{CallKind, Failed};
 use crate::client::stamp::stamped;
 use crate::wire::body::query::{WriteMeta, route_fields};
 use crate::wire::class::{says_session_is_full, says_session_is_outdated};
@@ -53,7 +54,7 @@ impl Session {
     /// Makes a write, opening a session if necessary.
     pub(super) fn write(&self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, Error> {
         let may_wait = method == "Variables.Apply" && route_fields(body, 0).is_ok_and(|fields| fields.wait_time > 0);
-        let mut pauses = Pauses::new(&self.core.client.core.rng);
+        let mut pauses = Pauses::default();
         loop {
             let core = self.available()?;
             core.ensure_open(deadline)?;

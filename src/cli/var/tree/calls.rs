@@ -2,17 +2,16 @@
 //! retried while the servers elect a leader. Listing and reading use only methods that Nomad has too.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::base::backoff::Backoff;
-use crate::base::rng::Rng;
+use crate::base::backoff::Delays;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree};
 use crate::cli::var::{DEFAULT_NAMESPACE, PAGE_ITEMS, query, write};
 use crate::cli::{Context, Failure, output};
-use crate::client::{Class, Client, Error, Settings};
+use crate::client::pauses::Pauses;
+use crate::client::{Client, Error, Settings};
 use crate::wire::body::namespace::{Namespace, NamespaceListResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{
@@ -29,29 +28,8 @@ const CALLS_IN_FLIGHT: usize = 16;
 const BATCH_WRITES: usize = 64;
 /// Maximum encoded size of a batch of several writes, in bytes. It fits the smallest `rpc.max_message`.
 const BATCH_BYTES: usize = 48 * 1024;
-/// The first pause before a retry. Each further one is twice as long, up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-
-/// The pauses between attempts, up to a deadline.
-pub(in crate::cli::var) struct Pauses {
-    deadline: Instant,
-    backoff: Backoff,
-    rng: Rng,
-}
-
-impl Pauses {
-    pub(in crate::cli::var) fn until(deadline: Instant) -> Pauses {
-        Pauses { deadline, backoff: Backoff::default(), rng: Rng::from_seed(RandomState::new().hash_one(0)) }
-    }
-
-    /// Sleeps for the next pause. Returns false, without sleeping, if the deadline has passed.
-    pub(in crate::cli::var) fn wait(&mut self) -> bool {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        thread::sleep(left.min(self.backoff.next_delay(FIRST_PAUSE..=LONGEST_PAUSE, &mut self.rng)));
-        !left.is_zero()
-    }
-}
+/// The first and the longest pause before a retry.
+pub(in crate::cli::var) const RETRY_DELAYS: Delays = Duration::from_millis(10)..=Duration::from_millis(500);
 
 /// A client for calls that are safe to repeat.
 pub(in crate::cli::var) struct Calls<'a> {
@@ -69,24 +47,12 @@ impl<'a> Calls<'a> {
 
     /// Makes a call, and repeats it for up to `--timeout` after a failure that is not a refusal.
     pub(super) fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
-        let (mut pauses, mut unknown) = (None, None);
-        loop {
-            let error = match self.client.call(method, request) {
-                Ok(reply) => {
-                    self.has_connected.store(true, Ordering::Relaxed);
-                    return Ok(reply);
-                }
-                Err(error) if error.class() == Class::Refused => return Err(error),
-                Err(error) => error,
-            };
-            let pauses = pauses.get_or_insert_with(|| Pauses::until(Instant::now() + self.context.settings.timeout));
-            if !self.has_connected.load(Ordering::Relaxed) || !pauses.wait() {
-                // An earlier attempt may have been applied, even if the last one was not sent.
-                return Err(unknown.unwrap_or(error));
+        let attempt = || self.client.call(method, request);
+        match attempt() {
+            Err(error) if self.has_connected.load(Ordering::Relaxed) => {
+                Pauses::new(RETRY_DELAYS).repeat(error, Instant::now() + self.context.settings.timeout, attempt)
             }
-            if error.is_outcome_unknown() {
-                unknown = Some(error);
-            }
+            result => result.inspect(|_| self.has_connected.store(true, Ordering::Relaxed)),
         }
     }
 

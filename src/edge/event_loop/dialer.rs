@@ -19,7 +19,8 @@ use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
 use crate::edge::net::listener;
-use crate::edge::workers::resolver::Resolver;
+use crate::edge::workers::inbox::InboxMessage;
+use crate::edge::workers::resolver::{Resolver, system_lookup};
 
 /// Maximum number of dials in progress; further ones fail at once. A region's seven servers and those of a few other
 /// regions need far fewer.
@@ -103,7 +104,7 @@ impl<M: Machine> EventLoop<M> {
         match place {
             Target::Address(address) => dial.rest.push_back(address),
             Target::Name(host, port) => {
-                if let Err(why) = self.resolve(ticket, &host, port, deadline) {
+                if let Err(why) = self.resolve(ticket, &host, port, timeout) {
                     return self.refuse_dial(ticket, format!("dial tcp: lookup {host}: {why}"));
                 }
                 dial.host = host;
@@ -118,12 +119,14 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn resolve(&mut self, ticket: u64, host: &str, port: u16, deadline: Instant) -> Result<(), String> {
-        let resolver = match &mut self.dials.resolver {
-            Some(resolver) => resolver,
-            none => none.insert(Resolver::start(self.clock, &self.services.post).map_err(|error| error.to_string())?),
-        };
-        resolver.ask(ticket, host, port, deadline).map_err(str::to_owned)
+    fn resolve(&mut self, ticket: u64, host: &str, port: u16, timeout: Duration) -> Result<(), String> {
+        let resolver = self.dials.resolver.get_or_insert_with(|| {
+            let inbox = self.services.post.clone();
+            Resolver::new(system_lookup, move |ticket, result| {
+                inbox.tell(InboxMessage::Resolved { ticket, result });
+            })
+        });
+        resolver.resolve(ticket, host, port, timeout)
     }
 
     /// Reports a failed dial. Like every reply, it is queued instead of being fed in during the output that caused it.

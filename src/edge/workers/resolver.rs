@@ -1,92 +1,90 @@
-//! Resolves host names with the system's resolver, on separate threads because it blocks and has only its own timeouts.
-//! Nothing is cached: each dial resolves again (R8.19).
+//! Resolves host names for dials and health checks, without blocking the caller.
 //!
-//! A request fails at once if too many are queued, and is skipped if its deadline has passed. It never blocks the event
-//! loop.
+//! The system's resolver blocks and has only its own timeouts. Each name that is being resolved therefore has a thread,
+//! which all requests for that name share, so that a stalled lookup delays no other name. Nothing is cached: a later
+//! request resolves again (R8.19).
 
-use std::io;
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::thread;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
 
-use crossbeam_channel::{Receiver, Sender, TrySendError};
+use crate::base::service::SERVICES_PER_NODE_MAX;
 
-use crate::base::time::{Clock, Instant};
+/// Maximum number of names that are being resolved, and so of threads. Each check of a node may have its own name.
+const NAMES_MAX: usize = SERVICES_PER_NODE_MAX;
 
-use super::inbox::{InboxMessage, InboxSender};
-use crate::edge::sys::clock::SystemClock;
+/// The addresses of a name, or the reason why it has none.
+pub(in crate::edge) type Addresses = Result<Vec<SocketAddr>, String>;
+/// A blocking lookup of a name. The ports in its result are ignored.
+pub(in crate::edge) type Lookup = fn(&str) -> Addresses;
 
-/// Threads that ask the system. More than one, so that a name whose servers are silent holds up no other.
-const THREADS: usize = 2;
-/// Names that wait for a thread.
-const WAITING_MAX: usize = 64;
-
-/// A name to be resolved.
-struct ResolveRequest {
+/// A request that waits for a lookup.
+struct Request {
     ticket: u64,
-    host: String,
     port: u16,
-    /// Time after which the answer is no longer needed.
+    /// Time after which the result is no longer needed.
     deadline: Instant,
 }
 
-/// Handle to the resolver threads. They end when this is dropped or, if blocked in a lookup, with the process.
-#[derive(Debug)]
+/// The lookups that are under way.
+#[derive(Clone)]
 pub(in crate::edge) struct Resolver {
-    questions: Sender<ResolveRequest>,
+    lookup: Lookup,
+    reply: Arc<dyn Fn(u64, Addresses) + Send + Sync>,
+    /// The requests for each name that has a thread. The caller limits the number of those that have not expired.
+    waiting: Arc<Mutex<BTreeMap<String, Vec<Request>>>>,
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
 }
 
 impl Resolver {
-    /// Starts the threads.
-    ///
-    /// # Errors
-    /// A thread cannot be spawned.
-    pub(in crate::edge) fn start(clock: SystemClock, post: &InboxSender) -> io::Result<Resolver> {
-        let (questions, receiver) = crossbeam_channel::bounded(WAITING_MAX);
-        for _ in 0..THREADS {
-            let (receiver, post): (Receiver<ResolveRequest>, InboxSender) = (receiver.clone(), post.clone());
-            thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-                for question in receiver {
-                    let Some(told) = answer(question, clock.now()) else { continue };
-                    if !post.tell(told) {
-                        return;
-                    }
-                }
-            })?;
-        }
-        Ok(Resolver { questions })
+    /// Creates a resolver whose threads pass the ticket and the result of each request to `reply`.
+    pub(in crate::edge) fn new(lookup: Lookup, reply: impl Fn(u64, Addresses) + Send + Sync + 'static) -> Resolver {
+        Resolver { lookup, reply: Arc::new(reply), waiting: Arc::default() }
     }
 
-    /// Queues a lookup, whose result is sent to the event loop as [`InboxMessage::Resolved`].
+    /// Requests the addresses of a name. There is no reply if the lookup outlasts `timeout`.
     ///
     /// # Errors
-    /// Too many lookups are queued.
-    pub(in crate::edge) fn ask(
-        &self,
-        ticket: u64,
-        host: &str,
-        port: u16,
-        deadline: Instant,
-    ) -> Result<(), &'static str> {
-        let question = ResolveRequest { ticket, host: host.to_owned(), port, deadline };
-        self.questions.try_send(question).map_err(|error| match error {
-            TrySendError::Full(_) => "too many names wait to be resolved",
-            TrySendError::Disconnected(_) => "the resolver has ended",
-        })
+    /// Too many names are being resolved, or a thread cannot be spawned.
+    pub(in crate::edge) fn resolve(&self, ticket: u64, name: &str, port: u16, timeout: Duration) -> Result<(), String> {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if !waiting.contains_key(name) {
+            if waiting.len() >= NAMES_MAX {
+                return Err("too many names wait to be resolved".to_owned());
+            }
+            let (resolver, name) = (self.clone(), name.to_owned());
+            let spawned = thread::Builder::new().name("resolver".to_owned()).spawn(move || resolver.run(&name));
+            spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        }
+        let (requests, now) = (waiting.entry(name.to_owned()).or_default(), Instant::now());
+        requests.retain(|request| now < request.deadline);
+        requests.push(Request { ticket, port, deadline: now + timeout });
+        Ok(())
+    }
+
+    /// Looks a name up, and replies to the requests that still wait for it.
+    fn run(&self, name: &str) {
+        let found = (self.lookup)(name);
+        let requests = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        for request in requests.into_iter().flatten().filter(|request| Instant::now() < request.deadline) {
+            let mut result = found.clone();
+            result.iter_mut().flatten().for_each(|address| address.set_port(request.port));
+            (self.reply)(request.ticket, result);
+        }
     }
 }
 
-/// Resolves a name. Returns `None` if the deadline has already passed.
-fn answer(question: ResolveRequest, now: Instant) -> Option<InboxMessage> {
-    if now >= question.deadline {
-        return None;
-    }
-    let found = (question.host.as_str(), question.port).to_socket_addrs();
-    let result = match found.map(Iterator::collect::<Vec<SocketAddr>>) {
-        Ok(addresses) if addresses.is_empty() => Err("no such host".to_owned()),
-        Ok(addresses) => Ok(addresses),
-        Err(error) => Err(go_error_text(&error)),
-    };
-    Some(InboxMessage::Resolved { ticket: question.ticket, result })
+/// Looks a name up with the system's resolver.
+pub(in crate::edge) fn system_lookup(name: &str) -> Addresses {
+    let addresses: Vec<SocketAddr> = (name, 0).to_socket_addrs().map_err(|error| go_error_text(&error))?.collect();
+    if addresses.is_empty() { Err("no such host".to_owned()) } else { Ok(addresses) }
 }
 
 /// Translates a resolver error into the wording of Go's `net` package.
@@ -105,25 +103,44 @@ fn go_error_text(error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
-    fn ask(host: &str, now: Instant) -> Option<Result<Vec<SocketAddr>, String>> {
-        let deadline = Instant::ZERO + Duration::from_secs(1);
-        let question = ResolveRequest { ticket: 7, host: host.to_owned(), port: 4647, deadline };
-        answer(question, now).map(|told| match told {
-            InboxMessage::Resolved { ticket: 7, result } => result,
-            other => panic!("{other:?}"),
-        })
+    /// A timeout that no test reaches.
+    const LONG: Duration = Duration::from_secs(60);
+
+    fn resolve(host: &str, timeout: Duration) -> Option<Addresses> {
+        let (sender, results) = crossbeam_channel::unbounded();
+        Resolver::new(system_lookup, move |ticket, result| drop(sender.send((ticket, result))))
+            .resolve(7, host, 4647, timeout)
+            .unwrap();
+        let (ticket, result) = results.recv_timeout(LONG).ok()?;
+        assert_eq!(ticket, 7);
+        Some(result)
+    }
+
+    #[test]
+    fn requests_for_one_name_share_a_lookup_and_keep_their_ports() {
+        static STALL: Mutex<()> = Mutex::new(());
+        let lookup: Lookup = |_| STALL.lock().map(|_| vec![([127, 0, 0, 1], 0).into()]).map_err(|_| String::new());
+        let (sender, results) = crossbeam_channel::unbounded();
+        let resolver =
+            Resolver::new(lookup, move |ticket, result| sender.send((ticket, result.unwrap()[0].port())).unwrap());
+        let stall = STALL.lock().unwrap();
+        for (ticket, port, timeout) in [(1, 81, LONG), (2, 82, Duration::ZERO), (3, 83, LONG)] {
+            resolver.resolve(ticket, "a", port, timeout).unwrap();
+        }
+        assert_eq!(resolver.waiting.lock().unwrap()["a"].len(), 2, "the expired request is dropped");
+        drop(stall);
+        assert_eq!([(); 2].map(|()| results.recv_timeout(LONG).unwrap()), [(1, 81), (3, 83)]);
     }
 
     // R8.19
     #[test]
     fn names_are_asked_for_in_time_only() {
-        let found = ask("localhost", Instant::ZERO).unwrap().unwrap();
+        let found = resolve("localhost", LONG).unwrap().unwrap();
         assert!(!found.is_empty() && found.iter().all(|address| address.ip().is_loopback() && address.port() == 4647));
-        assert!(ask("localhost", Instant::ZERO + Duration::from_secs(1)).is_none());
+        assert!(resolve("localhost", Duration::ZERO).is_none());
         // A label of 64 bytes is no name: no server is asked for it.
-        assert!(ask(&"x".repeat(64), Instant::ZERO).unwrap().is_err());
+        assert!(resolve(&"x".repeat(64), LONG).unwrap().is_err());
     }
 
     #[test]

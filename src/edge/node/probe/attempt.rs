@@ -32,9 +32,9 @@ enum Stage {
 /// A probe that is under way.
 pub(super) struct Attempt {
     pub(super) ticket: u64,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     deadline: Instant,
-    port: u16,
+    pub(super) port: u16,
     /// The addresses that have not been tried.
     addresses: VecDeque<SocketAddr>,
     /// The reason why the last address failed.
@@ -88,10 +88,9 @@ impl Attempt {
         if let Stage::Resolving(name) = &self.stage { Some(name) } else { None }
     }
 
-    /// Passes in the addresses of the host name. Their ports are ignored.
+    /// Passes in the addresses of the host name.
     pub(super) fn set_addresses(&mut self, found: &[SocketAddr]) {
         self.addresses = found.iter().take(ADDRESSES_MAX).copied().collect();
-        self.addresses.iter_mut().for_each(|address| address.set_port(self.port));
         self.stage = Stage::Dialing;
     }
 

@@ -1,8 +1,5 @@
 //! Runs the probes of health checks. One thread drives all of them with non-blocking sockets, so that a stalled probe
 //! costs a descriptor and delays no other.
-//!
-//! The system's resolver blocks. Each host name that is being resolved therefore has a thread, which all probes of that
-//! name share.
 
 mod attempt;
 mod http;
@@ -11,7 +8,6 @@ mod tests;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -23,21 +19,18 @@ use rustls::ClientConfig;
 use self::attempt::Attempt;
 pub(super) use self::tls::tls_config;
 use crate::base::service::{Probe, SERVICES_PER_NODE_MAX};
+use crate::edge::workers::resolver::{Addresses, Lookup, Resolver, system_lookup};
 use crate::server::io::NodeInput;
 
 const WAKER_TOKEN: Token = Token(0);
 /// Maximum number of probes that are queued, and that run. After a reload, those of the old checks may still run.
 const PROBES_MAX: usize = 4 * SERVICES_PER_NODE_MAX;
-/// Maximum number of names that are being resolved, and so of resolver threads.
-const LOOKUPS_MAX: usize = SERVICES_PER_NODE_MAX;
 /// Pause after a failed poll, which keeps a lasting failure from using a whole core.
 const POLL_RETRY: Duration = Duration::from_millis(10);
 const TOO_MANY: &str = "too many checks are running";
 
 /// Receives the result of each probe. Returns `false` if nobody listens any more.
 type Reply = Box<dyn Fn(NodeInput) -> bool + Send>;
-/// Resolves a host name. An unknown name has no addresses.
-type Resolve = fn(&str) -> Vec<SocketAddr>;
 
 /// Handle to the probing thread, which ends when this is dropped.
 pub(super) struct Prober {
@@ -49,16 +42,22 @@ pub(super) struct Prober {
 impl Prober {
     /// Starts the thread.
     pub(super) fn start(reply: Reply) -> io::Result<Prober> {
-        Prober::with_resolver(reply, |name| (name, 0).to_socket_addrs().map(Iterator::collect).unwrap_or_default())
+        Prober::with_resolver(reply, system_lookup)
     }
 
-    fn with_resolver(reply: Reply, resolve: Resolve) -> io::Result<Prober> {
+    fn with_resolver(reply: Reply, lookup: Lookup) -> io::Result<Prober> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER_TOKEN)?);
         let (requests, receiver) = crossbeam_channel::bounded(PROBES_MAX);
-        let (sender, results) = crossbeam_channel::bounded(LOOKUPS_MAX);
-        let lookups = Lookups { resolve, names: BTreeSet::new(), sender, results, waker: waker.clone() };
-        let driver = Driver { poll, requests: receiver, reply, attempts: BTreeMap::new(), last_token: 0, lookups };
+        let (sender, resolved) = crossbeam_channel::bounded(PROBES_MAX);
+        let driver_waker = waker.clone();
+        let resolver = Resolver::new(lookup, move |token, addresses| {
+            if sender.send((Token(token as usize), addresses)).is_ok() {
+                let _ = driver_waker.wake();
+            }
+        });
+        let driver =
+            Driver { poll, requests: receiver, reply, attempts: BTreeMap::new(), last_token: 0, resolver, resolved };
         thread::Builder::new().name("checks".to_owned()).spawn(move || driver.run())?;
         Ok(Prober { requests: Some(requests), waker })
     }
@@ -89,37 +88,6 @@ impl Drop for Prober {
     }
 }
 
-/// The host names that are being resolved.
-struct Lookups {
-    resolve: Resolve,
-    names: BTreeSet<String>,
-    sender: Sender<(String, Vec<SocketAddr>)>,
-    results: Receiver<(String, Vec<SocketAddr>)>,
-    waker: Arc<Waker>,
-}
-
-impl Lookups {
-    /// Starts to resolve a name, unless that is under way.
-    fn start(&mut self, name: &str) -> Result<(), String> {
-        if self.names.contains(name) {
-            return Ok(());
-        }
-        if self.names.len() >= LOOKUPS_MAX {
-            return Err("too many names wait to be resolved".to_owned());
-        }
-        let (resolve, sender, waker, owned) = (self.resolve, self.sender.clone(), self.waker.clone(), name.to_owned());
-        let spawned = thread::Builder::new().name("check-resolver".to_owned()).spawn(move || {
-            let addresses = resolve(&owned);
-            if sender.send((owned, addresses)).is_ok() {
-                let _ = waker.wake();
-            }
-        });
-        spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
-        self.names.insert(name.to_owned());
-        Ok(())
-    }
-}
-
 /// The state of the probing thread.
 struct Driver {
     poll: Poll,
@@ -127,7 +95,8 @@ struct Driver {
     reply: Reply,
     attempts: BTreeMap<Token, Attempt>,
     last_token: usize,
-    lookups: Lookups,
+    resolver: Resolver,
+    resolved: Receiver<(Token, Addresses)>,
 }
 
 impl Driver {
@@ -158,29 +127,26 @@ impl Driver {
                 Ok(attempt) => attempt,
                 Err(error) => return error == TryRecvError::Empty,
             };
+            self.last_token = self.last_token.wrapping_add(1).max(1);
             let started = match attempt.unresolved_name() {
                 _ if self.attempts.len() >= PROBES_MAX => Err(TOO_MANY.to_owned()),
-                Some(name) => self.lookups.start(name),
+                Some(name) => self.resolver.resolve(self.last_token as u64, name, attempt.port, attempt.timeout),
                 None => Ok(()),
             };
             if started.is_err() {
                 (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result: started });
                 continue;
             }
-            self.last_token = self.last_token.wrapping_add(1).max(1);
             self.attempts.insert(Token(self.last_token), attempt);
             due.insert(Token(self.last_token));
         }
     }
 
     fn take_lookups(&mut self, due: &mut BTreeSet<Token>) {
-        while let Ok((name, addresses)) = self.lookups.results.try_recv() {
-            self.lookups.names.remove(&name);
-            for (token, attempt) in &mut self.attempts {
-                if attempt.unresolved_name() == Some(name.as_str()) {
-                    attempt.set_addresses(&addresses);
-                    due.insert(*token);
-                }
+        for (token, addresses) in self.resolved.try_iter() {
+            if let Some(attempt) = self.attempts.get_mut(&token) {
+                attempt.set_addresses(&addresses.unwrap_or_default());
+                due.insert(token);
             }
         }
     }

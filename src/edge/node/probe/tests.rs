@@ -1,7 +1,7 @@
 //! Runs probes against servers on loopback.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
@@ -19,15 +19,15 @@ struct Rig {
 }
 
 /// Stands in for the system's resolver. Nothing listens at the first address of `two`.
-fn resolve(name: &str) -> Vec<SocketAddr> {
-    match name {
+fn resolve(name: &str) -> Addresses {
+    Ok(match name {
         "two" => vec![([127, 0, 0, 2], 0).into(), ([127, 0, 0, 1], 0).into()],
-        "unknown" => Vec::new(),
+        "unknown" => return Err("no such host".to_owned()),
         _ => {
             thread::sleep(LONG);
             Vec::new()
         }
-    }
+    })
 }
 
 impl Rig {

@@ -18,15 +18,9 @@ use crate::edge::sys::signals::Signals;
 /// Name of the file that marks a data directory whose log is in a database.
 const ELSEWHERE: &str = "engine";
 
-/// Returns the configured engine. In a debug build, `HOLDFAST_ENGINE=memory` in the environment selects the in-memory
-/// engine, so that single-server tests can run on it.
+/// Returns the configured engine.
 pub(in crate::edge) fn engine(config: &Config) -> Engine {
-    let is_memory = cfg!(debug_assertions) && std::env::var("HOLDFAST_ENGINE").is_ok_and(|name| name == "memory");
-    match &config.postgres {
-        Some(_) => Engine::Postgres,
-        None if is_memory => Engine::Memory,
-        None => Engine::Raft,
-    }
+    if config.postgres.is_some() { Engine::Postgres } else { Engine::Raft }
 }
 
 /// Returns the limits of the replica.

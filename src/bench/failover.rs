@@ -4,32 +4,30 @@
 //! acknowledged write that is lost or applied twice therefore makes the next one fail. After an unknown outcome, the
 //! writer reads until it knows the result. Readers compare each value with what was acknowledged before the read began.
 //! Each worker is a thread connected to one server, and never switches servers.
+//!
+//! The calls are those of `bench check`. Its checker is not used, because it needs a history, whose size limits the
+//! length of a run, and counts lost writes only in lists. Here each reply is checked at once, in constant memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bench::Bench;
 use crate::bench::args::Workers;
+use crate::bench::check::counter;
+use crate::bench::check::worker::{self, Caller, PAUSE, UNLIMITED};
 use crate::bench::report::{Latencies, Report};
 use crate::client;
 use crate::client::{Client, Settings};
 use crate::console::Failure;
-use crate::wire::body::query::{QueryOptions, WriteRequest};
-use crate::wire::body::var::{
-    Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
-};
+use crate::wire::body::var::Variable;
 
-/// Pause after an error, to avoid flooding a server that refuses connections.
-const PAUSE: Duration = Duration::from_millis(5);
 /// Time that a verifying read waits for a leader.
 const SETTLE: Duration = Duration::from_secs(30);
 /// Maximum number of distinct error texts reported.
 const TEXTS_MAX: usize = 8;
-/// The item that holds the count.
-const ITEM: &str = "n";
 
 /// Counts of the outcomes that workers observed.
 #[derive(Debug, Default)]
@@ -75,11 +73,9 @@ impl Tally {
 
 /// State shared by all workers.
 struct Shared {
-    over: AtomicBool,
     /// The last acknowledged count of each writer.
-    acknowledged: Vec<AtomicU64>,
-    begun: Instant,
-    /// Time of the last acknowledged write of any writer, in nanoseconds since `begun`. `longest_without` is the
+    acknowledged: Vec<AtomicUsize>,
+    /// Time of the last acknowledged write of any writer, in nanoseconds since the start. `longest_without` is the
     /// longest gap between two such writes.
     last_write: AtomicU64,
     longest_without: AtomicU64,
@@ -91,47 +87,27 @@ const WRITES: usize = 0;
 const READS: usize = 1;
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
-    }
-
     fn took(&self, what: usize, time: Duration) {
         if let Some(latencies) = self.latencies.get(what) {
             latencies.lock().unwrap_or_else(PoisonError::into_inner).record(time);
         }
     }
 
-    fn write_acknowledged(&self) {
-        let now = u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    fn write_acknowledged(&self, now: u64) {
         let before = self.last_write.fetch_max(now, Ordering::Relaxed);
         self.longest_without.fetch_max(now.saturating_sub(before), Ordering::Relaxed);
     }
 }
 
-/// The outcome of a call.
-enum Ended<T> {
-    Done(T),
-    /// The call definitely had no effect.
-    Failed(String),
-    Unknown(String),
-}
-
-fn ended<T>(result: Result<T, client::Error>) -> Ended<T> {
-    match result {
-        Ok(value) => Ended::Done(value),
-        Err(error) => {
-            let text = Failure::from(error.clone()).to_string();
-            if !error.class().surely_not_applied() { Ended::Unknown(text) } else { Ended::Failed(text) }
-        }
-    }
+/// Returns whether a write that failed with `error` may have been applied.
+fn is_unknown(error: &client::Error) -> bool {
+    !error.class().surely_not_applied()
 }
 
 /// One thread and its connection.
-struct Worker {
-    client: Client,
-    shared: Arc<Shared>,
-    query: QueryOptions,
-    write: WriteRequest,
+struct Worker<'a> {
+    calls: worker::Worker,
+    shared: &'a Shared,
     tally: Tally,
     since: Instant,
 }
@@ -139,11 +115,11 @@ struct Worker {
 /// The count in a variable and the index of its write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Seen {
-    count: u64,
+    count: usize,
     index: u64,
 }
 
-impl Worker {
+impl Worker<'_> {
     /// Records a successful call and the gap since the previous one.
     fn succeeded(&mut self, what: usize, began: Instant) {
         self.shared.took(what, began.elapsed());
@@ -152,86 +128,66 @@ impl Worker {
         self.since = Instant::now();
     }
 
-    fn troubled(&mut self, text: &str) {
-        self.tally.note(text, 1);
+    fn troubled(&mut self, text: impl ToString) {
+        self.tally.note(&text.to_string(), 1);
         thread::sleep(PAUSE);
     }
 
-    /// Reads a counter from the leader. A missing variable is a count of 0 at index 0.
-    fn read(&mut self, path: &str) -> Ended<Seen> {
-        let request = VariablesReadRequest { path: path.to_owned(), query: self.query.clone() };
-        let read: Result<VariablesReadResponse, _> = self.client.call("Variables.Read", &request);
-        ended(read.map(|reply| reply.data.map_or_else(Seen::default, |var| seen(&var))))
-    }
-
-    /// Retries a read until it succeeds or `patience` has passed.
-    fn read_surely(&mut self, path: &str, patience: Duration) -> Option<Seen> {
-        let until = Instant::now() + patience;
+    /// Retries a read until it succeeds or [`SETTLE`] has passed.
+    fn read_surely(&self, path: &str) -> Option<Seen> {
+        let until = Instant::now() + SETTLE;
         loop {
-            match self.read(path) {
-                Ended::Done(seen) => return Some(seen),
-                Ended::Failed(_) | Ended::Unknown(_) if Instant::now() >= until => return None,
-                Ended::Failed(_) | Ended::Unknown(_) => thread::sleep(PAUSE),
+            match counter::read(&self.calls, path) {
+                Ok((count, index)) => return Some(Seen { count, index }),
+                Err(_) if Instant::now() >= until => return None,
+                Err(_) => thread::sleep(PAUSE),
             }
         }
-    }
-
-    fn set(&mut self, path: &str, count: u64, index: u64) -> Ended<VariablesApplyResponse> {
-        let items = BTreeMap::from([(ITEM.to_owned(), count.to_string())]);
-        let var = Variable { path: path.to_owned(), items: Some(items), modify_index: index, ..Variable::default() };
-        let request = VariablesApplyRequest {
-            op: "cas".to_owned(),
-            var: Some(var),
-            write: self.write.clone(),
-            ..VariablesApplyRequest::default()
-        };
-        ended(self.client.call("Variables.Apply", &request))
     }
 
     /// Increments the counter until the run ends, then verifies its final value.
     fn count(&mut self, path: &str, nth: usize) {
         let mut chain = Chain::default();
-        while !self.shared.is_over() {
+        while !self.calls.is_over() {
             let (count, began) = (chain.next + 1, Instant::now());
             chain.next = count;
-            match self.set(path, count, chain.last.index) {
-                Ended::Done(reply) if reply.result == "ok" => {
-                    let index = reply.output.map_or(reply.meta.index, |var| var.modify_index);
+            match counter::write(&self.calls, path, count, chain.last.index) {
+                Ok(Some(index)) => {
                     chain.acknowledged(Seen { count, index });
                     if let Some(slot) = self.shared.acknowledged.get(nth) {
                         slot.store(count, Ordering::Release);
                     }
-                    self.shared.write_acknowledged();
+                    self.shared.write_acknowledged(self.calls.shared.now());
                     self.succeeded(WRITES, began);
                 }
                 // Either an earlier write of unknown outcome was applied late, or this write was applied despite the
                 // conflict.
-                Ended::Done(_) => {
+                Ok(None) => {
                     let before = chain.last;
-                    self.look(path, &mut chain, SETTLE);
+                    self.look(path, &mut chain);
                     if chain.last == before {
                         self.tally.failed += 1;
                         self.troubled("conflict with a variable that has not changed");
                     }
                 }
-                Ended::Failed(text) => {
+                Err(error) if !is_unknown(&error) => {
                     self.tally.failed += 1;
-                    self.troubled(&text);
+                    self.troubled(Failure::Call(error));
                 }
-                Ended::Unknown(text) => {
+                Err(error) => {
                     self.tally.unknown += 1;
                     chain.unknown.insert(count);
-                    self.troubled(&text);
-                    self.look(path, &mut chain, SETTLE);
+                    self.troubled(Failure::Call(error));
+                    self.look(path, &mut chain);
                 }
             }
         }
-        self.look(path, &mut chain, SETTLE);
+        self.look(path, &mut chain);
     }
 
     /// Reads the counter and compares it with the expected value.
-    fn look(&mut self, path: &str, chain: &mut Chain, patience: Duration) {
-        match self.read_surely(path, patience) {
+    fn look(&mut self, path: &str, chain: &mut Chain) {
+        match self.read_surely(path) {
             None => self.tally.note("a variable could not be read back", 1),
             Some(there) => match chain.found(there) {
                 Verdict::AsTold => {}
@@ -246,27 +202,22 @@ impl Worker {
     fn watch(&mut self, paths: &[String]) {
         for nth in (0..paths.len()).cycle() {
             let (Some(path), Some(slot)) = (paths.get(nth), self.shared.acknowledged.get(nth)) else { return };
-            if self.shared.is_over() {
+            if self.calls.is_over() {
                 return;
             }
             let (before, began) = (slot.load(Ordering::Acquire), Instant::now());
-            match self.read(path) {
-                Ended::Done(seen) => {
-                    self.tally.stale += u64::from(seen.count < before);
+            match counter::read(&self.calls, path) {
+                Ok((count, _)) => {
+                    self.tally.stale += u64::from(count < before);
                     self.succeeded(READS, began);
                 }
-                Ended::Failed(text) | Ended::Unknown(text) => {
+                Err(error) => {
                     self.tally.failed += 1;
-                    self.troubled(&text);
+                    self.troubled(Failure::Call(error));
                 }
             }
         }
     }
-}
-
-fn seen(var: &Variable) -> Seen {
-    let text = var.items.as_ref().and_then(|items| items.get(ITEM));
-    Seen { count: text.and_then(|text| text.parse().ok()).unwrap_or(0), index: var.modify_index }
 }
 
 /// A writer's knowledge of its variable.
@@ -274,9 +225,9 @@ fn seen(var: &Variable) -> Seen {
 struct Chain {
     last: Seen,
     /// The count that was tried last.
-    next: u64,
+    next: usize,
     /// Counts whose writes may still be applied.
-    unknown: BTreeSet<u64>,
+    unknown: BTreeSet<usize>,
 }
 
 /// The result of comparing a variable with its last acknowledged value.
@@ -323,32 +274,23 @@ impl Chain {
 /// Fails if a server is unreachable at the start.
 pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Failure> {
     let addresses: Vec<&str> = bench.context.settings.addresses();
-    let paths: Vec<String> =
-        (0..ask.writers).map(|nth| format!("bench/failover/{}/{nth}", std::process::id())).collect();
-    let shared = Arc::new(Shared {
-        over: AtomicBool::new(false),
-        acknowledged: paths.iter().map(|_| AtomicU64::new(0)).collect(),
-        begun: Instant::now(),
+    let run = worker::Shared::new(bench.context, format!("bench/failover/{}", std::process::id()), None);
+    let paths: Vec<String> = (0..ask.writers).map(|nth| format!("{}/{nth}", run.folder)).collect();
+    let shared = Shared {
+        acknowledged: paths.iter().map(|_| AtomicUsize::new(0)).collect(),
         last_write: AtomicU64::new(0),
         longest_without: AtomicU64::new(0),
         latencies: [Mutex::new(Latencies::new()?), Mutex::new(Latencies::new()?)],
-    });
+    };
     let worker = |nth: usize| {
         let address = addresses.get(nth % addresses.len().max(1)).copied().unwrap_or_default();
         let settings = Settings { address: address.to_owned(), ..bench.context.settings.clone() };
-        Worker {
-            client: Client::new(settings),
-            shared: Arc::clone(&shared),
-            query: bench.context.fresh_query(),
-            write: bench.context.write(),
-            tally: Tally::default(),
-            since: Instant::now(),
-        }
+        let calls = worker::Worker::new(Caller::Library(Client::new(settings)), &run, nth, UNLIMITED);
+        Worker { calls, shared: &shared, tally: Tally::default(), since: Instant::now() }
     };
     for (nth, path) in paths.iter().enumerate() {
-        if let Ended::Failed(text) | Ended::Unknown(text) = worker(nth).read(path) {
-            return Err(Failure::Other(format!("before the beginning: {text}")));
-        }
+        let read = counter::read(&worker(nth).calls, path).map_err(Failure::Call);
+        read.map_err(|failure| Failure::Other(format!("before the beginning: {failure}")))?;
     }
     let start = bench.meter.read()?;
     let (mut writers, mut readers) = (Tally::default(), Tally::default());
@@ -374,14 +316,15 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
             })
             .collect();
         thread::sleep(ask.duration);
-        shared.over.store(true, Ordering::Relaxed);
+        run.over.store(true, Ordering::Relaxed);
         // A thread that panicked has said so itself.
         writing.into_iter().filter_map(|thread| thread.join().ok()).for_each(|tally| writers.add(&tally));
         reading.into_iter().filter_map(|thread| thread.join().ok()).for_each(|tally| readers.add(&tally));
     });
     let usage = bench.meter.since(&start).ok();
     for (nth, path) in paths.iter().enumerate() {
-        clean_up(&mut worker(nth), path);
+        // After an error, the report already shows that the server is failing.
+        let _ = worker(nth).calls.apply("delete", Variable { path: path.clone(), ..Variable::default() });
     }
     let mut report = report(bench, ask, &shared, &writers, &readers);
     // A server that was killed meanwhile has no figures.
@@ -389,14 +332,6 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
         report.generator(&usage);
     }
     Ok((report, writers.is_broken() || readers.is_broken()))
-}
-
-/// Deletes a writer's variable. Errors are ignored: the report already shows that the server is failing.
-fn clean_up(worker: &mut Worker, path: &str) {
-    let var = Variable { path: path.to_owned(), ..Variable::default() };
-    let (op, write) = ("delete".to_owned(), worker.write.clone());
-    let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
-    let _ = worker.client.call::<_, VariablesApplyResponse>("Variables.Apply", &request);
 }
 
 fn report(bench: &Bench<'_>, ask: &Workers, shared: &Shared, writers: &Tally, readers: &Tally) -> Report {
@@ -432,7 +367,7 @@ fn report(bench: &Bench<'_>, ask: &Workers, shared: &Shared, writers: &Tally, re
 mod tests {
     use super::*;
 
-    fn at(count: u64, index: u64) -> Seen {
+    fn at(count: usize, index: u64) -> Seen {
         Seen { count, index }
     }
 
@@ -457,7 +392,6 @@ mod tests {
     #[test]
     fn unknown_is_told_from_failed() {
         use client::Error;
-        let is_unknown = |error| matches!(ended::<()>(Err(error)), Ended::Unknown(_));
         for (error, unknown) in [
             (Error::answered("No cluster leader"), false),
             (Error::answered("rpc error: outcome unknown: leader lost"), true),
@@ -467,7 +401,7 @@ mod tests {
             (Error::Deadline { sent: false }, false),
             (Error::Deadline { sent: true }, true),
         ] {
-            assert_eq!(is_unknown(error.clone()), unknown, "{error:?}");
+            assert_eq!(is_unknown(&error), unknown, "{error:?}");
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::bench::args::RestoreTarget;
 use crate::bench::check::history::{Kind, Outcome, Record};
 use crate::bench::check::variables;
 use crate::bench::check::worker::Worker;
+use crate::client;
 use crate::wire::body::var::Variable;
 
 /// Pause between two writes of the counter, which is the precision with which a snapshot and a restore are dated.
@@ -91,7 +92,8 @@ fn count(worker: &mut Worker, path: &str, target: RestoreTarget, end: &Receiver<
     loop {
         let call_ns = worker.shared.now();
         let number = counter.next_number(call_ns);
-        let seen = write(worker, path, number, counter.current.1).or_else(|| read(worker, path));
+        let written = write(worker, path, number, counter.current.1).ok().flatten();
+        let seen = written.map(|index| (number, index)).or_else(|| read(worker, path).ok());
         let restore = seen.and_then(|seen| counter.observe(seen, [call_ns, worker.shared.now()]));
         if let Some((snapshot_ns, [call_ns, return_ns])) = restore {
             worker.record_call(Record {
@@ -110,18 +112,22 @@ fn count(worker: &mut Worker, path: &str, target: RestoreTarget, end: &Receiver<
     }
 }
 
-/// Writes `number` if the counter still has `modify_index`. Returns the number and its index if that was acknowledged.
-fn write(worker: &Worker, path: &str, number: usize, modify_index: u64) -> Option<(usize, u64)> {
+/// Writes `number` if the counter still has `modify_index`. Returns the new index, or `None` after a conflict.
+pub(crate) fn write(
+    worker: &Worker,
+    path: &str,
+    number: usize,
+    modify_index: u64,
+) -> Result<Option<u64>, client::Error> {
     let items = Some(BTreeMap::from([(ITEM.to_owned(), number.to_string())]));
-    let reply = worker.apply("cas", Variable { path: path.to_owned(), items, modify_index, ..Variable::default() });
-    let written = reply.ok().filter(|reply| reply.result == "ok")?.output?;
-    Some((number, written.modify_index))
+    let reply = worker.apply("cas", Variable { path: path.to_owned(), items, modify_index, ..Variable::default() })?;
+    Ok((reply.result == "ok").then(|| reply.output.map_or(reply.meta.index, |var| var.modify_index)))
 }
 
-/// Returns the counter's number and modify index, or `None` if the read fails.
-fn read(worker: &Worker, path: &str) -> Option<(usize, u64)> {
-    let Some(var) = worker.read(path).ok()? else { return Some((0, 0)) };
-    Some((var.items?.get(ITEM)?.parse().ok()?, var.modify_index))
+/// Returns the counter's number and modify index. A missing variable has the number 0 at index 0.
+pub(crate) fn read(worker: &Worker, path: &str) -> Result<(usize, u64), client::Error> {
+    let var = worker.read(path)?.unwrap_or_default();
+    Ok((var.items.and_then(|items| items.get(ITEM)?.parse().ok()).unwrap_or(0), var.modify_index))
 }
 
 #[cfg(test)]

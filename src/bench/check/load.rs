@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufWriter, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::bench::Bench;
 use crate::bench::args::{CheckLoad, CheckMode};
@@ -16,7 +16,7 @@ use crate::bench::check::fault::Faults;
 use crate::bench::check::health::HealthPort;
 use crate::bench::check::history::{Consistency, RECORDS_MAX, Record};
 use crate::bench::check::interrupt::Interrupt;
-use crate::bench::check::worker::{Caller, PAUSE, Pace, Shared, Sink, Worker};
+use crate::bench::check::worker::{Caller, PAUSE, Pace, Shared, Sink, UNLIMITED, Worker};
 use crate::bench::check::{fault, health, holders, preflight, variables, watchers};
 use crate::bench::meter::Usage;
 use crate::client::{Client, SessionOptions, Settings};
@@ -34,8 +34,6 @@ const WRITE_PROBE_PAUSE: Duration = Duration::from_secs(1);
 const HEALTH_PAUSE: Duration = Duration::from_millis(250);
 /// Minimum pause before a watcher turns to another variable, or repeats a query that failed.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
-/// The pace of a worker whose calls are bounded in another way.
-const UNLIMITED: Pace = Pace { pause: Duration::ZERO, records_max: usize::MAX };
 
 /// The results of a run.
 #[derive(Default)]
@@ -80,16 +78,7 @@ struct Created {
 pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Failure> {
     // Runs on different machines, or in containers, may have the same process ID.
     let folder = format!("bench/check/{}-{:06x}", std::process::id(), RandomState::new().hash_one(0) >> 40);
-    let shared = Arc::new(Shared {
-        over: AtomicBool::new(false),
-        begun: Instant::now(),
-        folder,
-        recent: Mutex::default(),
-        newest_list: Mutex::default(),
-        sink: sink(ask)?,
-        query: bench.context.fresh_query(),
-        write: bench.context.write(),
-    });
+    let shared = Shared::new(bench.context, folder, sink(ask)?);
     let roles = roles(bench, ask)?;
     let first = Worker::new(Caller::Library(bench.context.client()), &shared, 0, UNLIMITED);
     preflight::may_read(&first)?;

@@ -7,7 +7,7 @@
 //! the format of [`history`]. [`mod@judge`], [`order`], [`indexes`], [`locks`], [`watches`], [`outages`] and
 //! [`restores`] depend only on the history. [`fault`] runs the fault command given on the command line.
 
-mod counter;
+pub(super) mod counter;
 mod fault;
 mod health;
 mod history;
@@ -25,7 +25,7 @@ mod values;
 mod variables;
 mod watchers;
 mod watches;
-mod worker;
+pub(super) mod worker;
 
 use std::fs::File;
 use std::io::BufReader;

@@ -12,6 +12,7 @@ use crate::base::rng::Rng;
 use crate::bench::check::history::{CONFLICT, Consistency, Kind, Outcome, Record};
 use crate::client;
 use crate::client::{Client, Session};
+use crate::console::Context;
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::var::{
     Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
@@ -75,6 +76,20 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Creates the state of a run that starts now.
+    pub(crate) fn new(context: &Context, folder: String, sink: Option<Mutex<Sink>>) -> Arc<Shared> {
+        Arc::new(Shared {
+            over: AtomicBool::new(false),
+            begun: Instant::now(),
+            folder,
+            recent: Mutex::default(),
+            newest_list: Mutex::default(),
+            sink,
+            query: context.fresh_query(),
+            write: context.write(),
+        })
+    }
+
     /// Returns the nanoseconds since the start of the run.
     pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
@@ -106,6 +121,9 @@ pub(crate) struct Pace {
     /// Number of recorded calls after which the worker ends.
     pub(crate) records_max: usize,
 }
+
+/// The pace of a worker whose calls are bounded in another way.
+pub(crate) const UNLIMITED: Pace = Pace { pause: Duration::ZERO, records_max: usize::MAX };
 
 /// The state of one thread.
 pub(crate) struct Worker {

@@ -18,7 +18,7 @@ impl fmt::Display for EncodingError {
 /// The text of a file, without its byte-order mark.
 ///
 /// # Errors
-/// It is neither in UTF-8 nor in UTF-16.
+/// The file is neither in UTF-8 nor in UTF-16.
 pub fn read(bytes: Vec<u8>) -> Result<String, EncodingError> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         // A byte-order mark, or a zero byte in the first character, indicates UTF-16.

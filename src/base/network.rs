@@ -35,7 +35,7 @@ impl Network {
     /// Reads `10.0.0.1`, `10.0.0.0/8` or `fd00::/64`.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// The text is not a valid address or network.
     pub fn parse(text: &str) -> Result<Network, ParseNetworkError> {
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => (address, Some(bits)),

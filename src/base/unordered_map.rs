@@ -1,6 +1,6 @@
 //! A hash map for tables that grow with the fleet and need constant-time lookups.
 //!
-//! It never exposes its iteration order, which differs between processes, so a run still replays from its seed.
+//! The map never exposes its iteration order, which differs between processes, so a run replays from its seed.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;

@@ -15,7 +15,5 @@ pub(crate) fn now() -> Instant {
 
 /// Returns the time since the host booted, including system suspend.
 pub(crate) fn boot_now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
-    let nanos = time.tv_sec.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec);
-    Instant::from_nanos(u64::try_from(nanos).unwrap_or(0))
+    Instant::ZERO + time::Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Signals: TERM and INT stop, HUP reloads, USR1 dumps the metrics, USR2 hands over to a successor,
 //! PIPE does nothing.
 //!
-//! They are caught from the first instruction of the program and wait as bytes in socket pairs until the loop reads
+//! Signals are caught from the first instruction of the program and wait as bytes in socket pairs until the loop reads
 //! them, so that a reload signal during the start neither kills nor gets lost (R8.8). PIPE is ignored by
 //! the runtime of the language before `main`.
 

@@ -56,9 +56,9 @@ pub(crate) struct Program<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Leftovers {
     Kill,
-    /// They get TERM, and KILL after this time.
+    /// The processes get TERM, and KILL after this time.
     Terminate(Duration),
-    /// They run on, unless the command was asked to end.
+    /// The processes run on, unless the command was asked to end.
     Keep,
 }
 

@@ -9,13 +9,13 @@ use std::time::Duration;
 /// The lowest average rate at which a transfer can go on indefinitely: 64 kbit/s.
 const MIN_BYTES_PER_MS: u64 = 8;
 
-/// Returns the deadline of a transfer that has moved `bytes` at `now`, and that may stall for at most `patience`.
-pub(crate) fn extended<T>(deadline: T, now: T, bytes: usize, patience: Duration) -> T
+/// Returns the deadline of a transfer that has moved `bytes` at `now`, and that may stall for at most `timeout`.
+pub(crate) fn extended<T>(deadline: T, now: T, bytes: usize, timeout: Duration) -> T
 where
     T: Copy + Ord + Add<Duration, Output = T>,
 {
     let earned = Duration::from_millis(bytes as u64 / MIN_BYTES_PER_MS);
-    (deadline + earned).min(now + patience).max(deadline)
+    (deadline + earned).min(now + timeout).max(deadline)
 }
 
 #[cfg(test)]
@@ -24,12 +24,12 @@ mod tests {
 
     #[test]
     fn a_steady_transfer_goes_on_and_a_stalled_or_trickling_one_ends() {
-        let patience = Duration::from_secs(60);
+        let timeout = Duration::from_secs(60);
         let ends_at = |bytes_at: fn(u64) -> usize| {
-            let mut deadline = patience;
+            let mut deadline = timeout;
             (1..3_600).find(|second| {
                 let now = Duration::from_secs(*second);
-                deadline = extended(deadline, now, bytes_at(*second), patience);
+                deadline = extended(deadline, now, bytes_at(*second), timeout);
                 deadline <= now
             })
         };

@@ -46,9 +46,9 @@ pub fn is_content(path: &Path) -> bool {
     !is_path && may_be_secret(&text)
 }
 
-/// Redacts from the message `said` every argument in the command line `line` that may be a secret.
-pub fn scrub<'a>(said: &str, line: impl IntoIterator<Item = &'a str>) -> String {
-    let mut said = said.to_owned();
+/// Redacts from the message `message` every argument in the command line `line` that may be a secret.
+pub fn scrub<'a>(message: &str, line: impl IntoIterator<Item = &'a str>) -> String {
+    let mut message = message.to_owned();
     for argument in line {
         // In `--key-file=...` only the value is checked; the option's name may stay.
         let given = if argument.starts_with("--") && !argument.starts_with("---") {
@@ -58,10 +58,10 @@ pub fn scrub<'a>(said: &str, line: impl IntoIterator<Item = &'a str>) -> String 
         };
         // A key that begins with hyphens is taken for an option, and named without what comes after its first `=`.
         for part in std::iter::once(given).chain(given.split('=')).filter(|part| may_be_secret(part)) {
-            said = said.replace(part, &hidden(part));
+            message = message.replace(part, &hidden(part));
         }
     }
-    said
+    message
 }
 
 fn hidden(text: &str) -> String {
@@ -77,11 +77,15 @@ mod tests {
         let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEA\n-----END PRIVATE KEY-----";
         let token = "5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9";
         let with_option = format!("--timeout={token}");
-        let said = scrub(&format!("error: '{key}' found, and '{token}' for --timeout"), [key, &with_option, "found"]);
-        assert!(!said.contains("MIGH") && !said.contains(token) && said.ends_with("for --timeout"), "{said}");
+        let message =
+            scrub(&format!("error: '{key}' found, and '{token}' for --timeout"), [key, &with_option, "found"]);
+        assert!(
+            !message.contains("MIGH") && !message.contains(token) && message.ends_with("for --timeout"),
+            "{message}"
+        );
         let padded = "-----BEGIN PRIVATE KEY-----MFECAQEwBQYDK2VwBCIE==-----END PRIVATE KEY-----";
-        let said = scrub("error: '-----BEGIN PRIVATE KEY-----MFECAQEwBQYDK2VwBCIE' found", [padded]);
-        assert!(!said.contains("MFEC"), "{said}");
+        let message = scrub("error: '-----BEGIN PRIVATE KEY-----MFECAQEwBQYDK2VwBCIE' found", [padded]);
+        assert!(!message.contains("MFEC"), "{message}");
     }
 
     #[test]

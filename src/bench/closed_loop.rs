@@ -52,7 +52,7 @@ pub(crate) struct RunLimits {
     /// Maximum number of replies to count.
     pub(crate) count: Option<u64>,
     /// The run fails if no reply arrives for this long.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The measurements of a run.
@@ -135,7 +135,7 @@ impl<S: RequestSource> Load for ClosedLoop<'_, S> {
 ///
 /// # Errors
 /// Fails if a connection cannot be established.
-pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> Result<(), Failure> {
+pub(crate) fn connect(net: &mut Net, connections: usize, timeout: Duration) -> Result<(), Failure> {
     struct Opening {
         up: usize,
     }
@@ -151,7 +151,7 @@ pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> 
     let mut opening = Opening { up: 0 };
     for begun in 1..=connections {
         net.open()?;
-        let until = net.now() + patience;
+        let until = net.now() + timeout;
         let allowed = if begun == connections { 0 } else { OPENING_MAX };
         net.turn_while(&mut opening, until, "connecting", |opening| begun - opening.up > allowed)?;
     }
@@ -191,15 +191,15 @@ pub(crate) fn run(
         }
     }
     if load.phase == Phase::Warm {
-        turn_until(net, &mut load, warm_until, stretch.patience)?;
+        turn_until(net, &mut load, warm_until, stretch.timeout)?;
         load.phase = Phase::Counting;
         start = meter.read()?;
     }
     let end = stretch.duration.map_or(Instant::from_nanos(u64::MAX), |duration| net.now() + duration);
-    turn_until(net, &mut load, end, stretch.patience)?;
+    turn_until(net, &mut load, end, stretch.timeout)?;
     let usage = meter.since(&start)?;
     load.phase = Phase::Over;
-    let until = net.now() + stretch.patience;
+    let until = net.now() + stretch.timeout;
     net.turn_while(&mut load, until, "at the end", |load| load.under_way > 0)?;
     let count = load.latencies.len();
     Ok(Outcome { latencies: load.latencies, count, usage })
@@ -210,20 +210,20 @@ fn turn_until<S: RequestSource>(
     net: &mut Net,
     load: &mut ClosedLoop<'_, S>,
     until: Instant,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Failure> {
-    let mut heard = (load.answers, net.now());
+    let mut last_progress = (load.answers, net.now());
     while load.phase != Phase::Over && !(load.dry && load.under_way == 0) {
         let now = net.now();
         if now >= until {
             return Ok(());
         }
-        if load.answers != heard.0 {
-            heard = (load.answers, now);
-        } else if now >= heard.1 + patience {
+        if load.answers != last_progress.0 {
+            last_progress = (load.answers, now);
+        } else if now >= last_progress.1 + timeout {
             return Err(Failure::Lost("no answer in time".to_owned()));
         }
-        net.turn(load, until.min(heard.1 + patience))?;
+        net.turn(load, until.min(last_progress.1 + timeout))?;
     }
     Ok(())
 }

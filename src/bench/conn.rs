@@ -46,7 +46,7 @@ pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<
     let warm_until = net.now() + span.warmup;
     let mut end = Instant::from_nanos(u64::MAX);
     let mut start = bench.meter.read()?;
-    let mut heard = net.now();
+    let mut last_progress = net.now();
     loop {
         let now = net.now();
         if !visits.counting && now >= warm_until {
@@ -58,15 +58,15 @@ pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<
             break;
         }
         if visits.ended > 0 {
-            heard = now;
-        } else if now >= heard + bench.reply_timeout() {
+            last_progress = now;
+        } else if now >= last_progress + bench.reply_timeout() {
             return Err(Failure::Lost("no answer in time".to_owned()));
         }
         for _ in 0..std::mem::take(&mut visits.ended) {
             net.open()?;
         }
         let pause = if visits.counting { end } else { warm_until };
-        net.turn(&mut visits, pause.min(heard + bench.reply_timeout()))?;
+        net.turn(&mut visits, pause.min(last_progress + bench.reply_timeout()))?;
     }
     let usage = bench.meter.since(&start)?;
     report.calls("", "connection", visits.latencies.len(), &visits.latencies, &usage);

@@ -128,7 +128,7 @@ impl Worker<'_> {
         self.since = Instant::now();
     }
 
-    fn troubled(&mut self, text: impl ToString) {
+    fn note_and_pause(&mut self, text: impl ToString) {
         self.tally.note(&text.to_string(), 1);
         thread::sleep(PAUSE);
     }
@@ -167,17 +167,17 @@ impl Worker<'_> {
                     self.look(path, &mut chain);
                     if chain.last == before {
                         self.tally.failed += 1;
-                        self.troubled("conflict with a variable that has not changed");
+                        self.note_and_pause("conflict with a variable that has not changed");
                     }
                 }
                 Err(error) if !is_unknown(&error) => {
                     self.tally.failed += 1;
-                    self.troubled(Failure::Call(error));
+                    self.note_and_pause(Failure::Call(error));
                 }
                 Err(error) => {
                     self.tally.unknown += 1;
                     chain.unknown.insert(count);
-                    self.troubled(Failure::Call(error));
+                    self.note_and_pause(Failure::Call(error));
                     self.look(path, &mut chain);
                 }
             }
@@ -190,7 +190,7 @@ impl Worker<'_> {
         match self.read_surely(path) {
             None => self.tally.note("a variable could not be read back", 1),
             Some(there) => match chain.found(there) {
-                Verdict::AsTold => {}
+                Verdict::Unchanged => {}
                 Verdict::Applied => self.tally.applied += 1,
                 Verdict::Lost => self.tally.lost += 1,
                 Verdict::Doubled => self.tally.doubled += 1,
@@ -213,7 +213,7 @@ impl Worker<'_> {
                 }
                 Err(error) => {
                     self.tally.failed += 1;
-                    self.troubled(Failure::Call(error));
+                    self.note_and_pause(Failure::Call(error));
                 }
             }
         }
@@ -233,7 +233,7 @@ struct Chain {
 /// The result of comparing a variable with its last acknowledged value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    AsTold,
+    Unchanged,
     /// A write of unknown outcome took place.
     Applied,
     /// An acknowledged write is missing.
@@ -251,7 +251,7 @@ impl Chain {
 
     fn found(&mut self, there: Seen) -> Verdict {
         let verdict = if there == self.last {
-            Verdict::AsTold
+            Verdict::Unchanged
         } else if there.count < self.last.count || there.index < self.last.index {
             Verdict::Lost
         } else if there.count == self.last.count {
@@ -261,7 +261,7 @@ impl Chain {
         } else {
             Verdict::Doubled
         };
-        if verdict != Verdict::AsTold {
+        if verdict != Verdict::Unchanged {
             self.acknowledged(there);
         }
         verdict
@@ -272,10 +272,10 @@ impl Chain {
 ///
 /// # Errors
 /// Fails if a server is unreachable at the start.
-pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Failure> {
+pub(crate) fn run(bench: &Bench<'_>, params: &Workers) -> Result<(Report, bool), Failure> {
     let addresses: Vec<&str> = bench.context.settings.addresses();
     let run = worker::Shared::new(bench.context, format!("bench/failover/{}", std::process::id()), None);
-    let paths: Vec<String> = (0..ask.writers).map(|nth| format!("{}/{nth}", run.folder)).collect();
+    let paths: Vec<String> = (0..params.writers).map(|nth| format!("{}/{nth}", run.folder)).collect();
     let shared = Shared {
         acknowledged: paths.iter().map(|_| AtomicUsize::new(0)).collect(),
         last_write: AtomicU64::new(0),
@@ -306,7 +306,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
                 })
             })
             .collect();
-        let reading: Vec<_> = (0..ask.readers)
+        let reading: Vec<_> = (0..params.readers)
             .map(|nth| {
                 let (mut worker, paths) = (worker(nth), &paths);
                 scope.spawn(move || {
@@ -315,7 +315,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
                 })
             })
             .collect();
-        thread::sleep(ask.duration);
+        thread::sleep(params.duration);
         run.over.store(true, Ordering::Relaxed);
         // A thread that panicked has said so itself.
         writing.into_iter().filter_map(|thread| thread.join().ok()).for_each(|tally| writers.add(&tally));
@@ -326,7 +326,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
         // After an error, the report already shows that the server is failing.
         let _ = worker(nth).calls.apply("delete", Variable { path: path.clone(), ..Variable::default() });
     }
-    let mut report = report(bench, ask, &shared, &writers, &readers);
+    let mut report = report(bench, params, &shared, &writers, &readers);
     // A server that was killed meanwhile has no figures.
     if let Some(usage) = usage {
         report.generator(&usage);
@@ -334,11 +334,11 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
     Ok((report, writers.is_broken() || readers.is_broken()))
 }
 
-fn report(bench: &Bench<'_>, ask: &Workers, shared: &Shared, writers: &Tally, readers: &Tally) -> Report {
+fn report(bench: &Bench<'_>, params: &Workers, shared: &Shared, writers: &Tally, readers: &Tally) -> Report {
     let mut report = bench.report("failover");
-    report.parameter("writers", ask.writers);
-    report.parameter("readers", ask.readers);
-    report.parameter("duration", format!("{:?}", ask.duration));
+    report.parameter("writers", params.writers);
+    report.parameter("readers", params.readers);
+    report.parameter("duration", format!("{:?}", params.duration));
     for (text, count) in writers.texts.iter().chain(&readers.texts) {
         report.note(format!("{count} times: {text}"));
     }
@@ -375,7 +375,7 @@ mod tests {
     fn the_chain_tells_lost_from_doubled() {
         let chain = || Chain { last: at(5, 50), next: 7, unknown: BTreeSet::from([6]) };
         for (there, verdict) in [
-            (at(5, 50), Verdict::AsTold),
+            (at(5, 50), Verdict::Unchanged),
             (at(6, 51), Verdict::Applied),
             (at(4, 40), Verdict::Lost),
             (at(0, 0), Verdict::Lost),
@@ -385,7 +385,7 @@ mod tests {
         ] {
             let mut chain = chain();
             assert_eq!(chain.found(there), verdict, "{there:?}");
-            assert_eq!((chain.last, chain.found(there)), (there, Verdict::AsTold), "it goes on from there");
+            assert_eq!((chain.last, chain.found(there)), (there, Verdict::Unchanged), "it goes on from there");
         }
     }
 

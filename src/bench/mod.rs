@@ -57,20 +57,21 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
             idle::run(&bench(context, common)?, *count, *open, waiting)
         }
         BenchCommand::Park { query, shape, waiting, wakes, keep, common } => {
-            let ask = park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
-            park::run(&bench(context, common)?, &ask)
+            let params =
+                park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
+            park::run(&bench(context, common)?, &params)
         }
         BenchCommand::Heartbeat { nodes, shape, span, keep, common } => {
             heartbeat::run(&bench(context, common)?, *nodes, *shape, span, *keep)
         }
         BenchCommand::Read { variables, shape, span, common } => {
-            vars::read(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::read(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::List { variables, shape, span, common } => {
-            vars::list(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::list(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::Write { variables, shape, span, common } => {
-            vars::write(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::write(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::Failover { workers, common } => {
             let (report, broken) = failover::run(&bench(context, common)?, workers)?;
@@ -91,7 +92,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
 }
 
 impl Variables {
-    fn ask<'a>(&self, shape: Shape, span: &'a Span) -> vars::VarParams<'a> {
+    fn params<'a>(&self, shape: Shape, span: &'a Span) -> vars::VarParams<'a> {
         vars::VarParams { count: self.vars, bytes: self.size, shape, span }
     }
 }
@@ -133,13 +134,13 @@ impl Bench<'_> {
             warmup: span.warmup,
             duration: Some(span.duration),
             count: span.count,
-            patience: self.reply_timeout(),
+            timeout: self.reply_timeout(),
         }
     }
 
     /// Returns limits for a run without warm-up that lasts until the source is exhausted.
     fn to_the_end(&self) -> RunLimits {
-        RunLimits { warmup: Duration::ZERO, duration: None, count: None, patience: self.reply_timeout() }
+        RunLimits { warmup: Duration::ZERO, duration: None, count: None, timeout: self.reply_timeout() }
     }
 
     /// Options of a read that any server may answer.

@@ -84,11 +84,11 @@ enum Subjects {
 }
 
 impl Subjects {
-    fn new(bench: &Bench<'_>, ask: &ParkParams) -> Subjects {
-        match ask.query {
-            Query::Var | Query::Vars => Subjects::Vars(BenchVars::new(bench, ask.subjects(), VALUE_BYTES)),
+    fn new(bench: &Bench<'_>, params: &ParkParams) -> Subjects {
+        match params.query {
+            Query::Var | Query::Vars => Subjects::Vars(BenchVars::new(bench, params.subjects(), VALUE_BYTES)),
             Query::List | Query::Node | Query::Nodes | Query::Allocs => {
-                Subjects::Nodes(fleet::generate(ask.subjects()))
+                Subjects::Nodes(fleet::generate(params.subjects()))
             }
         }
     }
@@ -132,16 +132,16 @@ impl Subjects {
 ///
 /// # Errors
 /// Fails on an error reply, a lost connection or a timeout, or if the server does not block the queries.
-pub(crate) fn run(bench: &Bench<'_>, ask: &ParkParams) -> Result<Report, Failure> {
+pub(crate) fn run(bench: &Bench<'_>, params: &ParkParams) -> Result<Report, Failure> {
     let mut report = bench.report("park");
-    report.parameter("query", ask.name());
-    shape_parameters(&mut report, ask.shape);
-    report.parameter("hold", format!("{:?}", ask.waiting.hold));
-    report.parameter("settle", format!("{:?}", ask.waiting.settle));
-    report.parameter("wakes", ask.wakes);
-    let subjects = Subjects::new(bench, ask);
-    let outcome = load(bench, ask, &subjects, &mut report);
-    let removed = if ask.keep { Ok(()) } else { subjects.remove(bench) };
+    report.parameter("query", params.name());
+    shape_parameters(&mut report, params.shape);
+    report.parameter("hold", format!("{:?}", params.waiting.hold));
+    report.parameter("settle", format!("{:?}", params.waiting.settle));
+    report.parameter("wakes", params.wakes);
+    let subjects = Subjects::new(bench, params);
+    let outcome = load(bench, params, &subjects, &mut report);
+    let removed = if params.keep { Ok(()) } else { subjects.remove(bench) };
     outcome?;
     if let Err(failure) = removed {
         report.note(format!("what was asked for could not be removed: {failure}"));
@@ -149,19 +149,19 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &ParkParams) -> Result<Report, Failure
     Ok(report)
 }
 
-fn load(bench: &Bench<'_>, ask: &ParkParams, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
+fn load(bench: &Bench<'_>, params: &ParkParams, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
     let indexes = subjects.make(bench)?;
     let mut writer = bench.context.client();
     writer.call::<_, Raw>(PING, &GenericRequest { query: bench.query() })?;
-    let mut parked = Parked::new(bench, ask, subjects, indexes);
-    let mut net = bench.net(LinkProtocol::Multiplex, ask.shape.streams, ask.shape.connections)?;
-    closed_loop::connect(&mut net, ask.shape.connections, bench.reply_timeout())?;
-    wait(&mut net, &mut parked, ask.waiting.settle)?;
+    let mut parked = Parked::new(bench, params, subjects, indexes);
+    let mut net = bench.net(LinkProtocol::Multiplex, params.shape.streams, params.shape.connections)?;
+    closed_loop::connect(&mut net, params.shape.connections, bench.reply_timeout())?;
+    wait(&mut net, &mut parked, params.waiting.settle)?;
     let empty = bench.meter.memory()?;
 
     for link in net.ids() {
-        for channel in 0..ask.shape.streams {
-            let (method, body) = parked.request(link * ask.shape.streams + channel);
+        for channel in 0..params.shape.streams {
+            let (method, body) = parked.request(link * params.shape.streams + channel);
             net.call(link, channel, method, &body)?;
         }
     }
@@ -169,19 +169,19 @@ fn load(bench: &Bench<'_>, ask: &ParkParams, subjects: &Subjects, report: &mut R
         let now = net.now();
         net.turn(&mut parked, now + bench.reply_timeout())?;
     }
-    wait(&mut net, &mut parked, ask.waiting.settle)?;
+    wait(&mut net, &mut parked, params.waiting.settle)?;
     let full = bench.meter.memory()?;
 
     let start = bench.meter.read()?;
     let early = parked.early;
-    wait(&mut net, &mut parked, ask.waiting.hold)?;
+    wait(&mut net, &mut parked, params.waiting.hold)?;
     let held = bench.meter.since(&start)?;
     report.generator(&held);
-    report.row("queries", "parked queries", ask.queries() as f64, "");
-    memory_rows(report, empty, full, ask.queries(), "parked query");
+    report.row("queries", "parked queries", params.queries() as f64, "");
+    memory_rows(report, empty, full, params.queries(), "parked query");
     report.row_if("hold_server_cores", "server CPU while they wait", held.server_cores(), "cores");
     report.row("hold_early_answers", "answers while they wait", (parked.early - early) as f64, "");
-    wake_all(bench, ask, subjects, &mut net, &mut parked, &mut writer, report)
+    wake_all(bench, params, subjects, &mut net, &mut parked, &mut writer, report)
 }
 
 /// Registers the nodes and reports them down; gives the index of each one's last change.
@@ -210,7 +210,7 @@ fn wait(net: &mut Net, parked: &mut Parked<'_>, time: Duration) -> Result<(), Fa
 /// The queries and their answers.
 struct Parked<'a> {
     bench: &'a Bench<'a>,
-    ask: &'a ParkParams,
+    params: &'a ParkParams,
     subjects: &'a Subjects,
     /// Index that each query has seen; equal queries share the first.
     indexes: Vec<u64>,
@@ -223,12 +223,12 @@ struct Parked<'a> {
 }
 
 impl<'a> Parked<'a> {
-    fn new(bench: &'a Bench<'a>, ask: &'a ParkParams, subjects: &'a Subjects, mut indexes: Vec<u64>) -> Parked<'a> {
-        if ask.query == Query::Allocs {
+    fn new(bench: &'a Bench<'a>, params: &'a ParkParams, subjects: &'a Subjects, mut indexes: Vec<u64>) -> Parked<'a> {
+        if params.query == Query::Allocs {
             // Index of a table that nothing was ever written to.
             indexes.fill(1);
         }
-        Parked { bench, ask, subjects, indexes, awaited: 0, came: Vec::with_capacity(ask.queries()), early: 0 }
+        Parked { bench, params, subjects, indexes, awaited: 0, came: Vec::with_capacity(params.queries()), early: 0 }
     }
 
     /// Returns the position of a query's subject, and of its entry in `indexes`.
@@ -252,7 +252,7 @@ impl<'a> Parked<'a> {
         };
         let node = nodes.get(place);
         let id = node.map(|node| node.id.clone()).unwrap_or_default();
-        match self.ask.query {
+        match self.params.query {
             Query::List | Query::Var | Query::Vars => ("Node.List", GenericRequest { query }.to_bytes()),
             Query::Node | Query::Nodes => {
                 ("Node.GetNode", NodeSpecificRequest { node_id: id, secret_id: String::new(), query }.to_bytes())
@@ -282,7 +282,7 @@ impl Load for Parked<'_> {
     }
 
     fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
-        let slot = link.id * self.ask.shape.streams + answer.channel;
+        let slot = link.id * self.params.shape.streams + answer.channel;
         if self.awaited > 0 {
             // Equal queries have equal answers: one is enough to learn the index, and the rest is not held up by it.
             if self.came.is_empty() {
@@ -293,7 +293,7 @@ impl Load for Parked<'_> {
             return Ok(ConnAction::Keep);
         }
         self.early += 1;
-        if self.early > EARLY_MAX * self.ask.queries() as u64 + EARLY_MAX {
+        if self.early > EARLY_MAX * self.params.queries() as u64 + EARLY_MAX {
             return Err(Failure::Other("the server answers blocking queries at once".to_owned()));
         }
         self.note_index(slot, answer.body)?;
@@ -315,14 +315,14 @@ struct Wakes {
 /// Makes the writes and reports on them.
 fn wake_all(
     bench: &Bench<'_>,
-    ask: &ParkParams,
+    params: &ParkParams,
     subjects: &Subjects,
     net: &mut Net,
     parked: &mut Parked<'_>,
     writer: &mut Client,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let wakes = if ask.woken() == 0 { 0 } else { ask.wakes };
+    let wakes = if params.woken() == 0 { 0 } else { params.wakes };
     let mut times = Wakes {
         write: Latencies::new()?,
         first: Latencies::new()?,
@@ -333,24 +333,24 @@ fn wake_all(
     for wake in 0..wakes {
         if wake > 0 {
             // Let all queries park again, or the next write finds some still in flight.
-            wait(net, parked, if ask.woken() > 1 { ask.waiting.settle } else { Duration::from_millis(2) })?;
+            wait(net, parked, if params.woken() > 1 { params.waiting.settle } else { Duration::from_millis(2) })?;
         }
         // Avoid the subject woken last; stepping by a large prime visits all of them.
         let change = subjects.change(bench, wake.wrapping_mul(7919) % subjects.len().max(1));
         let Some(change) = change else { return Ok(()) };
-        let usage = wake_once(bench, ask, &change, net, parked, writer, &mut times)?;
+        let usage = wake_once(bench, params, &change, net, parked, writer, &mut times)?;
         // A single reply is too quick to show whether the generator was the bottleneck.
-        if ask.woken() > 1 {
+        if params.woken() > 1 {
             report.generator(&usage);
         }
         times.server = usage.server().map(|server| server + times.server.unwrap_or_default());
         for (_, link, channel) in std::mem::take(&mut parked.came) {
-            let (method, body) = parked.request(link * ask.shape.streams + channel);
+            let (method, body) = parked.request(link * params.shape.streams + channel);
             net.call(link, channel, method, &body)?;
         }
     }
     if wakes > 0 {
-        wake_rows(ask, wakes, &times, report);
+        wake_rows(params, wakes, &times, report);
     }
     Ok(())
 }
@@ -358,7 +358,7 @@ fn wake_all(
 /// Makes one write and waits for all the replies it triggers.
 fn wake_once(
     bench: &Bench<'_>,
-    ask: &ParkParams,
+    params: &ParkParams,
     (method, request): &(&'static str, Raw),
     net: &mut Net,
     parked: &mut Parked<'_>,
@@ -366,7 +366,7 @@ fn wake_once(
     times: &mut Wakes,
 ) -> Result<Usage, Failure> {
     parked.came.clear();
-    parked.awaited = ask.woken();
+    parked.awaited = params.woken();
     let start = bench.meter.read()?;
     let until = net.now() + bench.reply_timeout();
     let (written, answered) = std::thread::scope(|scope| {
@@ -390,7 +390,7 @@ fn wake_once(
     Ok(usage)
 }
 
-fn wake_rows(ask: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report) {
+fn wake_rows(params: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report) {
     let all: [(&str, &str, &Latencies); 4] = [
         ("write_latency", "writer's own answer", &times.write),
         ("first_answer", "first answer", &times.first),
@@ -398,7 +398,7 @@ fn wake_rows(ask: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report)
         ("last_answer", "last answer", &times.last),
     ];
     // Where one write wakes one query, first, median and last are the same.
-    let shown = if ask.woken() > 1 { &all[..] } else { &all[..2] };
+    let shown = if params.woken() > 1 { &all[..] } else { &all[..2] };
     for (key, words, latencies) in shown {
         if wakes == 1 {
             report.row(&format!("{key}_us"), words, latencies.micros(1.0), "us");
@@ -406,7 +406,7 @@ fn wake_rows(ask: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report)
             report.quantiles(key, words, latencies);
         }
     }
-    let woken = (wakes * ask.woken()) as f64;
+    let woken = (wakes * params.woken()) as f64;
     let each = times.server.map(|server| server.as_secs_f64() * 1e6 / woken);
     report.row_if("wake_server_cpu_us", "server CPU per wake", each, "us");
 }

@@ -56,16 +56,16 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
         told.told = 0;
         let request = vars.set(nth % PATHS);
         let until = net.now() + bench.reply_timeout();
-        let (written, heard) = std::thread::scope(|scope| {
+        let (written, delivered) = std::thread::scope(|scope| {
             let write = scope.spawn(|| {
                 let begun = std::time::Instant::now();
                 writer.call::<_, Raw>("Variables.Apply", &request).map(|_| (begun, begun.elapsed()))
             });
-            let heard = net.turn_while(&mut told, until, "telling", |told| told.told < subscribers);
-            (write.join(), heard)
+            let delivered = net.turn_while(&mut told, until, "telling", |told| told.told < subscribers);
+            (write.join(), delivered)
         });
         let (begun, latency) = written.map_err(|_| Failure::Other("the writing thread failed".to_owned()))??;
-        heard?;
+        delivered?;
         writes_took.record(latency);
         last_told.record(net.now() - net.at(begun));
     }

@@ -147,33 +147,33 @@ pub(crate) struct VarParams<'a> {
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn read(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
-    let vars = BenchVars::new(bench, ask.count, ask.bytes);
+pub(crate) fn read(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
+    let vars = BenchVars::new(bench, params.count, params.bytes);
     let query = QueryOptions { allow_stale: false, ..bench.query() };
     let body = |nth| VariablesReadRequest { path: vars.path(nth), query: query.clone() }.to_bytes();
-    let bodies = (0..ask.count).map(body).collect();
-    with_vars(bench, &vars, || load(bench, "read", ask, &mut Rounds { method: "Variables.Read", bodies, next: 0 }))
+    let bodies = (0..params.count).map(body).collect();
+    with_vars(bench, &vars, || load(bench, "read", params, &mut Rounds { method: "Variables.Read", bodies, next: 0 }))
 }
 
 /// Runs `bench list`, which lists all variables in each call.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn list(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
-    let vars = BenchVars::new(bench, ask.count, ask.bytes);
+pub(crate) fn list(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
+    let vars = BenchVars::new(bench, params.count, params.bytes);
     let query = QueryOptions { allow_stale: false, prefix: vars.folder.clone(), ..bench.query() };
     let body = GenericRequest { query }.to_bytes();
-    with_vars(bench, &vars, || load(bench, "list", ask, &mut Repeat { method: "Variables.List", body }))
+    with_vars(bench, &vars, || load(bench, "list", params, &mut Repeat { method: "Variables.List", body }))
 }
 
 /// Runs `bench write`, which writes the variables in turn.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn write(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
-    let vars = BenchVars::new(bench, ask.count, ask.bytes);
-    let bodies = (0..ask.count).map(|nth| vars.set(nth).to_bytes()).collect();
-    let mut report = load(bench, "write", ask, &mut Rounds { method: "Variables.Apply", bodies, next: 0 })?;
+pub(crate) fn write(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
+    let vars = BenchVars::new(bench, params.count, params.bytes);
+    let bodies = (0..params.count).map(|nth| vars.set(nth).to_bytes()).collect();
+    let mut report = load(bench, "write", params, &mut Rounds { method: "Variables.Apply", bodies, next: 0 })?;
     if let Err(failure) = vars.remove(bench) {
         report.note(format!("the variables could not be removed: {failure}"));
     }
@@ -199,17 +199,17 @@ fn with_vars(
 fn load(
     bench: &Bench<'_>,
     name: &'static str,
-    ask: &VarParams<'_>,
+    params: &VarParams<'_>,
     source: &mut impl RequestSource,
 ) -> Result<Report, Failure> {
     let mut report = bench.report(name);
-    report.parameter("vars", ask.count);
-    report.parameter("size", ask.bytes);
-    shape_parameters(&mut report, ask.shape);
-    span_parameters(&mut report, ask.span);
-    let mut net = bench.net(LinkProtocol::Multiplex, ask.shape.streams, ask.shape.connections)?;
-    closed_loop::connect(&mut net, ask.shape.connections, bench.reply_timeout())?;
-    let outcome = closed_loop::run(&mut net, ask.shape.streams, source, &bench.stretch(ask.span), &bench.meter)?;
+    report.parameter("vars", params.count);
+    report.parameter("size", params.bytes);
+    shape_parameters(&mut report, params.shape);
+    span_parameters(&mut report, params.span);
+    let mut net = bench.net(LinkProtocol::Multiplex, params.shape.streams, params.shape.connections)?;
+    closed_loop::connect(&mut net, params.shape.connections, bench.reply_timeout())?;
+    let outcome = closed_loop::run(&mut net, params.shape.streams, source, &bench.stretch(params.span), &bench.meter)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);
     Ok(report)
 }

@@ -17,7 +17,7 @@ use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
 
 /// Time limit for one question about a failure.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+const CALL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Replaces each of the failures that only the lack of a leader causes by the same one. A write that may have been
 /// applied keeps its unknown outcome.
@@ -28,7 +28,7 @@ pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
         Failure::Other(_) => failure.kind() == ErrorKind::NoLeader,
         // A read whose time ran out while the server was waiting for a leader.
         Failure::Call(Error::Deadline { sent: true }) => {
-            ask::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
+            call::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
         }
         _ => false,
     };
@@ -44,13 +44,13 @@ pub(super) fn detail(context: &Context, failure: &Failure) -> Option<String> {
     }
 }
 
-fn ask<R: Msg>(context: &Context, method: &str, query: QueryOptions) -> Result<R, Error> {
-    let limit = context.settings.timeout.min(QUESTION_TIME_MAX);
+fn call<R: Msg>(context: &Context, method: &str, query: QueryOptions) -> Result<R, Error> {
+    let limit = context.settings.timeout.min(CALL_TIME_MAX);
     context.client().call_within(method, &GenericRequest { query }, limit)
 }
 
 fn why_leaderless(context: &Context) -> Option<String> {
-    let health: HealthResponse = ask(context, "Holdfast.Health", context.query()).ok()?;
+    let health: HealthResponse = call(context, "Holdfast.Health", context.query()).ok()?;
     let condition = health.conditions.iter().find(|condition| condition.is_unavailable())?;
     Some(format!("{} reports: {}; {}", health.name, condition.cause, condition.remedy))
 }
@@ -60,7 +60,7 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
     // Read the record first, because the question below may be denied too.
     let denied = context.interactive.as_ref().and_then(|shared| shared.denied());
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
-    let holder = match ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
+    let holder = match call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
         Err(error) if !context.token.is_empty() => {
             // Servers deny a relay's client in the same way if its certificate is revoked.
@@ -75,7 +75,7 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
 
 /// Warns if the servers require tokens and none was given. For an empty list, which servers return instead of a denial.
 pub(super) fn warn_if_anonymous(context: &Context) {
-    let who = || ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
+    let who = || call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
     if context.token.is_empty() && who().is_some_and(|token| token.accessor_id == "anonymous") {
         log_line("warning: no token was given, so only what anonymous callers may list was found");
     }

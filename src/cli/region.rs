@@ -58,13 +58,14 @@ pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<Opti
 /// Returns the server's region, the settings for calls to it, and the reason if the region is empty.
 ///
 /// # Errors
-/// As [`ask`], and fails if a TLS file cannot be used.
+/// As [`request_region`], and fails if a TLS file cannot be used.
 pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Failure>), Failure> {
     let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
     let named = global.tls_server_name.clone().or_else(|| environment(SERVER_NAME_VARIABLE));
     // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
     let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
-    let Reached { region, address, failure } = ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
+    let Reached { region, address, failure } =
+        request_region(settings(&Global { tls_server_name, ..global.clone() })?)?;
     let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
     Ok((region, settings(&Global { region: in_name, address: Some(address), ..global.clone() })?, failure))
 }
@@ -76,7 +77,7 @@ pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Fai
 ///
 /// # Errors
 /// Fails if no server answers after a wait, which the command would only repeat.
-fn ask(settings: Settings) -> Result<Reached, Failure> {
+fn request_region(settings: Settings) -> Result<Reached, Failure> {
     let (client, began) = (Client::new(settings), Instant::now());
     let request = GenericRequest::default();
     let region = match client.call::<_, ProcessHealth>("Holdfast.Health", &request) {
@@ -107,7 +108,7 @@ pub(super) fn check_named(context: &Context, command: &Command) -> Result<(), Fa
     if context.region != DEFAULT || !matches!(command, Command::Operator(Connections | Drain | Relay { .. })) {
         return Ok(());
     }
-    match ask(context.settings.clone())?.region.as_str() {
+    match request_region(context.settings.clone())?.region.as_str() {
         "" | DEFAULT => Ok(()),
         own => {
             let text = format!("No path to region: this acts only on the process at --address, which is in {own:?}");

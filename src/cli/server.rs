@@ -44,7 +44,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
                 "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
                 "http_address": tag(member, "http_addr"), "status": member.status, "voter": is_voter(member),
                 "leader": leads(member, &leader), "region": tag(member, "region"), "datacenter": tag(member, "dc"),
-                "build": version(member, &reply), "asked": asked(member, &reply),
+                "build": version(member, &reply), "asked": is_responder(member, &reply),
             })
         });
         output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
@@ -89,7 +89,7 @@ pub(crate) fn leads(member: &Member, leader: &str) -> bool {
 }
 
 /// Returns whether `member` is the server that sent `reply`.
-pub(crate) fn asked(member: &Member, reply: &ServerMembersResponse) -> bool {
+pub(crate) fn is_responder(member: &Member, reply: &ServerMembersResponse) -> bool {
     member.name == format!("{}.{}", reply.server_name, reply.server_region)
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
                 yes_no(one.healthy),
                 yes_no(one.leader),
                 yes_no(one.voter),
-                heard(one.last_contact),
+                last_contact_text(one.last_contact),
                 one.last_term.to_string(),
                 one.last_index.to_string(),
                 since(one).unwrap_or_else(|| "-".to_owned()),
@@ -210,7 +210,7 @@ fn to_json(one: &ServerHealth) -> Value {
     json!({
         "id": one.id, "name": one.name, "address": one.address, "status": status(one.serf_status),
         "healthy": one.healthy, "leader": one.leader, "voter": one.voter,
-        "last_contact": (one.last_contact != i64::MAX).then(|| heard(one.last_contact)),
+        "last_contact": (one.last_contact != i64::MAX).then(|| last_contact_text(one.last_contact)),
         "last_term": one.last_term, "last_index": one.last_index, "stable_since": since(one),
         "refuses_writes": (!one.refuses_writes.is_empty()).then_some(&one.refuses_writes),
         "free_bytes": one.free_bytes, "min_free_bytes": one.min_free_bytes,
@@ -228,7 +228,7 @@ fn status(number: i64) -> &'static str {
     }
 }
 
-fn heard(nanos: i64) -> String {
+fn last_contact_text(nanos: i64) -> String {
     match u64::try_from(nanos) {
         Ok(nanos) if nanos < i64::MAX as u64 => format_duration(std::time::Duration::from_nanos(nanos)),
         _ => "never".to_owned(),
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn silence_is_told_in_words() {
         for (nanos, text) in [(0, "0s"), (20_000_000, "20ms"), (i64::MAX, "never"), (-1, "never")] {
-            assert_eq!(heard(nanos), text);
+            assert_eq!(last_contact_text(nanos), text);
         }
         assert_eq!((status(1), status(4), status(9)), ("alive", "failed", "unknown"));
         assert_eq!(since(&ServerHealth::default()), None);

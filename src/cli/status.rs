@@ -37,7 +37,7 @@ struct Overview {
 /// # Errors
 /// Fails if the server does not answer.
 pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let overview = ask(context)?;
+    let overview = fetch_overview(context)?;
     if context.json {
         output::json(out, &overview.to_json(&context.settings.address))?;
     } else {
@@ -50,7 +50,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
     Ok(if overview.is_whole() { Exit::Done } else { Exit::Failed })
 }
 
-fn ask(context: &Context) -> Result<Overview, Failure> {
+fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
     let mut client = context.client();
     let request = GenericRequest { query: context.query() };
     Ok(Overview {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use crate::cli::output;
-use crate::cli::server::{asked, tag};
+use crate::cli::server::{is_responder, tag};
 use crate::cli::web::{self, Endpoint};
 use crate::cli::{Context, Exit, Failure};
 use crate::client;
@@ -62,7 +62,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
 /// Returns the URL of the web interface of the server that answers.
 fn server_url(context: &Context, servers: &client::Client) -> Result<String, Failure> {
     let reply: ServerMembersResponse = servers.call("Status.Members", &GenericRequest { query: context.query() })?;
-    let member = reply.members.iter().find(|member| asked(member, &reply)).or(reply.members.first());
+    let member = reply.members.iter().find(|member| is_responder(member, &reply)).or(reply.members.first());
     let address = member.map(|member| tag(member, "http_addr")).unwrap_or_default();
     if address.is_empty() {
         return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));

@@ -93,7 +93,7 @@ impl Events {
                 return Ok(None);
             }
             match self.read_message(left.min(SILENCE_MAX)) {
-                Ok(Some(heard)) => return Ok(Some(heard)),
+                Ok(Some(item)) => return Ok(Some(item)),
                 // A heartbeat, or a duplicate.
                 Ok(None) => {}
                 // The stream is intact, but idle.
@@ -125,12 +125,12 @@ impl Events {
             return Err(Error::answered(error.message));
         }
         let document = message.event.map(|event| event.data.0).unwrap_or_default();
-        let heard = read(&document)?;
-        let end = match &heard {
+        let item = read(&document)?;
+        let end = match &item {
             Some(Heard::Events { index, .. }) => *index,
             Some(Heard::Gap { from: 0, to }) => {
                 self.next = to.saturating_add(1);
-                return Ok(heard);
+                return Ok(item);
             }
             Some(Heard::Gap { to, .. }) => *to,
             None => return Ok(None),
@@ -140,7 +140,7 @@ impl Events {
             return Ok(None);
         }
         self.next = end.saturating_add(1);
-        Ok(heard)
+        Ok(item)
     }
 
     fn open(&self) -> Result<Stream, Error> {
@@ -160,7 +160,7 @@ impl Iterator for Events {
         loop {
             match self.next_within(RETRY_LIMIT) {
                 Ok(None) => {}
-                Ok(Some(heard)) => return Some(Ok(heard)),
+                Ok(Some(item)) => return Some(Ok(item)),
                 Err(error) => return Some(Err(error)),
             }
         }

@@ -192,7 +192,7 @@ impl Claim {
         loop {
             let since = boot_now();
             let wait = give_up.since(clock()).min(WAIT_MAX);
-            let failure = match self.ask(caller, wait) {
+            let failure = match self.try_acquire(caller, wait) {
                 Ok(Some(fence)) if wait.is_zero() && !always_renews => return Ok(Some(Grant { fence, since })),
                 // The time of the grant within the wait is unknown. A renewal gives the TTL a known start.
                 Ok(Some(fence)) => {
@@ -221,7 +221,7 @@ impl Claim {
     }
 
     /// Requests the lock once. Returns the fencing token, or `None` if another client holds the lock.
-    fn ask(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
+    fn try_acquire(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
         // Nomad servers ignore `keep_items` and replace the items with those of the request, so send the current ones.
         let read = VariablesReadRequest { path: self.path.clone(), query: self.scope.fresh() };
         let there: VariablesReadResponse = caller.call("Variables.Read", &read)?;

@@ -223,8 +223,8 @@ impl RetryState<'_> {
             return true;
         }
         // A request that no server has held yet gets its wait for an election here.
-        let patient = self.core.settings.waits_for_leader || self.kind == CallKind::Repeatable || !self.was_attempted;
-        patient && self.pauses.wait(self.deadline)
+        let waits = self.core.settings.waits_for_leader || self.kind == CallKind::Repeatable || !self.was_attempted;
+        waits && self.pauses.wait(self.deadline)
     }
 
     fn other(&self, at: usize, is_wanted: bool) -> usize {

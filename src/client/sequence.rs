@@ -141,47 +141,47 @@ mod tests {
     // R2.25: the lowest number that may be asked for again is told with each write.
     #[test]
     fn what_is_answered_is_acknowledged_in_order() {
-        let mut book = SequenceTracker::new();
-        assert_eq!((book.begin(false), book.current()), (None, None));
-        book.open(9, SessionKey(vec![1]));
-        let numbers: Vec<u64> = (0..4).map(|_| book.begin(false).unwrap().1).collect();
+        let mut sequences = SequenceTracker::new();
+        assert_eq!((sequences.begin(false), sequences.current()), (None, None));
+        sequences.open(9, SessionKey(vec![1]));
+        let numbers: Vec<u64> = (0..4).map(|_| sequences.begin(false).unwrap().1).collect();
         assert_eq!(numbers, [1, 2, 3, 4]);
-        let below = |book: &SequenceTracker| book.stamp(9, 4).unwrap().acknowledged_below;
-        book.settle(9, 2);
-        assert_eq!(below(&book), 1);
-        book.settle(9, 1);
-        assert_eq!(below(&book), 3);
-        book.settle(9, 3);
-        book.settle(9, 4);
-        assert_eq!(below(&book), 5);
+        let below = |sequences: &SequenceTracker| sequences.stamp(9, 4).unwrap().acknowledged_below;
+        sequences.settle(9, 2);
+        assert_eq!(below(&sequences), 1);
+        sequences.settle(9, 1);
+        assert_eq!(below(&sequences), 3);
+        sequences.settle(9, 3);
+        sequences.settle(9, 4);
+        assert_eq!(below(&sequences), 5);
     }
 
     // R2.28: a session that is over stamps nothing more, and can be asked about.
     #[test]
     fn a_session_that_is_over_is_left_behind() {
-        let mut book = SequenceTracker::new();
-        book.open(9, SessionKey(vec![1]));
-        let (id, sequence) = book.begin(false).unwrap();
-        book.end(9);
-        assert_eq!((book.stamp(id, sequence), book.begin(false)), (None, None));
-        book.open(20, SessionKey(vec![2]));
-        book.end(9);
-        assert_eq!(book.begin(false), Some((20, 1)));
-        assert_eq!(book.stamp(id, sequence), None);
-        book.settle(id, sequence);
-        assert_eq!(book.stamp(20, 1).unwrap().acknowledged_below, 1, "the number of another session");
-        assert_eq!(book.key(9), Some(SessionKey(vec![1])));
-        assert_eq!(book.key(5), None);
+        let mut sequences = SequenceTracker::new();
+        sequences.open(9, SessionKey(vec![1]));
+        let (id, sequence) = sequences.begin(false).unwrap();
+        sequences.end(9);
+        assert_eq!((sequences.stamp(id, sequence), sequences.begin(false)), (None, None));
+        sequences.open(20, SessionKey(vec![2]));
+        sequences.end(9);
+        assert_eq!(sequences.begin(false), Some((20, 1)));
+        assert_eq!(sequences.stamp(id, sequence), None);
+        sequences.settle(id, sequence);
+        assert_eq!(sequences.stamp(20, 1).unwrap().acknowledged_below, 1, "the number of another session");
+        assert_eq!(sequences.key(9), Some(SessionKey(vec![1])));
+        assert_eq!(sequences.key(5), None);
     }
 
     #[test]
     fn writes_of_unknown_outcome_are_given_up_at_last() {
-        let mut book = SequenceTracker::new();
-        book.open(9, SessionKey(vec![1]));
+        let mut sequences = SequenceTracker::new();
+        sequences.open(9, SessionKey(vec![1]));
         for _ in 0..=MAX_UNKNOWN {
-            let (id, sequence) = book.begin(false).unwrap();
-            book.mark_unknown(id, sequence);
+            let (id, sequence) = sequences.begin(false).unwrap();
+            sequences.mark_unknown(id, sequence);
         }
-        assert_eq!(book.stamp(9, 1).unwrap().acknowledged_below, 2);
+        assert_eq!(sequences.stamp(9, 1).unwrap().acknowledged_below, 2);
     }
 }

@@ -119,7 +119,7 @@ pub struct Session {
 pub(crate) struct SessionCore {
     client: Client,
     options: SessionOptions,
-    book: Mutex<SequenceTracker>,
+    sequences: Mutex<SequenceTracker>,
     times: Mutex<Times>,
     /// Held while a session is opened, so that concurrent writers open only one.
     opening: Mutex<()>,
@@ -152,7 +152,7 @@ impl Client {
 impl Session {
     /// Returns the ID of the handle's main session. It changes when the session expires and a new one replaces it.
     pub fn id(&self) -> Option<u64> {
-        self.core.book().current()
+        self.core.sequences().current()
     }
 
     /// Returns the client that opened the session.
@@ -233,7 +233,7 @@ impl Session {
         };
         let outcome = read_outcome(reply)?;
         if matches!(outcome, Outcome::Applied { .. } | Outcome::Refused { .. }) {
-            core.book().settle(place.session, place.sequence);
+            core.sequences().settle(place.session, place.sequence);
         }
         Ok(outcome)
     }
@@ -246,7 +246,7 @@ impl Session {
 
     /// Returns the state and the key of one of this handle's sessions.
     fn find(&self, session: u64) -> Option<(Arc<SessionCore>, SessionKey)> {
-        let with_key = |core: &Arc<SessionCore>| core.book().key(session).map(|key| (Arc::clone(core), key));
+        let with_key = |core: &Arc<SessionCore>| core.sequences().key(session).map(|key| (Arc::clone(core), key));
         with_key(&self.core).or_else(|| self.spares().iter().find_map(with_key))
     }
 
@@ -278,12 +278,12 @@ fn read_outcome(reply: SessionOutcomeReply) -> Result<Outcome, Error> {
 impl SessionCore {
     fn new(client: Client, options: SessionOptions, seen: Arc<AtomicU64>, is_spare: bool) -> SessionCore {
         let times = Mutex::new(Times { ttl: FALLBACK_TTL, renewed: Instant::now() });
-        let book = Mutex::new(SequenceTracker::new());
-        SessionCore { client, options, book, times, opening: Mutex::new(()), seen, is_spare }
+        let sequences = Mutex::new(SequenceTracker::new());
+        SessionCore { client, options, sequences, times, opening: Mutex::new(()), seen, is_spare }
     }
 
-    fn book(&self) -> MutexGuard<'_, SequenceTracker> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sequences(&self) -> MutexGuard<'_, SequenceTracker> {
+        self.sequences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn times(&self) -> MutexGuard<'_, Times> {
@@ -314,11 +314,11 @@ impl SessionCore {
                 let times = self.times();
                 times.renewed.elapsed() >= times.ttl
             };
-            let mut book = self.book();
-            if let Some(id) = book.current().filter(|_| is_late) {
-                book.end(id);
+            let mut sequences = self.sequences();
+            if let Some(id) = sequences.current().filter(|_| is_late) {
+                sequences.end(id);
             }
-            book.current().is_some()
+            sequences.current().is_some()
         };
         if stands() {
             return Ok(());
@@ -340,7 +340,7 @@ impl SessionCore {
         let ttl = u64::try_from(reply.ttl).ok().filter(|ttl| *ttl > 0).map_or(FALLBACK_TTL, Duration::from_nanos);
         *self.times() = Times { ttl, renewed: sent };
         self.seen.fetch_max(reply.meta.index, Ordering::Relaxed);
-        self.book().open(reply.id, reply.key);
+        self.sequences().open(reply.id, reply.key);
         Ok(())
     }
 
@@ -353,23 +353,23 @@ impl SessionCore {
     pub(crate) fn keep_alive(&self) {
         let (sent, limit) = (Instant::now(), self.times().ttl / RENEWALS_A_TTL);
         let (id, key, method) = {
-            let mut book = self.book();
-            let Some(id) = book.current() else {
-                drop(book);
+            let mut sequences = self.sequences();
+            let Some(id) = sequences.current() else {
+                drop(sequences);
                 return self.renewed(sent);
             };
-            let closes = self.is_spare && book.is_idle();
+            let closes = self.is_spare && sequences.is_idle();
             if closes {
-                book.end(id);
+                sequences.end(id);
             }
-            (id, book.key(id).unwrap_or_default(), if closes { "Session.Close" } else { "Session.KeepAlive" })
+            (id, sequences.key(id).unwrap_or_default(), if closes { "Session.Close" } else { "Session.KeepAlive" })
         };
         let limit = limit.min(self.client.core.settings.timeout);
         match self.request(method, id, key, sent + limit) {
             Ok(_) => self.renewed(sent),
             Err(error) if error.class() == Class::SessionExpired => {
                 log::warn!("session {id} has ended: it was not renewed in time");
-                self.book().end(id);
+                self.sequences().end(id);
             }
             Err(error) => log::info!("session {id} not renewed, trying again: {error}"),
         }
@@ -386,10 +386,10 @@ impl SessionCore {
 
     fn close(&self, limit: Duration) -> Result<(), Error> {
         let (id, key) = {
-            let mut book = self.book();
-            let Some(id) = book.current() else { return Ok(()) };
-            let key = book.key(id).unwrap_or_default();
-            book.end(id);
+            let mut sequences = self.sequences();
+            let Some(id) = sequences.current() else { return Ok(()) };
+            let key = sequences.key(id).unwrap_or_default();
+            sequences.end(id);
             (id, key)
         };
         match self.request("Session.Close", id, key, Instant::now() + limit) {

@@ -16,7 +16,7 @@ const GRACE: Duration = Duration::from_secs(15);
 /// Time for which the iterator retries temporary errors before it returns one.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 
-type Ask<T> = Box<dyn FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send>;
+type Fetch<T> = Box<dyn FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send>;
 
 /// An iterator over the states of an object. It returns the current state immediately, and each further state after a
 /// change.
@@ -25,7 +25,7 @@ type Ask<T> = Box<dyn FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> +
 /// state is returned. The iterator retries temporary errors, such as no reachable server, for a minute. It then returns
 /// the error, and the next call continues the watch.
 pub struct Watch<T> {
-    ask: Ask<T>,
+    fetch: Fetch<T>,
     query: QueryOptions,
     client: Client,
     last: Option<T>,
@@ -38,9 +38,9 @@ impl<T: Clone + PartialEq> Watch<T> {
     pub(crate) fn new(
         query: QueryOptions,
         client: &Client,
-        ask: impl FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send + 'static,
+        fetch: impl FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send + 'static,
     ) -> Watch<T> {
-        Watch { ask: Box::new(ask), query, client: client.clone(), last: None, index: 0, follows_resets: false }
+        Watch { fetch: Box::new(fetch), query, client: client.clone(), last: None, index: 0, follows_resets: false }
     }
 
     /// Makes the watch continue from the leader's state if the leader's index is lower than the last one seen.
@@ -66,7 +66,7 @@ impl<T: Clone + PartialEq> Watch<T> {
             if left.is_zero() {
                 return Ok(None);
             }
-            match self.ask_once(left) {
+            match self.query_once(left) {
                 Ok(Some(state)) => return Ok(Some(state)),
                 Ok(None) => pauses.reset(),
                 Err(Error::Deadline { .. }) if Instant::now() >= deadline => return Ok(None),
@@ -77,21 +77,21 @@ impl<T: Clone + PartialEq> Watch<T> {
     }
 
     /// Makes one query. Returns `None` if the state has not changed.
-    fn ask_once(&mut self, left: Duration) -> Result<Option<T>, Error> {
+    fn query_once(&mut self, left: Duration) -> Result<Option<T>, Error> {
         let wait = left.min(if self.follows_resets { RESET_WAIT } else { WAIT });
         let mut query = QueryOptions { min_query_index: self.index, ..self.query.clone() };
         if self.index > 0 {
             query.max_query_time = i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX);
         }
-        let patience = if self.index > 0 { wait + GRACE } else { self.client.settings().timeout };
-        let (mut state, mut index) = (self.ask)(query, patience)?;
+        let timeout = if self.index > 0 { wait + GRACE } else { self.client.settings().timeout };
+        let (mut state, mut index) = (self.fetch)(query, timeout)?;
         if index < self.index {
             if !self.follows_resets {
                 return Ok(None);
             }
             // Either this server lags behind or the cluster was reset. The leader's state is current in both cases.
             let of_leader = QueryOptions { allow_stale: false, ..self.query.clone() };
-            (state, index) = (self.ask)(of_leader, self.client.settings().timeout)?;
+            (state, index) = (self.fetch)(of_leader, self.client.settings().timeout)?;
         }
         self.index = index.max(1);
         if self.last.as_ref() == Some(&state) {

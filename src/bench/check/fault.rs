@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Interval for polling whether the command has exited or the load has ended.
 const LOOK: Duration = Duration::from_millis(20);
 /// Time a command may keep running after the load has ended.
-const PATIENCE: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts of the fault commands that were run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(crate) fn run(command: &str, every: Duration, over: &AtomicBool) -> Faults {
     faults
 }
 
-/// Waits for a command and returns whether it succeeded. Kills it if it outlives the load by `PATIENCE`.
+/// Waits for a command and returns whether it succeeded. Kills it if it outlives the load by `EXIT_TIMEOUT`.
 fn ended_well(mut child: Child, over: &AtomicBool) -> bool {
     let mut until = None;
     loop {
@@ -52,7 +52,7 @@ fn ended_well(mut child: Child, over: &AtomicBool) -> bool {
             Err(_) => return false,
         }
         if over.load(Ordering::Relaxed) {
-            let until = *until.get_or_insert_with(|| Instant::now() + PATIENCE);
+            let until = *until.get_or_insert_with(|| Instant::now() + EXIT_TIMEOUT);
             if Instant::now() >= until {
                 // The command may have exited already, which is fine.
                 let _ = child.kill();

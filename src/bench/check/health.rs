@@ -90,7 +90,7 @@ fn http_address(server: &str, members: &[Member]) -> Result<String, String> {
 pub(crate) fn watch(worker: &mut Worker, port: &HealthPort) {
     let (url, mut tls) = (format!("{}{PATH}", port.address), None);
     while !worker.is_over() {
-        let mut record = worker.asked(Kind::Health, &url, None);
+        let mut record = worker.begin_record(Kind::Health, &url, None);
         let response = web::get(Endpoint { address: &port.address, tls, token: "" }, PATH, TIMEOUT, BODY_BYTES_MAX);
         record.return_ns = worker.shared.now();
         // A port that requires TLS answers plain HTTP with status 400.

@@ -341,7 +341,7 @@ mod tests {
                 *slot = *byte;
             }
             if let Ok(records) = read(&mut &line[..]) {
-                let _ = super::super::judge::judge(&records);
+                let _ = super::super::checker::check(&records);
             }
         }
     }

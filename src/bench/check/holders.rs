@@ -76,7 +76,7 @@ impl Claim {
         let var = Some(self.variable(VariableLock { id: self.id.clone(), ..VariableLock::default() }));
         let (op, write) = ("lock-release".to_owned(), worker.shared.write.clone());
         let request = VariablesApplyRequest { op, var, write, ..VariablesApplyRequest::default() };
-        worker.way.call_without_session("Variables.Apply", &request)
+        worker.caller.call_without_session("Variables.Apply", &request)
     }
 
     fn variable(&self, lock: VariableLock) -> Variable {
@@ -84,7 +84,7 @@ impl Claim {
     }
 
     fn acquire(&self, worker: &mut Worker, ttl: Duration) -> Outcome {
-        let mut record = worker.asked(Kind::Acquire, &self.path, Some(self.name.clone()));
+        let mut record = worker.begin_record(Kind::Acquire, &self.path, Some(self.name.clone()));
         record.ttl_ns = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
         let reply = self.send_acquire(worker, ttl);
         record.return_ns = worker.shared.now();
@@ -102,11 +102,14 @@ impl Claim {
 
     /// Renews or releases the lock. Returns whether the claim held the lock, or `None` if the reply does not tell.
     fn update(&self, worker: &mut Worker, kind: Kind) -> Option<bool> {
-        let mut record = worker.asked(kind, &self.path, Some(self.name.clone()));
+        let mut record = worker.begin_record(kind, &self.path, Some(self.name.clone()));
         let reply = if kind == Kind::Renew {
             let (path, lock_id, write) = (self.path.clone(), self.id.clone(), worker.shared.write.clone());
             let request = VariablesRenewLockRequest { path, lock_id, write };
-            worker.way.call_without_session("Variables.RenewLock", &request).map(|_: VariablesRenewLockResponse| true)
+            worker
+                .caller
+                .call_without_session("Variables.RenewLock", &request)
+                .map(|_: VariablesRenewLockResponse| true)
         } else {
             self.send_release(worker).map(|reply| reply.result == "ok")
         };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::bench::check::history::{Kind, Outcome, Record};
 
 /// Returns the number of writes whose index is repeated or too low, and passes a description of each to `say`.
-pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> u64 {
+pub(crate) fn check(records: &[Record], say: &mut dyn FnMut(String)) -> u64 {
     let is_write = |record: &&Record| matches!(record.kind, Kind::Append | Kind::Set | Kind::Acquire);
     let mut writes: Vec<&Record> =
         records.iter().filter(is_write).filter(|write| write.outcome == Outcome::Ok && write.index > 0).collect();
@@ -30,11 +30,11 @@ pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::check::judge::judge as judge_history;
+    use crate::bench::check::checker::check as check_history;
 
     fn write(kind: Kind, key: &str, times: (u64, u64), index: u64) -> Record {
-        let asked = Record::new(0, kind, key, Some("e".to_owned()), times.0);
-        Record { return_ns: times.1, outcome: Outcome::Ok, index, ttl_ns: 100, ..asked }
+        let request = Record::new(0, kind, key, Some("e".to_owned()), times.0);
+        Record { return_ns: times.1, outcome: Outcome::Ok, index, ttl_ns: 100, ..request }
     }
 
     // R2.34
@@ -47,8 +47,8 @@ mod tests {
             ("the same index at the same time", write(Kind::Set, "b", (2, 6), 23), 1),
             ("the same index for a lock", write(Kind::Acquire, "b", (5, 6), 23), 1),
         ] {
-            let judgement = judge_history(&[write(Kind::Set, "a", (1, 4), 23), second]);
-            assert_eq!((judgement.indexes_reused, judgement.is_broken()), (reused, reused > 0), "{what}");
+            let findings = check_history(&[write(Kind::Set, "a", (1, 4), 23), second]);
+            assert_eq!((findings.indexes_reused, findings.is_broken()), (reused, reused > 0), "{what}");
         }
     }
 }

@@ -75,22 +75,22 @@ struct Created {
 ///
 /// # Errors
 /// Fails if a server is unreachable at the start, the token lacks a capability, or the history file cannot be written.
-pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Failure> {
+pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<LoadResult, Failure> {
     // Runs on different machines, or in containers, may have the same process ID.
     let folder = format!("bench/check/{}-{:06x}", std::process::id(), RandomState::new().hash_one(0) >> 40);
-    let shared = Shared::new(bench.context, folder, sink(ask)?);
-    let roles = roles(bench, ask)?;
+    let shared = Shared::new(bench.context, folder, sink(params)?);
+    let roles = roles(bench, params)?;
     let first = Worker::new(Caller::Library(bench.context.client()), &shared, 0, UNLIMITED);
     preflight::may_read(&first)?;
-    let workers = workers(bench, ask, roles, &shared)?;
+    let workers = workers(bench, params, roles, &shared)?;
     let start = bench.meter.read()?;
     let interrupt = Interrupt::catch()?;
     let mut loaded = LoadResult::default();
-    loaded.lock_ttl = preflight::may_write(&first, ask, &mut loaded.notes)?;
+    loaded.lock_ttl = preflight::may_write(&first, params, &mut loaded.notes)?;
     loaded.notes.extend(preflight::unlisted_servers(&first, &bench.context.settings));
     let mut created = Created::default();
-    created.locks.extend((0..ask.holders).map(|nth| holders::path(&shared.folder, nth)));
-    let counter = ask.restores.map(|target| {
+    created.locks.extend((0..params.holders).map(|nth| holders::path(&shared.folder, nth)));
+    let counter = params.restores.map(|target| {
         let worker = Worker::new(Caller::Library(bench.context.client()), &shared, workers.len(), UNLIMITED);
         CounterThread::start(worker, target)
     });
@@ -98,13 +98,13 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
     thread::scope(|scope| {
         let working: Vec<_> = workers
             .into_iter()
-            .map(|(role, mut worker)| scope.spawn(move || (work(&role, &mut worker, ask, ttl), worker)))
+            .map(|(role, mut worker)| scope.spawn(move || (work(&role, &mut worker, params, ttl), worker)))
             .collect();
-        let harm = ask.exec_fault.as_ref().map(|command| {
+        let injector = params.exec_fault.as_ref().map(|command| {
             let over = &shared.over;
-            scope.spawn(move || fault::run(command, ask.every, over))
+            scope.spawn(move || fault::run(command, params.every, over))
         });
-        loaded.signal = interrupt.wait(ask.workers.duration);
+        loaded.signal = interrupt.wait(params.workers.duration);
         shared.over.store(true, Ordering::Relaxed);
         // A thread that panicked has said so itself.
         for (written, worker) in working.into_iter().filter_map(|thread| thread.join().ok()) {
@@ -115,7 +115,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
             loaded.records.extend(worker.records);
         }
         loaded.usage = bench.meter.since(&start).ok();
-        loaded.faults = harm.and_then(|thread| thread.join().ok()).unwrap_or_default();
+        loaded.faults = injector.and_then(|thread| thread.join().ok()).unwrap_or_default();
     });
     let left = look_back(bench, &shared, created, &mut loaded);
     let (counter_left, restores) = counter.map(CounterThread::finish).unwrap_or_default();
@@ -124,36 +124,36 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
     if left > 0 {
         loaded.notes.push(format!("{left} variables under {} could not be removed in time", shared.folder));
     }
-    flush(&shared, ask)?;
+    flush(&shared, params)?;
     Ok(loaded)
 }
 
 /// Does a worker's job until the load ends. Returns the paths of the values written.
-fn work(role: &Role, worker: &mut Worker, ask: &CheckLoad, lock_ttl: Duration) -> BTreeSet<String> {
+fn work(role: &Role, worker: &mut Worker, params: &CheckLoad, lock_ttl: Duration) -> BTreeSet<String> {
     match role {
         Role::Writer => return variables::write(worker),
         Role::WriteProbe(_) => return variables::set(worker),
         Role::Reader | Role::ReadProbe(..) => variables::read(worker),
         Role::Holder(nth) => holders::contend(worker, *nth, lock_ttl),
         Role::HealthProbe(port) => health::watch(worker, port),
-        Role::Watcher(_) => watchers::watch(worker, ask.workers.duration),
+        Role::Watcher(_) => watchers::watch(worker, params.workers.duration),
     }
     BTreeSet::new()
 }
 
 /// Lists the jobs of a run, those of the writers first.
-fn roles(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Vec<Role>, Failure> {
-    let mut roles: Vec<Role> = (0..ask.workers.writers).map(|_| Role::Writer).collect();
-    roles.extend((0..ask.workers.readers).map(|_| Role::Reader));
-    roles.extend((0..ask.holders).map(Role::Holder));
+fn roles(bench: &Bench<'_>, params: &CheckLoad) -> Result<Vec<Role>, Failure> {
+    let mut roles: Vec<Role> = (0..params.workers.writers).map(|_| Role::Writer).collect();
+    roles.extend((0..params.workers.readers).map(|_| Role::Reader));
+    roles.extend((0..params.holders).map(Role::Holder));
     let addresses = bench.context.settings.addresses();
-    roles.extend(addresses.iter().cycle().take(ask.watchers).map(|address| Role::Watcher((*address).to_owned())));
-    if ask.workers.readers > 0 || ask.watchers > 0 || ask.health.is_some() {
+    roles.extend(addresses.iter().cycle().take(params.watchers).map(|address| Role::Watcher((*address).to_owned())));
+    if params.workers.readers > 0 || params.watchers > 0 || params.health.is_some() {
         for address in addresses {
             roles.extend(Consistency::ALL.map(|consistency| Role::ReadProbe(address.to_owned(), consistency)));
         }
     }
-    if let Some(given) = &ask.health {
+    if let Some(given) = &params.health {
         for port in health::ports(bench.context, given)? {
             roles.extend([Role::WriteProbe(port.server.clone()), Role::HealthProbe(port)]);
         }
@@ -164,27 +164,27 @@ fn roles(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Vec<Role>, Failure> {
 /// Creates a worker for each job.
 fn workers(
     bench: &Bench<'_>,
-    ask: &CheckLoad,
+    params: &CheckLoad,
     roles: Vec<Role>,
     shared: &Arc<Shared>,
 ) -> Result<Vec<(Role, Worker)>, Failure> {
-    let of_load = ask.workers.writers + ask.workers.readers;
-    let load_pace = Pace { pause: ask.pause, records_max: LOAD_RECORDS_MAX / of_load.max(1) };
+    let of_load = params.workers.writers + params.workers.readers;
+    let load_pace = Pace { pause: params.pause, records_max: LOAD_RECORDS_MAX / of_load.max(1) };
     // The other workers spread their share of the history over the whole run, however long it is.
     let records_max = (OTHER_RECORDS_MAX / roles.len().saturating_sub(of_load).max(1)).max(1);
-    let spread = ask.workers.duration / u32::try_from(records_max).unwrap_or(u32::MAX);
-    let pace = |least: Duration| Pace { pause: least.max(spread).max(ask.pause), records_max };
+    let spread = params.workers.duration / u32::try_from(records_max).unwrap_or(u32::MAX);
+    let pace = |least: Duration| Pace { pause: least.max(spread).max(params.pause), records_max };
     let at_server = |nth: usize, address: &str, pause: Duration, timeout: Duration| {
         let settings = Settings { address: address.to_owned(), timeout, ..bench.context.settings.clone() };
-        let way = Caller::Plain(Client::new(Settings { waits_for_leader: false, ..settings }));
-        Worker { server: address.to_owned(), ..Worker::new(way, shared, nth, pace(pause)) }
+        let caller = Caller::Plain(Client::new(Settings { waits_for_leader: false, ..settings }));
+        Worker { server: address.to_owned(), ..Worker::new(caller, shared, nth, pace(pause)) }
     };
     let timeout = bench.context.settings.timeout;
     let probe = |nth: usize, address: &str, pause: Duration| at_server(nth, address, pause, timeout);
     let worker = |(nth, role): (usize, Role)| {
         let worker = match &role {
-            Role::Writer | Role::Reader => Worker::new(caller(bench, ask.mode, nth)?, shared, nth, load_pace),
-            Role::Holder(_) => Worker::new(caller(bench, ask.mode, nth)?, shared, nth, pace(PAUSE)),
+            Role::Writer | Role::Reader => Worker::new(caller(bench, params.mode, nth)?, shared, nth, load_pace),
+            Role::Holder(_) => Worker::new(caller(bench, params.mode, nth)?, shared, nth, pace(PAUSE)),
             Role::ReadProbe(address, consistency) => Worker { consistency: *consistency, ..probe(nth, address, PAUSE) },
             Role::WriteProbe(address) => probe(nth, address, WRITE_PROBE_PAUSE),
             Role::HealthProbe(port) => probe(nth, &port.server, HEALTH_PAUSE),
@@ -248,14 +248,14 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
     left
 }
 
-fn sink(ask: &CheckLoad) -> Result<Option<Mutex<Sink>>, Failure> {
-    let Some(path) = &ask.history else { return Ok(None) };
+fn sink(params: &CheckLoad) -> Result<Option<Mutex<Sink>>, Failure> {
+    let Some(path) = &params.history else { return Ok(None) };
     let file = File::create(path).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
     Ok(Some(Mutex::new(Sink { out: BufWriter::new(file), failed: None })))
 }
 
-fn flush(shared: &Shared, ask: &CheckLoad) -> Result<(), Failure> {
-    let (Some(sink), Some(path)) = (&shared.sink, &ask.history) else { return Ok(()) };
+fn flush(shared: &Shared, params: &CheckLoad) -> Result<(), Failure> {
+    let (Some(sink), Some(path)) = (&shared.sink, &params.history) else { return Ok(()) };
     let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
     let failed = sink.failed.take().map_or_else(|| sink.out.flush(), Err);
     failed.map_err(|error| Failure::Other(format!("{}: {error}", path.display())))

@@ -69,8 +69,8 @@ fn claim(record: &Record) -> String {
     format!("{} (fence {})", record.value.as_deref().unwrap_or_default(), record.fence)
 }
 
-/// Judges the calls on locks in a history, and passes a description of each violation to `say`.
-pub(crate) fn judge(records: &[Record], restores: &Restores<'_>, say: &mut dyn FnMut(String)) -> LockFindings {
+/// Checks the calls on locks in a history, and passes a description of each violation to `say`.
+pub(crate) fn check(records: &[Record], restores: &Restores<'_>, say: &mut dyn FnMut(String)) -> LockFindings {
     let mut findings = LockFindings::default();
     let mut by_lock: BTreeMap<&str, BTreeMap<Option<&str>, Vec<&Record>>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.kind.is_of_lock()) {
@@ -196,14 +196,14 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
+    use crate::bench::check::checker::check as check_history;
     use crate::bench::check::history::CONFLICT;
-    use crate::bench::check::judge::judge as judge_history;
 
     const TTL: u64 = 100;
 
     fn call(kind: Kind, claim: &str, times: (u64, u64)) -> Record {
-        let asked = Record::new(0, kind, "lock", Some(claim.to_owned()), times.0);
-        Record { return_ns: times.1, outcome: Outcome::Ok, ..asked }
+        let request = Record::new(0, kind, "lock", Some(claim.to_owned()), times.0);
+        Record { return_ns: times.1, outcome: Outcome::Ok, ..request }
     }
 
     fn acquire(claim: &str, times: (u64, u64), fence: u64) -> Record {
@@ -228,10 +228,10 @@ mod tests {
 
     /// Returns the counts of two holders, fences that did not grow, early losses and denied renewals.
     fn violations(history: &[Record]) -> [u64; 4] {
-        let judgement = judge_history(history);
-        let locks = &judgement.locks;
+        let findings = check_history(history);
+        let locks = &findings.locks;
         let counts = [locks.two_holders, locks.fence_not_grown, locks.lost_early, locks.denied];
-        assert_eq!((judgement.is_broken(), !judgement.examples.is_empty()), (counts != [0; 4], counts != [0; 4]));
+        assert_eq!((findings.is_broken(), !findings.examples.is_empty()), (counts != [0; 4], counts != [0; 4]));
         counts
     }
 
@@ -323,7 +323,7 @@ mod tests {
         ];
         let ends = LockFindings { released: 1, expired: 1, lapsed: 1, ..LockFindings::default() };
         let expected = LockFindings { acquired: 3, renewals: 1, conflicts: 1, failed: 1, ..ends };
-        assert_eq!(judge(&history, &Restores::default(), &mut drop), expected);
+        assert_eq!(check(&history, &Restores::default(), &mut drop), expected);
     }
 
     /// Returns the history of three holders at a correct server, with slow calls and lost replies.

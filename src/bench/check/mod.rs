@@ -4,9 +4,10 @@
 //!
 //! [`load`] runs the [`worker`] threads, whose jobs are in [`variables`], [`holders`], [`watchers`], [`health`] and
 //! [`counter`]. A *probe* is a worker that makes one kind of call at one server, without retries. Calls are recorded in
-//! the format of [`history`]. [`mod@judge`], [`order`], [`indexes`], [`locks`], [`watches`], [`outages`] and
+//! the format of [`history`]. [`checker`], [`order`], [`indexes`], [`locks`], [`watches`], [`outages`] and
 //! [`restores`] depend only on the history. [`fault`] runs the fault command given on the command line.
 
+mod checker;
 pub(super) mod counter;
 mod fault;
 mod health;
@@ -14,7 +15,6 @@ mod history;
 mod holders;
 mod indexes;
 mod interrupt;
-mod judge;
 mod load;
 mod locks;
 mod order;
@@ -36,8 +36,8 @@ use clap::ValueEnum;
 
 use crate::bench::Bench;
 use crate::bench::args::{CheckLoad, CheckMode};
+use crate::bench::check::checker::{Findings, check};
 use crate::bench::check::history::{Consistency, Outcome, Record};
-use crate::bench::check::judge::{Judgement, judge};
 use crate::bench::report::{Latencies, Report};
 use crate::console::{Exit, Failure};
 
@@ -45,51 +45,51 @@ use crate::console::{Exit, Failure};
 ///
 /// # Errors
 /// Fails if a server is unreachable at the start, or the file cannot be written or is not a valid history.
-pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), Failure> {
-    if let Some(path) = &ask.verify {
+pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<(Report, Exit), Failure> {
+    if let Some(path) = &params.verify {
         let records = read_history(path)?;
         let mut report = Report::new("check", &path.display().to_string(), false);
-        let judgement = judge(&records);
-        calls(&mut report, &judgement, &records)?;
-        promises(&mut report, &judgement);
-        return Ok((report, exit(&judgement)));
+        let findings = check(&records);
+        calls(&mut report, &findings, &records)?;
+        promises(&mut report, &findings);
+        return Ok((report, exit(&findings)));
     }
-    let loaded = load::run(bench, ask)?;
+    let loaded = load::run(bench, params)?;
     let mut report = bench.report("check");
-    report.parameter("mode", word(ask.mode));
-    report.parameter("writers", ask.workers.writers);
-    report.parameter("readers", ask.workers.readers);
-    report.parameter("duration", format!("{:?}", ask.workers.duration));
-    report.parameter("holders", ask.holders);
-    if ask.holders > 0 {
+    report.parameter("mode", word(params.mode));
+    report.parameter("writers", params.workers.writers);
+    report.parameter("readers", params.workers.readers);
+    report.parameter("duration", format!("{:?}", params.workers.duration));
+    report.parameter("holders", params.holders);
+    if params.holders > 0 {
         report.parameter("lock_ttl", format!("{:?}", loaded.lock_ttl));
     }
-    report.parameter("watchers", ask.watchers);
-    if let Some(target) = ask.restores.and_then(|target| target.to_possible_value()) {
+    report.parameter("watchers", params.watchers);
+    if let Some(target) = params.restores.and_then(|target| target.to_possible_value()) {
         report.parameter("restores", target.get_name());
     }
-    if !ask.pause.is_zero() {
-        report.parameter("pause", format!("{:?}", ask.pause));
+    if !params.pause.is_zero() {
+        report.parameter("pause", format!("{:?}", params.pause));
     }
     if let Some(signal) = loaded.signal {
         report.note(format!("signal {signal} ended the load early"));
     }
     loaded.notes.iter().for_each(|note| report.note(note));
-    let judgement = judge(&loaded.records);
-    calls(&mut report, &judgement, &loaded.records)?;
+    let findings = check(&loaded.records);
+    calls(&mut report, &findings, &loaded.records)?;
     // A server that was killed meanwhile has no figures.
     if let Some(usage) = &loaded.usage {
         report.generator(usage);
-        report.row_if("server_cpu_us", "server CPU per call", usage.server_micros_each(judgement.calls), "us");
+        report.row_if("server_cpu_us", "server CPU per call", usage.server_micros_each(findings.calls), "us");
         report.row_if("server_cores", "server CPU", usage.server_cores(), "cores");
     }
-    if ask.exec_fault.is_some() {
+    if params.exec_fault.is_some() {
         report.row("faults", "faults", loaded.faults.begun as f64, "");
         report.row("faults_failed", "  of them failed", loaded.faults.failed as f64, "");
     }
-    promises(&mut report, &judgement);
+    promises(&mut report, &findings);
     // An interrupted run ends with the status that a shell reports for the signal.
-    Ok((report, loaded.signal.map_or_else(|| exit(&judgement), |signal| Exit::Of(128 + signal))))
+    Ok((report, loaded.signal.map_or_else(|| exit(&findings), |signal| Exit::Of(128 + signal))))
 }
 
 fn word(mode: CheckMode) -> &'static str {
@@ -107,31 +107,31 @@ fn read_history(path: &Path) -> Result<Vec<Record>, Failure> {
 }
 
 /// Returns the exit status. An incomplete check counts as a failure.
-fn exit(judgement: &Judgement) -> Exit {
-    if judgement.is_broken() || !judgement.is_whole() { Exit::Failed } else { Exit::Done }
+fn exit(findings: &Findings) -> Exit {
+    if findings.is_broken() || !findings.is_whole() { Exit::Failed } else { Exit::Done }
 }
 
 /// Adds the number, rate, latency and outcomes of the calls to the report.
-fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Result<(), Failure> {
-    let seconds = Duration::from_nanos(judgement.span_ns).as_secs_f64();
+fn calls(report: &mut Report, findings: &Findings, records: &[Record]) -> Result<(), Failure> {
+    let seconds = Duration::from_nanos(findings.span_ns).as_secs_f64();
     let mut latencies = Latencies::new()?;
     for record in records.iter().filter(|record| record.outcome == Outcome::Ok && record.is_of_load()) {
         latencies.record(Duration::from_nanos(record.return_ns.saturating_sub(record.call_ns)));
     }
-    report.row("calls", "calls", judgement.calls as f64, "");
-    report.row("writes", "  of them writes", judgement.writes as f64, "");
-    report.row("reads", "  of them reads", judgement.reads as f64, "");
-    report.row("rate_per_s", "rate", judgement.calls as f64 / seconds.max(1e-9), "/s");
+    report.row("calls", "calls", findings.calls as f64, "");
+    report.row("writes", "  of them writes", findings.writes as f64, "");
+    report.row("reads", "  of them reads", findings.reads as f64, "");
+    report.row("rate_per_s", "rate", findings.calls as f64 / seconds.max(1e-9), "/s");
     report.quantiles("latency", "latency", &latencies);
-    report.row("longest_gap_ms", "longest gap of one caller", judgement.longest_gap_ns as f64 / 1e6, "ms");
-    report.row("conflicts", "refused because another came first", judgement.conflicts as f64, "");
-    report.row("failed", "failed", judgement.failed as f64, "");
-    report.row("unknown", "of unknown outcome", judgement.unknown as f64, "");
-    for ((outcome, class), count) in &judgement.classes {
+    report.row("longest_gap_ms", "longest gap of one caller", findings.longest_gap_ns as f64 / 1e6, "ms");
+    report.row("conflicts", "refused because another came first", findings.conflicts as f64, "");
+    report.row("failed", "failed", findings.failed as f64, "");
+    report.row("unknown", "of unknown outcome", findings.unknown as f64, "");
+    for ((outcome, class), count) in &findings.classes {
         let what = if *outcome == Outcome::Unknown { "unknown" } else { "failed" };
         report.row(&format!("{what}_{}", class.replace('-', "_")), &format!("  {what}: {class}"), *count as f64, "");
     }
-    report.row("unknown_applied", "of unknown outcome and applied", judgement.unknown_applied as f64, "");
+    report.row("unknown_applied", "of unknown outcome and applied", findings.unknown_applied as f64, "");
     Ok(())
 }
 
@@ -143,39 +143,39 @@ fn add_counts(report: &mut Report, counts: &[(&str, &str, u64)]) {
 }
 
 /// Adds the count of each kind of violation to the report.
-fn promises(report: &mut Report, judgement: &Judgement) {
+fn promises(report: &mut Report, findings: &Findings) {
     let counts = [
-        ("lost", "acknowledged or seen, and lost", judgement.lost),
-        ("doubled", "applied twice", judgement.doubled),
-        ("stale", "stale reads", judgement.stale),
-        ("refused_there", "refused, but applied", judgement.refused_there),
-        ("invented", "read, but never written", judgement.invented),
-        ("indexes_reused", "with an index that did not grow", judgement.indexes_reused),
-        ("keys", "variables", judgement.keys),
-        ("keys_unordered", "  without an order that fits", judgement.unordered),
-        ("keys_undecided", "  with too many orders", judgement.undecided),
-        ("keys_unread", "  not read back", judgement.unread),
-        ("watches", "blocking queries answered", judgement.watches.answered),
-        ("watches_changed", "  with a change", judgement.watches.changed),
-        ("watches_slept", "  that slept through a change", judgement.watches.slept),
-        ("watches_index_fell", "  with an index that fell", judgement.watches.index_fell),
+        ("lost", "acknowledged or seen, and lost", findings.lost),
+        ("doubled", "applied twice", findings.doubled),
+        ("stale", "stale reads", findings.stale),
+        ("refused_there", "refused, but applied", findings.refused_there),
+        ("invented", "read, but never written", findings.invented),
+        ("indexes_reused", "with an index that did not grow", findings.indexes_reused),
+        ("keys", "variables", findings.keys),
+        ("keys_unordered", "  without an order that fits", findings.unordered),
+        ("keys_undecided", "  with too many orders", findings.undecided),
+        ("keys_unread", "  not read back", findings.unread),
+        ("watches", "blocking queries answered", findings.watches.answered),
+        ("watches_changed", "  with a change", findings.watches.changed),
+        ("watches_slept", "  that slept through a change", findings.watches.slept),
+        ("watches_index_fell", "  with an index that fell", findings.watches.index_fell),
     ];
     add_counts(report, &counts);
-    if judgement.restores > 0 {
+    if findings.restores > 0 {
         let counts = [
-            ("restores", "restores", judgement.restores),
-            ("undone", "  writes that they undid", judgement.undone),
-            ("locks_forgotten", "  locks lost or shared in a new cluster", judgement.locks.forgotten),
+            ("restores", "restores", findings.restores),
+            ("undone", "  writes that they undid", findings.undone),
+            ("locks_forgotten", "  locks lost or shared in a new cluster", findings.locks.forgotten),
         ];
         add_counts(report, &counts);
     }
-    locks_and_servers(report, judgement);
-    judgement.examples.iter().for_each(|example| report.note(example));
+    locks_and_servers(report, findings);
+    findings.examples.iter().for_each(|example| report.note(example));
 }
 
 /// Adds what the lock holders and the probes observed to the report.
-fn locks_and_servers(report: &mut Report, judgement: &Judgement) {
-    let (locks, servers) = (&judgement.locks, &judgement.servers);
+fn locks_and_servers(report: &mut Report, findings: &Findings) {
+    let (locks, servers) = (&findings.locks, &findings.servers);
     let counts = [
         ("locks_acquired", "locks acquired", locks.acquired),
         ("locks_released", "  released", locks.released),

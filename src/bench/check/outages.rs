@@ -35,8 +35,8 @@ pub(crate) struct ServerFindings {
     pub(crate) unwatched: u64,
 }
 
-/// Judges the probes of a history, and passes a description of each finding to `say`.
-pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> ServerFindings {
+/// Checks the probes of a history, and passes a description of each finding to `say`.
+pub(crate) fn check(records: &[Record], say: &mut dyn FnMut(String)) -> ServerFindings {
     let mut by_server: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| !record.server.is_empty() && !record.kind.is_of_watch()) {
         by_server.entry(&record.server).or_default().push(record);
@@ -44,13 +44,13 @@ pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> ServerFi
     let mut findings = ServerFindings::default();
     for (server, mut records) in by_server {
         records.sort_by_key(|record| record.call_ns);
-        judge_server(server, &records, &mut findings, say);
+        check_server(server, &records, &mut findings, say);
     }
     findings
 }
 
-/// Judges the probes of one server, which are ordered by their start.
-fn judge_server(server: &str, records: &[&Record], into: &mut ServerFindings, say: &mut dyn FnMut(String)) {
+/// Checks the probes of one server, which are ordered by their start.
+fn check_server(server: &str, records: &[&Record], into: &mut ServerFindings, say: &mut dyn FnMut(String)) {
     let (health, calls): (Vec<&Record>, Vec<&Record>) = records.iter().partition(|one| one.kind == Kind::Health);
     let is_served = |call: &Record| call.outcome == Outcome::Ok || call.is_conflict();
     into.probed += 1;
@@ -111,7 +111,7 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::bench::check::judge::judge as judge_history;
+    use crate::bench::check::checker::check as check_history;
 
     const SECOND: u64 = 1_000_000_000;
 
@@ -119,8 +119,8 @@ mod tests {
     fn series(server: &str, kind: Kind, failing: Range<u64>, failure: (Outcome, &str)) -> Vec<Record> {
         let probe = |second: u64| {
             let (outcome, class) = if failing.contains(&second) { failure } else { (Outcome::Ok, "") };
-            let asked = Record::new(0, kind, "key", None, second * SECOND);
-            Record { outcome, class: class.to_owned(), server: server.to_owned(), ..asked }
+            let request = Record::new(0, kind, "key", None, second * SECOND);
+            Record { outcome, class: class.to_owned(), server: server.to_owned(), ..request }
         };
         (0..40).map(probe).collect()
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     fn findings(parts: &[Vec<Record>]) -> ServerFindings {
-        judge(&parts.concat(), &mut drop)
+        check(&parts.concat(), &mut drop)
     }
 
     // R2.34
@@ -156,9 +156,9 @@ mod tests {
         ] {
             assert_eq!(findings(&parts).unreported, 1, "{what}");
         }
-        let judgement = judge_history(&[reads(5..40), health("a", 0..0)].concat());
+        let overall = check_history(&[reads(5..40), health("a", 0..0)].concat());
         let text = "default reads failed (not-leader) at a from 5.0 to 39.0 s, and it reported no condition";
-        assert!(judgement.is_broken() && judgement.examples.contains(&text.to_owned()), "{:?}", judgement.examples);
+        assert!(overall.is_broken() && overall.examples.contains(&text.to_owned()), "{:?}", overall.examples);
     }
 
     #[test]
@@ -181,8 +181,8 @@ mod tests {
     #[test]
     fn a_server_that_never_gives_a_health_report_is_not_checked() {
         let silent = series("a", Kind::Health, 0..40, (Outcome::Fail, NO_ANSWER));
-        let judgement = judge_history(&[series("a", Kind::Read, 0..0, (Outcome::Ok, "")), silent.clone()].concat());
-        assert!(!judgement.is_whole() && !judgement.is_broken());
+        let overall = check_history(&[series("a", Kind::Read, 0..0, (Outcome::Ok, "")), silent.clone()].concat());
+        assert!(!overall.is_whole() && !overall.is_broken());
         assert_eq!(findings(&[writes(0..40), silent]).unwatched, 0, "this server is down");
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn may_read(worker: &Worker) -> Result<(), Failure> {
 ///
 /// # Errors
 /// Fails if the token may not write, or the servers do not accept `--lock-ttl`.
-pub(crate) fn may_write(worker: &Worker, ask: &CheckLoad, notes: &mut Vec<String>) -> Result<Duration, Failure> {
+pub(crate) fn may_write(worker: &Worker, params: &CheckLoad, notes: &mut Vec<String>) -> Result<Duration, Failure> {
     let absent = || Variable { path: worker.shared.folder.clone(), ..Variable::default() };
     // Servers check the permission before they reject a variable without items, so nothing is written.
     if worker.apply("set", absent()).is_err_and(|error| is_denied(&error)) {
@@ -61,8 +61,8 @@ pub(crate) fn may_write(worker: &Worker, ask: &CheckLoad, notes: &mut Vec<String
         log_line(&note);
         notes.push(note);
     }
-    let mut ttl = ask.lock_ttl.unwrap_or(DEFAULT_LOCK_TTL);
-    if ask.holders == 0 {
+    let mut ttl = params.lock_ttl.unwrap_or(DEFAULT_LOCK_TTL);
+    if params.holders == 0 {
         return Ok(ttl);
     }
     if ttl.is_zero() {
@@ -71,7 +71,7 @@ pub(crate) fn may_write(worker: &Worker, ask: &CheckLoad, notes: &mut Vec<String
     let claim = Claim::new(&holders::path(&worker.shared.folder, 0), String::new());
     loop {
         match claim.send_acquire(worker, ttl).err().filter(|error| error.kind() == ErrorKind::InvalidTtl) {
-            Some(_) if ask.lock_ttl.is_none() && ttl < LOCK_TTL_MAX => ttl = (ttl * 2).min(LOCK_TTL_MAX),
+            Some(_) if params.lock_ttl.is_none() && ttl < LOCK_TTL_MAX => ttl = (ttl * 2).min(LOCK_TTL_MAX),
             Some(error) => return Err(Failure::Usage(format!("--lock-ttl: {}", Failure::Call(error)))),
             None => {
                 // If the release fails, the lock expires and the holders start later.
@@ -85,7 +85,7 @@ pub(crate) fn may_write(worker: &Worker, ask: &CheckLoad, notes: &mut Vec<String
 /// Returns a note if the cluster has more servers than the run has addresses.
 pub(crate) fn unlisted_servers(worker: &Worker, settings: &Settings) -> Option<String> {
     let query = QueryOptions { allow_stale: true, ..worker.shared.query.clone() };
-    let peers: Vec<String> = worker.way.call("Status.Peers", &GenericRequest { query }).ok()?;
+    let peers: Vec<String> = worker.caller.call("Status.Peers", &GenericRequest { query }).ok()?;
     let (servers, given) = (peers.len(), settings.addresses().len());
     (given < servers)
         .then(|| format!("the cluster has {servers} servers, but --address names {given}: name all to check each"))

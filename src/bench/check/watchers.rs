@@ -51,7 +51,7 @@ fn follow(worker: &mut Worker, kind: Kind, key: &str, duration: Duration) {
 fn query(worker: &mut Worker, kind: Kind, key: &str, base: Option<u64>, wait: Duration) -> Record {
     let max_query_time = i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX);
     let options = QueryOptions { min_query_index: base.unwrap_or(0), max_query_time, ..worker.shared.query.clone() };
-    let mut record = Record { base, ..worker.asked(kind, key, None) };
+    let mut record = Record { base, ..worker.begin_record(kind, key, None) };
     let reply = send(worker, kind, key, options);
     record.return_ns = worker.shared.now();
     match reply {

@@ -78,8 +78,8 @@ impl<'a> Evidence<'a> {
     }
 }
 
-/// Judges the blocking queries of a history, and passes a description of each violation to `say`.
-pub(crate) fn judge(records: &[Record], restores: &Restores<'_>, say: &mut dyn FnMut(String)) -> WatchFindings {
+/// Checks the blocking queries of a history, and passes a description of each violation to `say`.
+pub(crate) fn check(records: &[Record], restores: &Restores<'_>, say: &mut dyn FnMut(String)) -> WatchFindings {
     let mut watches: Vec<&Record> =
         records.iter().filter(|record| record.kind.is_of_watch() && record.outcome == Outcome::Ok).collect();
     watches.sort_by_key(|watch| (watch.process, watch.call_ns));
@@ -111,13 +111,13 @@ pub(crate) fn judge(records: &[Record], restores: &Restores<'_>, say: &mut dyn F
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::check::judge::judge as judge_history;
+    use crate::bench::check::checker::check as check_history;
 
     const MS: u64 = 1_000_000;
 
     fn call(kind: Kind, key: &str, value: &str, times_ms: (u64, u64), index: u64) -> Record {
-        let asked = Record::new(0, kind, key, Some(value.to_owned()), times_ms.0 * MS);
-        Record { return_ns: times_ms.1 * MS, outcome: Outcome::Ok, index, ..asked }
+        let request = Record::new(0, kind, key, Some(value.to_owned()), times_ms.0 * MS);
+        Record { return_ns: times_ms.1 * MS, outcome: Outcome::Ok, index, ..request }
     }
 
     fn at_server(record: Record) -> Record {
@@ -144,9 +144,9 @@ mod tests {
 
     /// Returns the counts of watchers that slept and of indexes that fell.
     fn violations(parts: &[Vec<Record>]) -> [u64; 2] {
-        let judgement = judge_history(&parts.concat());
-        let counts = [judgement.watches.slept, judgement.watches.index_fell];
-        assert_eq!((judgement.watches.answered, judgement.is_broken()), (1, counts != [0; 2]));
+        let findings = check_history(&parts.concat());
+        let counts = [findings.watches.slept, findings.watches.index_fell];
+        assert_eq!((findings.watches.answered, findings.is_broken()), (1, counts != [0; 2]));
         counts
     }
 

@@ -127,7 +127,7 @@ pub(crate) const UNLIMITED: Pace = Pace { pause: Duration::ZERO, records_max: us
 
 /// The state of one thread.
 pub(crate) struct Worker {
-    pub(crate) way: Caller,
+    pub(crate) caller: Caller,
     pub(crate) shared: Arc<Shared>,
     pub(crate) process: u32,
     pub(crate) pace: Pace,
@@ -156,10 +156,10 @@ pub(crate) fn classify_error(error: &client::Error) -> (Outcome, String) {
 }
 
 impl Worker {
-    pub(crate) fn new(way: Caller, shared: &Arc<Shared>, process: usize, pace: Pace) -> Worker {
+    pub(crate) fn new(caller: Caller, shared: &Arc<Shared>, process: usize, pace: Pace) -> Worker {
         let process = u32::try_from(process).unwrap_or(u32::MAX);
         Worker {
-            way,
+            caller,
             shared: Arc::clone(shared),
             process,
             pace,
@@ -203,7 +203,7 @@ impl Worker {
     }
 
     /// Creates the record of a call that starts now.
-    pub(crate) fn asked(&self, kind: Kind, key: &str, value: Option<String>) -> Record {
+    pub(crate) fn begin_record(&self, kind: Kind, key: &str, value: Option<String>) -> Record {
         let record = Record::new(self.process, kind, key, value, self.shared.now());
         Record { is_final: self.is_final, consistency: self.consistency, server: self.server.clone(), ..record }
     }
@@ -228,12 +228,12 @@ impl Worker {
             body = patched(&body, &Patch { consistent: true, ..Patch::default() })
                 .ok_or_else(|| client::Error::System("a read cannot be marked as consistent".to_owned()))?;
         }
-        self.way.call(method, &Raw(body.into()))
+        self.caller.call(method, &Raw(body.into()))
     }
 
     /// Reads a variable and records the call.
     pub(crate) fn read_and_record(&mut self, key: &str) -> Option<KnownList> {
-        let mut record = self.asked(Kind::Read, key, None);
+        let mut record = self.begin_record(Kind::Read, key, None);
         let read = self.read(key);
         record.return_ns = self.shared.now();
         let known = match read {
@@ -261,7 +261,7 @@ impl Worker {
     pub(crate) fn apply(&self, op: &str, var: Variable) -> Result<VariablesApplyResponse, client::Error> {
         let (op, write) = (op.to_owned(), self.shared.write.clone());
         let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
-        self.way.call("Variables.Apply", &request)
+        self.caller.call("Variables.Apply", &request)
     }
 
     /// Makes and records a write. Returns its index if it was acknowledged.
@@ -270,11 +270,11 @@ impl Worker {
         let items = BTreeMap::from([(ITEM.to_owned(), text + &element)]);
         let modify_index = known.map_or(0, |known| known.index);
         let var = Variable { path: key.to_owned(), items: Some(items), modify_index, ..Variable::default() };
-        let mut record = self.asked(kind, key, Some(element));
+        let mut record = self.begin_record(kind, key, Some(element));
         record.base = known.map(|known| known.index);
         let reply = self.apply(if kind == Kind::Append { "cas" } else { "set" }, var);
         record.return_ns = self.shared.now();
-        let mut is_troubled = false;
+        let mut has_failed = false;
         match reply {
             Ok(reply) if reply.result == "ok" => {
                 record.outcome = Outcome::Ok;
@@ -283,12 +283,12 @@ impl Worker {
             Ok(_) => (record.outcome, record.class) = (Outcome::Fail, CONFLICT.to_owned()),
             Err(error) => {
                 (record.outcome, record.class) = classify_error(&error);
-                is_troubled = true;
+                has_failed = true;
             }
         }
         let index = (record.outcome == Outcome::Ok).then_some(record.index);
         self.record_call(record);
-        if is_troubled {
+        if has_failed {
             thread::sleep(PAUSE);
         }
         index

@@ -51,7 +51,7 @@ pub(super) struct LogCapture {
 /// Runs the cluster-wide queries.
 pub(super) fn cluster(context: &Context) -> Vec<Item> {
     let client = context.client();
-    let ask = |(file, method, needs_leader, namespace): (&str, &str, bool, &str)| {
+    let fetch = |(file, method, needs_leader, namespace): (&str, &str, bool, &str)| {
         let query = QueryOptions {
             namespace: namespace.to_owned(),
             per_page: ROWS_MAX,
@@ -60,7 +60,7 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
         };
         Item { file: format!("cluster/{file}.json"), source: method.to_owned(), content: call(&client, method, query) }
     };
-    OF_CLUSTER.into_iter().map(ask).collect()
+    OF_CLUSTER.into_iter().map(fetch).collect()
 }
 
 /// Collects from one server. Its log is recorded between the first and the last sample of its metrics.
@@ -83,16 +83,16 @@ pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture)
         let source = format!("GET {path}");
         item(&format!("metrics-{when}.{end}"), &source, web_text(context, target, secure, &path))
     };
-    let ask = |method: &str| call(&client, method, context.query());
+    let fetch = |method: &str| call(&client, method, context.query());
     let mut items = vec![item("agent-self.json", "Holdfast.AgentSelf", configuration.map(Content::Json))];
-    items.push(item("connections.json", "Holdfast.Connections", ask("Holdfast.Connections")));
-    items.push(item("raft-begin.json", "Status.RaftStats", ask("Status.RaftStats")));
+    items.push(item("connections.json", "Holdfast.Connections", fetch("Holdfast.Connections")));
+    items.push(item("raft-begin.json", "Status.RaftStats", fetch("Status.RaftStats")));
     items.push(json_of_text(metrics("begin", "", "json")));
     items.push(metrics("begin", "?format=prometheus", "prom"));
     items.push(item("log.txt", "Agent.Monitor", log(&client, context, listening).map(Content::Text)));
     items.push(json_of_text(metrics("end", "", "json")));
     items.push(metrics("end", "?format=prometheus", "prom"));
-    items.push(item("raft-end.json", "Status.RaftStats", ask("Status.RaftStats")));
+    items.push(item("raft-end.json", "Status.RaftStats", fetch("Status.RaftStats")));
     let at_end = agent_self(&client, context).map(|told| told.get("stats").cloned().unwrap_or_default());
     items.push(item("stats-end.json", "Holdfast.AgentSelf", at_end.map(Content::Json)));
     items

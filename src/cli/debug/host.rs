@@ -47,9 +47,9 @@ mod tests {
 
     #[test]
     fn the_machine_is_described() {
-        let facts = host_info();
-        assert!(facts["cpus"].as_u64().unwrap() > 0 && facts["kernel"].as_str().is_some_and(|text| !text.is_empty()));
-        assert!(facts["disks"]["/"]["bytes"].as_u64().unwrap() > 0, "{facts}");
+        let info = host_info();
+        assert!(info["cpus"].as_u64().unwrap() > 0 && info["kernel"].as_str().is_some_and(|text| !text.is_empty()));
+        assert!(info["disks"]["/"]["bytes"].as_u64().unwrap() > 0, "{info}");
         assert_eq!(memory("MemTotal:  8 kB\nBuffers: 1 kB\n"), json!({ "MemTotal": "8 kB" }));
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     let targets = match &members {
         Ok(members) => targets(members, &args.servers)?,
         // The server is reachable, but refuses to list the members.
-        Err(client::Error::Answered { .. }) => asked_alone(context),
+        Err(client::Error::Answered { .. }) => only_addressed_server(context),
         Err(_) => Vec::new(),
     };
     let mut to = PrivateFile::create(&file)?;
@@ -97,10 +97,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
 /// Collects from all servers and from the cluster concurrently.
 fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) -> Vec<Item> {
     thread::scope(|scope| {
-        let asked: Vec<_> =
+        let requests: Vec<_> =
             targets.iter().map(|one| scope.spawn(move || collect::server(context, one, listening))).collect();
         let mut items = if targets.is_empty() { Vec::new() } else { collect::cluster(context) };
-        for (one, target) in asked.into_iter().zip(targets) {
+        for (one, target) in requests.into_iter().zip(targets) {
             items.extend(one.join().unwrap_or_else(|_| {
                 let (file, source) = (target.folder.clone(), target.rpc.clone());
                 vec![Item { file, source, content: Err("the query ended early".to_owned()) }]
@@ -111,7 +111,7 @@ fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) ->
 }
 
 /// Returns the servers of `--address`, for use when the members cannot be listed.
-fn asked_alone(context: &Context) -> Vec<Target> {
+fn only_addressed_server(context: &Context) -> Vec<Target> {
     let target = |(nth, address): (usize, &str)| Target {
         folder: format!("servers/{:02}-{}", nth + 1, folder_name(address)),
         rpc: address.to_owned(),

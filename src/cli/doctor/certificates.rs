@@ -64,7 +64,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
         end.unix_seconds <= now.unix_seconds()
             && material.faults.iter().any(|fault| end.name.split('#').next() == Some(fault.file.as_str()))
     };
-    found.extend(material.ends.iter().filter(|end| !is_told(end)).map(|end| judge_end(end, now)));
+    found.extend(material.ends.iter().filter(|end| !is_told(end)).map(|end| check_expiry(end, now)));
     if let Some(file) = tls.crl_file.as_deref() {
         found.extend(lists(file, now));
     }
@@ -89,7 +89,7 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     Finding::note("chain", detail, "holdfast tls cert --server")
 }
 
-fn judge_end(end: &CertificateExpiry, now: WallTime) -> Finding {
+fn check_expiry(end: &CertificateExpiry, now: WallTime) -> Finding {
     let (left, when) = (end.unix_seconds - now.unix_seconds(), format_rfc3339(end.unix_seconds, 0));
     let days = left.div_euclid(DAY_SECONDS);
     // Programs renew a short-lived certificate when a third of its lifetime is left.
@@ -200,12 +200,12 @@ mod tests {
         let other_key = TlsConfig { key_file: Some(folder.path().join("other-key.pem")), ..good.clone() };
         let other_ca = TlsConfig { ca_file: Some(foreign.path().join("ca.pem")), ..good.clone() };
         let gone = TlsConfig { cert_file: Some(folder.path().join("gone.pem")), ..good.clone() };
-        for (tls, said) in
+        for (tls, expected) in
             [(other_key, "does not match the key"), (other_ca, "has signed the certificate"), (gone, "gone.pem")]
         {
             let found = look(&tls, "global", later(0));
             assert_eq!(worst(&found), Verdict::Fail);
-            assert!(found.iter().any(|one| one.detail.contains(said)), "{said}: {found:?}");
+            assert!(found.iter().any(|one| one.detail.contains(expected)), "{expected}: {found:?}");
         }
         assert_eq!(worst(&look(&good, "global", later(0))), Verdict::Ok);
     }

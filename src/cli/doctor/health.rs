@@ -14,10 +14,10 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     if site.config.relay.is_some() && reply.as_ref().is_ok_and(|reply| reply.conditions.is_empty()) {
         return vec![Finding::ok("conditions", "the relay reports none")];
     }
-    reply.map(|reply| judge(&reply.conditions)).unwrap_or_default()
+    reply.map(|reply| check_conditions(&reply.conditions)).unwrap_or_default()
 }
 
-fn judge(conditions: &[HealthCondition]) -> Vec<Finding> {
+fn check_conditions(conditions: &[HealthCondition]) -> Vec<Finding> {
     if conditions.is_empty() {
         return vec![Finding::ok("conditions", "the server reports none")];
     }
@@ -36,7 +36,8 @@ mod tests {
     #[test]
     fn an_unavailable_server_fails_and_a_degraded_one_warns() {
         let of = |severity: &str| HealthCondition { severity: severity.to_owned(), ..HealthCondition::default() };
-        let verdicts = |all: &[HealthCondition]| judge(all).iter().map(|one| one.verdict).collect::<Vec<_>>();
+        let verdicts =
+            |all: &[HealthCondition]| check_conditions(all).iter().map(|one| one.verdict).collect::<Vec<_>>();
         assert_eq!(verdicts(&[]), [Verdict::Ok]);
         assert_eq!(verdicts(&[of("unavailable"), of("degraded")]), [Verdict::Fail, Verdict::Warn]);
     }

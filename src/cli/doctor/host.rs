@@ -23,10 +23,13 @@ const SERVICES: [&str; 4] = ["/run/chrony/chronyd.pid", "/run/chronyd.pid", "/ru
 
 /// Checks whether a time service sets the clock.
 pub(super) fn check_clock() -> Vec<Finding> {
-    vec![judge_clock(Path::new(TIMESYNC_MARK).exists(), SERVICES.iter().find(|file| Path::new(file).exists()).copied())]
+    vec![clock_finding(
+        Path::new(TIMESYNC_MARK).exists(),
+        SERVICES.iter().find(|file| Path::new(file).exists()).copied(),
+    )]
 }
 
-fn judge_clock(is_set: bool, service: Option<&str>) -> Finding {
+fn clock_finding(is_set: bool, service: Option<&str>) -> Finding {
     match (is_set, service) {
         (true, _) => Finding::ok("time service", "systemd-timesyncd has set the clock"),
         (_, Some(file)) => Finding::ok("time service", format!("one runs, {file}")),
@@ -42,7 +45,7 @@ fn judge_clock(is_set: bool, service: Option<&str>) -> Finding {
 pub(super) fn check_limits(config: &Config) -> Vec<Finding> {
     let mut found = vec![descriptors(config)];
     let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    found.extend(available_bytes(&info).map(|bytes| judge_memory(bytes, config.events_buffer_bytes)));
+    found.extend(available_bytes(&info).map(|bytes| check_memory(bytes, config.events_buffer_bytes)));
     found
 }
 
@@ -57,7 +60,7 @@ fn descriptors(config: &Config) -> Finding {
         let limits = fs::read_to_string(format!("{proc}/limits")).unwrap_or_default();
         if let Some(limit) = limit_of(&limits) {
             let open = fs::read_dir(format!("{proc}/fd")).ok().map(|entries| entries.count() as u64);
-            return judge_descriptors(limit, open, config);
+            return check_descriptors(limit, open, config);
         }
     }
     let own = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -79,7 +82,7 @@ fn limit_of(limits: &str) -> Option<u64> {
     }
 }
 
-fn judge_descriptors(limit: u64, open: Option<u64>, config: &Config) -> Finding {
+fn check_descriptors(limit: u64, open: Option<u64>, config: &Config) -> Finding {
     let used = open.map_or_else(|| "cannot tell how many are open".to_owned(), |open| format!("{open} open"));
     let detail = format!("{limit} at most, {used}");
     // Two clients that use up their connection limits must not lock out all others.
@@ -99,7 +102,7 @@ fn available_bytes(info: &str) -> Option<u64> {
     Some(kib.saturating_mul(1024))
 }
 
-fn judge_memory(bytes: u64, events_buffer_bytes: usize) -> Finding {
+fn check_memory(bytes: u64, events_buffer_bytes: usize) -> Finding {
     let detail = format!("{} MiB available", bytes >> 20);
     if bytes < LITTLE_MEMORY_BYTES.saturating_add(events_buffer_bytes as u64) {
         return Finding::warn("memory", detail, "the server keeps all data in memory");
@@ -120,11 +123,11 @@ mod tests {
 
     #[test]
     fn descriptors_are_measured_against_what_callers_may_hold() {
-        let judged = |limit, open, conns| judge_descriptors(limit, open, &config(conns)).verdict;
-        assert_eq!(judged(262_144, Some(100), 100), Verdict::Ok);
-        assert_eq!(judged(1_024, None, 100), Verdict::Warn);
-        assert_eq!(judged(8_192, Some(10), 8_000), Verdict::Warn);
-        assert_eq!(judged(8_192, Some(8_000), 100), Verdict::Fail);
+        let verdict_for = |limit, open, conns| check_descriptors(limit, open, &config(conns)).verdict;
+        assert_eq!(verdict_for(262_144, Some(100), 100), Verdict::Ok);
+        assert_eq!(verdict_for(1_024, None, 100), Verdict::Warn);
+        assert_eq!(verdict_for(8_192, Some(10), 8_000), Verdict::Warn);
+        assert_eq!(verdict_for(8_192, Some(8_000), 100), Verdict::Fail);
         assert_eq!(limit_of("Limit   Soft Hard\nMax open files            1024      4096     files\n"), Some(1024));
         assert_eq!(limit_of("Max open files  unlimited unlimited files"), Some(u64::MAX));
         assert_eq!(limit_of(""), None);
@@ -134,10 +137,10 @@ mod tests {
     #[test]
     fn memory_and_clock_are_read() {
         assert_eq!(available_bytes("MemTotal: 9 kB\nMemAvailable:    2048 kB\n"), Some(2 << 20));
-        assert_eq!(judge_memory(1 << 30, 1 << 20).verdict, Verdict::Ok);
-        assert_eq!(judge_memory(100 << 20, 1 << 20).verdict, Verdict::Warn);
-        assert_eq!(judge_clock(true, None).verdict, Verdict::Ok);
-        assert_eq!(judge_clock(false, Some("/run/chronyd.pid")).verdict, Verdict::Ok);
-        assert_eq!(judge_clock(false, None).verdict, Verdict::Note, "what cannot be seen is no fault");
+        assert_eq!(check_memory(1 << 30, 1 << 20).verdict, Verdict::Ok);
+        assert_eq!(check_memory(100 << 20, 1 << 20).verdict, Verdict::Warn);
+        assert_eq!(clock_finding(true, None).verdict, Verdict::Ok);
+        assert_eq!(clock_finding(false, Some("/run/chronyd.pid")).verdict, Verdict::Ok);
+        assert_eq!(clock_finding(false, None).verdict, Verdict::Note, "what cannot be seen is no fault");
     }
 }

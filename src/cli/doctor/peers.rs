@@ -101,7 +101,7 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     }
     let member = members.members.iter().find(|member| member.name == name);
     let build = member.and_then(|member| member.tags.get("holdfast")).cloned().unwrap_or_default();
-    let mut found = vec![judge_build(address, &build, format!("{name}, {times}"))];
+    let mut found = vec![check_build(address, &build, format!("{name}, {times}"))];
     if region == site.config.region {
         found.extend(round_trip::check(site, address));
     }
@@ -111,7 +111,7 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     found
 }
 
-fn judge_build(address: &str, build: &str, detail: String) -> Finding {
+fn check_build(address: &str, build: &str, detail: String) -> Finding {
     match build {
         env!("CARGO_PKG_VERSION") => Finding::ok(address, detail),
         "" => Finding::note(address, format!("{detail}: not a holdfast server"), ""),
@@ -132,14 +132,14 @@ fn look_at_clock(site: &InspectedServer, region: &str, address: &str, http: &str
         Ok((answer.date, before, clock::wall()))
     });
     match asked {
-        Ok((date, before, after)) => judge_clock(&what, &date, before, after),
+        Ok((date, before, after)) => check_clock(&what, &date, before, after),
         Err(why) => Finding::note(what, format!("cannot be checked over HTTP at {http}: {why}"), ""),
     }
 }
 
 /// Compares a peer's HTTP `Date` with the local clock. The date has a resolution of one second, and was taken between
 /// `before` and `after`.
-fn judge_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Finding {
+fn check_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Finding {
     let millis = |time: WallTime| time.unix_nanos().div_euclid(1_000_000);
     let (from, to) = (millis(before), millis(after));
     let is_near = |seconds: &i64| seconds.abs_diff(before.unix_seconds()) < DAY_SECONDS.unsigned_abs();
@@ -182,9 +182,9 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     let mut found = match client.call::<_, ServerMembersResponse>("Status.Members", &request) {
         // A relay does not know how many servers to expect, and the postgres engine expects no number.
         Ok(members) if is_relay || site.config.postgres.is_some() => {
-            judge_members(&members.members, members.members.len() as u64)
+            check_members(&members.members, members.members.len() as u64)
         }
-        Ok(members) => judge_members(&members.members, site.config.bootstrap_expect),
+        Ok(members) => check_members(&members.members, site.config.bootstrap_expect),
         Err(client::Error::Answered { text, .. }) => vec![Finding::note("servers", text, TOKEN_HINT)],
         Err(error) => vec![Finding::note("servers", format!("cannot be checked: {error}"), "")],
     };
@@ -199,7 +199,7 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     });
     let request = GenericRequest { query: QueryOptions { allow_stale: false, ..query } };
     found.push(match client.call::<_, OperatorHealthReply>("Operator.ServerHealth", &request) {
-        Ok(reply) => judge_health(&reply),
+        Ok(reply) => check_health(&reply),
         Err(error) if error.kind() == ErrorKind::Denied => {
             Finding::note("health", "cannot be checked without a token", TOKEN_HINT)
         }
@@ -208,7 +208,7 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     found
 }
 
-fn judge_members(members: &[Member], expected: u64) -> Vec<Finding> {
+fn check_members(members: &[Member], expected: u64) -> Vec<Finding> {
     let mut found: Vec<Finding> = members
         .iter()
         .filter(|member| member.status != "alive")
@@ -231,7 +231,7 @@ fn judge_members(members: &[Member], expected: u64) -> Vec<Finding> {
     found
 }
 
-fn judge_health(reply: &OperatorHealthReply) -> Finding {
+fn check_health(reply: &OperatorHealthReply) -> Finding {
     let detail = format!("failure tolerance: {}", reply.failure_tolerance);
     if reply.healthy {
         return Finding::ok("health", format!("all servers are healthy; {detail}"));
@@ -260,25 +260,25 @@ mod tests {
             (40_000_000, Verdict::Warn),
             (100_000_000, Verdict::Fail),
         ] {
-            let found = judge_clock("clock", &at(theirs).http_date(), at(10), at(300));
+            let found = check_clock("clock", &at(theirs).http_date(), at(10), at(300));
             assert_eq!(found.verdict, verdict, "{theirs}: {found:?}");
         }
-        let found = judge_clock("clock", &at(5_000).http_date(), at(10), at(300));
+        let found = check_clock("clock", &at(5_000).http_date(), at(10), at(300));
         assert!(found.detail.contains("4700 ms ahead"), "{found:?}");
-        assert_eq!(judge_clock("clock", "yesterday", at(0), at(1)).verdict, Verdict::Fail);
+        assert_eq!(check_clock("clock", "yesterday", at(0), at(1)).verdict, Verdict::Fail);
     }
 
     #[test]
     fn versions_members_and_health_are_judged() {
-        assert_eq!(judge_build("a:1", env!("CARGO_PKG_VERSION"), String::new()).verdict, Verdict::Ok);
-        assert_eq!(judge_build("a:1", "9.9.9", String::new()).verdict, Verdict::Note);
+        assert_eq!(check_build("a:1", env!("CARGO_PKG_VERSION"), String::new()).verdict, Verdict::Ok);
+        assert_eq!(check_build("a:1", "9.9.9", String::new()).verdict, Verdict::Note);
         let member = |status: &str| Member { status: status.to_owned(), ..Member::default() };
         let verdicts =
-            |members: &[Member]| -> Vec<Verdict> { judge_members(members, 3).iter().map(|one| one.verdict).collect() };
+            |members: &[Member]| -> Vec<Verdict> { check_members(members, 3).iter().map(|one| one.verdict).collect() };
         assert_eq!(verdicts(&[member("alive"), member("alive"), member("alive")]), [Verdict::Ok]);
         assert_eq!(verdicts(&[member("alive"), member("failed")]), [Verdict::Warn, Verdict::Warn]);
-        assert_eq!(judge_health(&OperatorHealthReply::default()).verdict, Verdict::Warn);
+        assert_eq!(check_health(&OperatorHealthReply::default()).verdict, Verdict::Warn);
         let well = OperatorHealthReply { healthy: true, ..OperatorHealthReply::default() };
-        assert_eq!(judge_health(&well).verdict, Verdict::Ok);
+        assert_eq!(check_health(&well).verdict, Verdict::Ok);
     }
 }

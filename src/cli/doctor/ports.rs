@@ -72,7 +72,7 @@ fn listener(
 }
 
 /// Compares the id that a server told with the one in the data folder.
-fn judge_id(data_dir: Option<&Path>, told: Option<&str>, who: &str) -> Holder {
+fn check_id(data_dir: Option<&Path>, told: Option<&str>, who: &str) -> Holder {
     let read = data_dir.map(|dir| fs::read_to_string(dir.join("server-id")));
     match (read, told) {
         (Some(Ok(own)), Some(told)) if own.trim() == told => Holder::Ours(format!("{who}, which answers")),
@@ -107,10 +107,10 @@ fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> 
     }
     let members = site.fetch_members(address, &site.config.region)?;
     let data_dir = site.config.data_dir.as_deref();
-    let Some(members) = members else { return Ok(judge_id(data_dir, None, "a server")) };
+    let Some(members) = members else { return Ok(check_id(data_dir, None, "a server")) };
     let name = format!("{}.{}", members.server_name, members.server_region);
     let id = members.members.iter().find(|member| member.name == name).and_then(|member| member.tags.get("id"));
-    Ok(judge_id(data_dir, id.map(String::as_str), &name))
+    Ok(check_id(data_dir, id.map(String::as_str), &name))
 }
 
 /// Identifies the server on an HTTP port by its liveness and member endpoints, which work without a leader.
@@ -130,7 +130,7 @@ fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String>
     let members = known["Members"].as_array().map(Vec::as_slice).unwrap_or_default();
     let id =
         members.iter().find(|member| member["Name"] == name.as_str()).and_then(|member| member["Tags"]["id"].as_str());
-    Ok(judge_id(site.config.data_dir.as_deref(), id, if id.is_some() { &name } else { "a server" }))
+    Ok(check_id(site.config.data_dir.as_deref(), id, if id.is_some() { &name } else { "a server" }))
 }
 
 fn text(value: &Value) -> &str {
@@ -145,12 +145,12 @@ mod tests {
     #[test]
     fn a_server_is_known_by_its_id() {
         let folder = tempfile::tempdir().unwrap();
-        let judged = |told| judge_id(Some(folder.path()), told, "hf1.global");
-        assert!(matches!(judged(Some("a-1")), Holder::Other(_)), "this one was never started");
+        let checked = |told| check_id(Some(folder.path()), told, "hf1.global");
+        assert!(matches!(checked(Some("a-1")), Holder::Other(_)), "this one was never started");
         fs::write(folder.path().join("server-id"), "a-1\n").unwrap();
-        assert!(matches!(judged(Some("a-1")), Holder::Ours(_)));
-        assert!(matches!(judged(Some("b-2")), Holder::Other(_)));
-        assert!(matches!(judged(None), Holder::Perhaps(_)));
+        assert!(matches!(checked(Some("a-1")), Holder::Ours(_)));
+        assert!(matches!(checked(Some("b-2")), Holder::Other(_)));
+        assert!(matches!(checked(None), Holder::Perhaps(_)));
     }
 
     #[test]

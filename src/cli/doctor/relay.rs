@@ -62,7 +62,7 @@ fn check_node(site: &InspectedServer) -> Vec<Finding> {
 pub(super) fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
     let client = site.client(address, &site.config.region)?;
     match client.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest::default()) {
-        Ok(reply) => Ok(judge(site, reply.relay.is_some(), &reply.health.name)),
+        Ok(reply) => Ok(identify_holder(site, reply.relay.is_some(), &reply.health.name)),
         Err(client::Error::Answered { .. }) => Ok(Holder::Other("a server or an older relay".to_owned())),
         Err(error) => Err(error.to_string()),
     }
@@ -75,10 +75,10 @@ pub(super) fn answers_http(site: &InspectedServer, address: &str) -> Result<Hold
     let answer = web::get(endpoint, "/v1/holdfast/health", WAIT_MAX, 1024 * 1024)?;
     let reply: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let name = reply["Name"].as_str().ok_or_else(|| format!("its answer is {}", answer.status))?;
-    Ok(judge(site, reply["Relay"].is_object(), name))
+    Ok(identify_holder(site, reply["Relay"].is_object(), name))
 }
 
-fn judge(site: &InspectedServer, is_relay: bool, name: &str) -> Holder {
+fn identify_holder(site: &InspectedServer, is_relay: bool, name: &str) -> Holder {
     match is_relay {
         true if name == site.config.name => Holder::Ours(format!("the relay {name}, which answers")),
         true => Holder::Other(format!("the relay {name}")),

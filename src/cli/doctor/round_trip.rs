@@ -26,10 +26,10 @@ pub(super) fn check(site: &InspectedServer, address: &str) -> Option<Finding> {
         let began = Instant::now();
         client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).ok().map(|_| began.elapsed())
     };
-    Some(judge(address, (0..PINGS).map_while(ping).min()?, site.config.election_timeout))
+    Some(check_round_trip(address, (0..PINGS).map_while(ping).min()?, site.config.election_timeout))
 }
 
-fn judge(address: &str, round_trip: Duration, election_timeout: Duration) -> Finding {
+fn check_round_trip(address: &str, round_trip: Duration, election_timeout: Duration) -> Finding {
     let what = format!("round trip to {address}");
     let millis = round_trip.as_secs_f64() * 1000.0;
     let detail = format!("{millis:.1} ms, cluster.election_timeout is {}", format_duration(election_timeout));
@@ -52,7 +52,7 @@ mod tests {
         for (round_trip, timeout, advised) in
             [(1, 500, ""), (53, 500, ""), (204, 2000, ""), (204, 500, "2s"), (110, 500, "1s"), (21, 100, "500ms")]
         {
-            let found = judge("a:1", Duration::from_millis(round_trip), Duration::from_millis(timeout));
+            let found = check_round_trip("a:1", Duration::from_millis(round_trip), Duration::from_millis(timeout));
             assert_eq!(found.verdict == Verdict::Ok, advised.is_empty(), "{found:?}");
             assert!(advised.is_empty() || found.hint.contains(&format!("= \"{advised}\"")), "{found:?}");
         }

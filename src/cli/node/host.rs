@@ -46,21 +46,21 @@ wire_structs! {
 }
 
 /// Returns the labelled facts that the attributes contain: address, operating system, CPUs and memory.
-pub(super) fn facts(attributes: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
+pub(super) fn host_info(attributes: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
     let joined = |names: &[&str]| {
         let values: Vec<&str> = names.iter().filter_map(|name| attributes.get(*name)).map(String::as_str).collect();
         output::clean(values.join(" ").trim())
     };
     let memory = attributes.get("memory.totalbytes").and_then(|bytes| bytes.parse().ok()).map(size);
-    let mut facts = vec![
+    let mut host_info = vec![
         ("Address", joined(&["unique.network.ip-address"])),
         ("OS", joined(&["os.name", "os.version"])),
         ("Kernel", joined(&["kernel.name", "kernel.version", "cpu.arch"])),
         ("CPUs", joined(&["cpu.numcores"])),
         ("Memory", memory.unwrap_or_default()),
     ];
-    facts.retain(|(_, value)| !value.is_empty());
-    facts
+    host_info.retain(|(_, value)| !value.is_empty());
+    host_info
 }
 
 impl HostStats {

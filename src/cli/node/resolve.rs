@@ -113,11 +113,11 @@ pub(crate) fn with_prefix(context: &Context, query: &QueryOptions, prefix: &str)
 
 /// Shortens `prefix` to an even number of hexadecimal digits.
 fn whole_bytes(prefix: &str) -> String {
-    let mut asked = prefix.to_owned();
-    while asked.chars().filter(char::is_ascii_hexdigit).count() % 2 == 1 {
-        asked.pop();
+    let mut requested = prefix.to_owned();
+    while requested.chars().filter(char::is_ascii_hexdigit).count() % 2 == 1 {
+        requested.pop();
     }
-    asked
+    requested
 }
 
 #[cfg(test)]
@@ -126,8 +126,8 @@ mod tests {
 
     #[test]
     fn prefixes_are_cut_to_whole_bytes() {
-        for (prefix, asked) in [("", ""), ("a", ""), ("ab", "ab"), ("abc", "ab"), ("abcdef01-2", "abcdef01-")] {
-            assert_eq!(whole_bytes(prefix), asked);
+        for (prefix, requested) in [("", ""), ("a", ""), ("ab", "ab"), ("abc", "ab"), ("abcdef01-2", "abcdef01-")] {
+            assert_eq!(whole_bytes(prefix), requested);
         }
     }
 }

@@ -23,7 +23,7 @@ const EXTRA_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The data that is shown beside the [`Node`].
 struct Extras {
     /// Time of the last heartbeat.
-    heard: Option<String>,
+    heartbeat: Option<String>,
     last_drain: Option<LastDrain>,
     /// `None` if the servers cannot list the services of a node.
     services: Option<Result<Vec<ServiceInstance>, Error>>,
@@ -44,11 +44,12 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
     let brief = || Client::new(Settings { timeout, ..context.settings.clone() });
     // Only the leader knows the last heartbeat, and there may be no leader.
     let of_leader = NodeSpecificRequest { query: context.fresh_query(), ..request.clone() };
-    let heard: NodeHeardResponse = brief().call("Holdfast.NodeHeard", &of_leader).unwrap_or_default();
+    let heartbeat: NodeHeardResponse = brief().call("Holdfast.NodeHeard", &of_leader).unwrap_or_default();
     let stats =
         || brief().call::<_, HostStatsResponse>("ClientStats.Stats", &request).map(|reply| reply.stats).transpose();
     let extras = Extras {
-        heard: (heard.last_heartbeat > 0).then(|| time::format_rfc3339(heard.last_heartbeat / 1_000_000_000, 0)),
+        heartbeat: (heartbeat.last_heartbeat > 0)
+            .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),
         last_drain: NodeListItem::from_bytes(&reply.node.0).ok().and_then(|item| item.last_drain),
         services: Some(service::of_node(context, &id)).filter(is_supported),
         stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
@@ -67,7 +68,7 @@ fn is_supported<T>(result: &Result<T, Error>) -> bool {
 
 fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), Failure> {
     let mut pairs = vec![("ID", output::clean(&node.id)), ("Name", output::or_dash(&node.name))];
-    pairs.extend(host::facts(&node.attributes));
+    pairs.extend(host::host_info(&node.attributes));
     pairs.extend([
         ("Agent", output::or_dash(&node.http_addr)),
         ("Datacenter", output::or_dash(&node.datacenter)),
@@ -75,7 +76,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         ("Class", output::or_dash(&node.node_class)),
         ("Status", output::or_dash(&node.status)),
         ("Since", time::format_rfc3339(node.status_updated_at, 0)),
-        ("Last heartbeat", extras.heard.clone().unwrap_or_else(|| "-".to_owned())),
+        ("Last heartbeat", extras.heartbeat.clone().unwrap_or_else(|| "-".to_owned())),
         ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
         ("Drain", super::drain_text(!node.drain.is_nil(), &node.scheduling_eligibility, extras.last_drain.as_ref())),
     ]);
@@ -129,7 +130,7 @@ fn node_json(node: &Node, extras: &Extras) -> Value {
         "id": node.id, "name": node.name, "agent": node.http_addr, "datacenter": node.datacenter,
         "node_pool": node.node_pool, "node_class": node.node_class, "status": node.status,
         "status_description": node.status_description,
-        "status_updated_at": time::format_rfc3339(node.status_updated_at, 0), "last_heartbeat": extras.heard,
+        "status_updated_at": time::format_rfc3339(node.status_updated_at, 0), "last_heartbeat": extras.heartbeat,
         "eligibility": node.scheduling_eligibility, "drain": !node.drain.is_nil(),
         "attributes": node.attributes, "meta": node.meta,
         "events": node.events.iter().map(event).collect::<Vec<_>>(),

@@ -180,8 +180,8 @@ fn silence_and_absence_are_no_answer() {
     assert_eq!(bench("10.0.0.1:4647", "idle --sources 2").0, Exit::Usage);
 }
 
-/// Starts a check-and-set server that injects the fault `planted` at the third write and at every twentieth.
-fn variables(planted: InjectedFault) -> String {
+/// Starts a check-and-set server that injects the fault `injected` at the third write and at every twentieth.
+fn variables(injected: InjectedFault) -> String {
     use crate::client::tests::fake::FakeAction;
     use crate::wire::body::var::*;
     use crate::wire::msgpack::Msg;
@@ -189,14 +189,14 @@ fn variables(planted: InjectedFault) -> String {
     let held: std::sync::Mutex<(Held, u64, u64)> = std::sync::Mutex::default();
     let locks = std::sync::Mutex::new(FakeLocks::default());
     plain::serve(None, move |method, body| {
-        if let Some(action) = locks.lock().unwrap().answer(method, body, planted) {
+        if let Some(action) = locks.lock().unwrap().answer(method, body, injected) {
             return action;
         }
         let mut held = held.lock().unwrap();
         if method == "Variables.Read" {
             let request = VariablesReadRequest::from_bytes(body).unwrap();
             let is_consistent = crate::wire::patch::has_field(body, crate::wire::body::query::CONSISTENT);
-            let lags = request.query.allow_stale || (is_consistent && planted == InjectedFault::Lag);
+            let lags = request.query.allow_stale || (is_consistent && injected == InjectedFault::Lag);
             let data = held.0.get(&request.path).filter(|_| !lags).cloned();
             return plain::reply(&VariablesReadResponse { data, ..VariablesReadResponse::default() });
         }
@@ -218,18 +218,18 @@ fn variables(planted: InjectedFault) -> String {
         // Only writes that take place are counted: harm to one that is refused would go unseen.
         held.2 += u64::from(request.op == "cas");
         let is_its_turn = request.op == "cas" && (held.2 == 3 || held.2.is_multiple_of(20));
-        let (index, harm) = (held.1, if is_its_turn { planted } else { InjectedFault::None });
+        let (index, fault) = (held.1, if is_its_turn { injected } else { InjectedFault::None });
         (var.modify_index, var.create_index) = (index, held.0.get(&var.path).map_or(index, |known| known.create_index));
-        if harm != InjectedFault::Lose {
+        if fault != InjectedFault::Lose {
             held.0.insert(var.path.clone(), var.clone());
         }
-        if harm == InjectedFault::Double {
+        if fault == InjectedFault::Double {
             held.1 += 1;
             let again = held.1;
             held.0.entry(var.path.clone()).and_modify(|var| var.modify_index = again);
         }
         (answer.result, answer.output) = ("ok".to_owned(), Some(var));
-        if harm == InjectedFault::Drop { FakeAction::Close } else { plain::reply(&answer) }
+        if fault == InjectedFault::Drop { FakeAction::Close } else { plain::reply(&answer) }
     })
 }
 
@@ -243,11 +243,11 @@ struct FakeLocks {
 
 impl FakeLocks {
     /// Answers a call if it concerns a lock.
-    fn answer(&mut self, method: &str, body: &[u8], planted: InjectedFault) -> Option<plain::FakeAction> {
+    fn answer(&mut self, method: &str, body: &[u8], injected: InjectedFault) -> Option<plain::FakeAction> {
         use crate::wire::body::var::*;
         use crate::wire::msgpack::Msg;
         if method == "Variables.RenewLock" {
-            return Some(match planted {
+            return Some(match injected {
                 InjectedFault::Evict => plain::FakeAction::Refuse("RPC Error:: 409,variable doesn't hold a lock"),
                 _ => plain::reply(&VariablesRenewLockResponse::default()),
             });
@@ -258,9 +258,9 @@ impl FakeLocks {
         let mut answer = VariablesApplyResponse { result: "ok".to_owned(), ..VariablesApplyResponse::default() };
         if request.op == "lock-release" {
             holders.retain(|holder| *holder != id);
-        } else if holders.is_empty() || planted == InjectedFault::Share {
+        } else if holders.is_empty() || injected == InjectedFault::Share {
             holders.push(id);
-            self.fence += u64::from(self.fence == 0 || planted != InjectedFault::RepeatFence);
+            self.fence += u64::from(self.fence == 0 || injected != InjectedFault::RepeatFence);
             answer.fence = self.fence;
         } else {
             answer.result = "conflict".to_owned();
@@ -297,9 +297,9 @@ fn failover_tells_broken_promises_from_bad_luck() {
         (InjectedFault::Lose, "writes_lost", Exit::Failed),
         (InjectedFault::Double, "writes_doubled", Exit::Failed),
     ];
-    for (harm, found, exit) in every {
+    for (fault, found, exit) in every {
         let line = "failover --writers 2 --readers 1 --duration 300ms --json";
-        let (ended, out, err) = bench(&variables(harm), line);
+        let (ended, out, err) = bench(&variables(fault), line);
         assert_eq!((ended, err.as_str()), (exit, ""), "{found} {out}");
         let report: Value = serde_json::from_str(&out).unwrap();
         for key in ["writes_unknown_applied", "writes_lost", "writes_doubled", "writes_failed"] {
@@ -328,7 +328,7 @@ fn pool_measures_with_the_check_and_without() {
 #[test]
 fn the_command_tells_broken_promises_from_bad_luck() {
     let folder = tempfile::tempdir().unwrap();
-    for (harm, mode, finding, exit) in [
+    for (fault, mode, finding, exit) in [
         (InjectedFault::None, "plain", "", Exit::Done),
         (InjectedFault::None, "library", "", Exit::Done),
         (InjectedFault::Drop, "plain", "unknown_applied", Exit::Done),
@@ -340,7 +340,7 @@ fn the_command_tells_broken_promises_from_bad_luck() {
         let run = |duration: &str| {
             let line =
                 format!("check --writers 2 --readers 1 --duration {duration} --json --mode {mode} --history {path}");
-            bench(&variables(harm), &line)
+            bench(&variables(fault), &line)
         };
         // On a busy machine, a short run may end before the fault was injected and observed.
         let is_enough = |(_, out, _): &(Exit, String, String)| {
@@ -367,7 +367,7 @@ fn the_command_tells_broken_promises_from_bad_luck() {
 // R2.34
 #[test]
 fn check_finds_broken_locks_and_outdated_consistent_reads() {
-    for (harm, finding) in [
+    for (fault, finding) in [
         (InjectedFault::None, ""),
         (InjectedFault::Lag, "stale"),
         (InjectedFault::Share, "locks_two_holders"),
@@ -375,7 +375,7 @@ fn check_finds_broken_locks_and_outdated_consistent_reads() {
         (InjectedFault::Evict, "locks_lost_early"),
     ] {
         let line = "check --writers 1 --readers 1 --pause 5ms --duration 1s --lock-ttl 10m --json";
-        let (ended, out, err) = bench(&variables(harm), line);
+        let (ended, out, err) = bench(&variables(fault), line);
         assert_eq!((ended, err.as_str()), (if finding.is_empty() { Exit::Done } else { Exit::Failed }, ""), "{out}");
         let report: Value = serde_json::from_str(&out).unwrap();
         assert!(finding.is_empty() || figure(&report["results"], finding) > 0.0, "{finding} in {out}");

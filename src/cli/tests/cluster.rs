@@ -190,11 +190,11 @@ fn an_expired_token_is_named_and_the_refusals_of_leaderless_servers_read_alike()
 #[test]
 fn a_write_with_little_time_is_sent_once_there_is_a_leader() {
     use std::sync::atomic::{AtomicUsize, Ordering};
-    let questions = AtomicUsize::new(0);
+    let requests = AtomicUsize::new(0);
     let address = serve(None, move |method, _| match method {
-        "Status.Leader" if questions.fetch_add(1, Ordering::SeqCst) < 2 => reply(&String::new()),
+        "Status.Leader" if requests.fetch_add(1, Ordering::SeqCst) < 2 => reply(&String::new()),
         "Status.Leader" => reply(&ADDRESSES[0].to_owned()),
-        _ if questions.load(Ordering::SeqCst) < 3 => FakeAction::Refuse("too early"),
+        _ if requests.load(Ordering::SeqCst) < 3 => FakeAction::Refuse("too early"),
         _ => FakeAction::Reply(vec![0x80]),
     });
     let (exit, _, err) = holdfast(&["namespace", "rm", "web", "--timeout", "5s", "--address", &address]);

@@ -197,12 +197,12 @@ fn handle(world: &mut World, connection: &Arc<Mutex<Connection>>, stream: Stream
             reply("", &written(world, None));
         }
         _ => {
-            let asked = NodeSpecificRequest::from_bytes(body).unwrap();
+            let arguments = NodeSpecificRequest::from_bytes(body).unwrap();
             let query = QueryOptions::from_bytes(body).unwrap();
             let allocs = head.service_method == "Node.GetClientAllocs";
             let index = match head.service_method.as_str() {
                 "Node.GetClientAllocs" => 1,
-                "Node.GetNode" => world.changed.get(&asked.node_id).copied().unwrap_or(1),
+                "Node.GetNode" => world.changed.get(&arguments.node_id).copied().unwrap_or(1),
                 _ => world.index,
             };
             if index > query.min_query_index || world.never_blocks {
@@ -210,7 +210,7 @@ fn handle(world: &mut World, connection: &Arc<Mutex<Connection>>, stream: Stream
                 return reply("", &meta.to_bytes());
             }
             let node =
-                (head.service_method != "Node.List").then_some(if allocs { String::new() } else { asked.node_id });
+                (head.service_method != "Node.List").then_some(if allocs { String::new() } else { arguments.node_id });
             world.waiting.push(Waiter { connection: Arc::clone(connection), stream, head, node });
             world.most_waiting = world.most_waiting.max(world.waiting.len());
         }

@@ -41,7 +41,7 @@ fn roots(folder: &Path) -> Arc<RootCertStore> {
 }
 
 /// Verifies the server certificate in `file` for `name` as a rustls client would, `days` days from now.
-fn judged(folder: &Path, file: &str, name: &str, days: i64) -> Result<(), Error> {
+fn verify(folder: &Path, file: &str, name: &str, days: i64) -> Result<(), Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let crls = CertificateRevocationListDer::from_pem_file(folder.join("crl.pem")).ok();
     let builder = WebPkiServerVerifier::builder_with_provider(roots(folder), provider);
@@ -73,18 +73,18 @@ fn certificates_are_good_for_their_names_and_their_time() {
     assert!(told.contains("[tls]\nrpc = true\n") && told.contains("server-key.pem\""), "{told}");
 
     for name in ["server.global.nomad", "localhost", "127.0.0.1", "::1", "hf1.example.com", "10.0.0.1"] {
-        assert_eq!(judged(at, "server.pem", name, 0), Ok(()), "{name}");
+        assert_eq!(verify(at, "server.pem", name, 0), Ok(()), "{name}");
     }
     for name in ["server.west.nomad", "client.global.nomad", "hf2.example.com", "10.0.0.2"] {
-        let refused = judged(at, "server.pem", name, 0).unwrap_err();
+        let refused = verify(at, "server.pem", name, 0).unwrap_err();
         assert!(
             matches!(refused, Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })),
             "{name}"
         );
     }
-    assert_eq!(judged(at, "server.pem", "localhost", 824), Ok(()));
-    assert!(judged(at, "server.pem", "localhost", 826).is_err(), "it has ended");
-    assert!(judged(at, "server.pem", "localhost", -1).is_err(), "it has not begun");
+    assert_eq!(verify(at, "server.pem", "localhost", 824), Ok(()));
+    assert!(verify(at, "server.pem", "localhost", 826).is_err(), "it has ended");
+    assert!(verify(at, "server.pem", "localhost", -1).is_err(), "it has not begun");
     assert_eq!(as_client(at, "server.pem"), Ok(()), "servers dial each other");
     for (file, open) in [("ca.pem", 0o444), ("server.pem", 0o444)] {
         assert_eq!(mode(at.join(file)) & 0o444, open & mode(at.join(file)), "{file}");
@@ -100,11 +100,11 @@ fn each_role_can_do_what_it_must_and_no_more() {
     tls(at, &["cert", "--client", "--region", "west"]);
     let told = tls(at, &["cert", "--cli", "--name", "anna", "--region", "west"]);
     assert!(told.contains("--region west status"), "{told}");
-    assert_eq!(judged(at, "client.pem", "client.west.nomad", 0), Ok(()));
+    assert_eq!(verify(at, "client.pem", "client.west.nomad", 0), Ok(()));
     assert_eq!((as_client(at, "client.pem"), as_client(at, "anna.pem")), (Ok(()), Ok(())));
-    assert!(judged(at, "anna.pem", "cli.west.nomad", 0).is_err(), "a caller cannot pose as a server");
+    assert!(verify(at, "anna.pem", "cli.west.nomad", 0).is_err(), "a caller cannot pose as a server");
     // No longer than its authority.
-    assert!(judged(at, "client.pem", "localhost", 9).is_ok() && judged(at, "client.pem", "localhost", 11).is_err());
+    assert!(verify(at, "client.pem", "localhost", 9).is_ok() && verify(at, "client.pem", "localhost", 11).is_err());
 
     let authority = der(&at.join("ca.pem"));
     let (_, authority) = X509Certificate::from_der(&authority).unwrap();
@@ -139,7 +139,7 @@ fn nothing_is_replaced_unasked() {
     tls(at, &["cert", "--server", "--force"]);
     assert!(before.iter().zip(all()).skip(2).all(|(old, new)| *old != new));
     assert_eq!(fs::read_dir(at).unwrap().count(), 4, "nothing is left lying about");
-    assert!(judged(at, "server.pem", "server.global.nomad", 0).is_ok());
+    assert!(verify(at, "server.pem", "server.global.nomad", 0).is_ok());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn what_no_certificate_can_be_made_of_is_refused() {
     let foreign_key = foreign.path().join("ca-key.pem");
     let server = at.join("server.pem");
     let (foreign_key, server) = (foreign_key.to_str().unwrap(), server.to_str().unwrap());
-    for (line, said) in [
+    for (line, expected) in [
         (&["cert", "--cli", "--dns", "10.0.0.1"][..], "--ip"),
         (&["cert", "--cli", "--dns", "not a name"], "is not a name"),
         (&["cert", "--cli", "--region", "a b"], "--region"),
@@ -173,7 +173,7 @@ fn what_no_certificate_can_be_made_of_is_refused() {
         let words = [&["tls"], line, &["--dir", dir]].concat();
         let (exit, out, err) = holdfast(&words);
         assert_eq!((exit, out.as_str()), (Exit::Usage, ""), "{line:?}");
-        assert!(err.contains(said), "{line:?}: {err}");
+        assert!(err.contains(expected), "{line:?}: {err}");
     }
     assert_eq!(fs::read_dir(at).unwrap().count(), 4);
 }
@@ -194,21 +194,21 @@ fn a_revoked_certificate_is_refused_and_the_list_forgets_nobody() {
         serde_json::from_str(&tls(at, &["crl", "--json", "--revoke", &path("two.pem"), "--out", &crl])).unwrap();
     assert_eq!(json["revoked"], 2);
     for (file, revoked) in [("one.pem", true), ("two.pem", true), ("three.pem", false)] {
-        let refused = judged(at, file, "localhost", 0) == Err(Error::InvalidCertificate(CertificateError::Revoked));
+        let refused = verify(at, file, "localhost", 0) == Err(Error::InvalidCertificate(CertificateError::Revoked));
         assert_eq!(refused, revoked, "{file}");
     }
     // Another authority of the same name is another one.
     let foreign = tempfile::tempdir().unwrap();
     tls(foreign.path(), &["ca"]);
     let dir = foreign.path().to_str().unwrap();
-    for (line, said) in [
+    for (line, expected) in [
         (&["--revoke", &path("one.pem"), "--out", "/nowhere"][..], "another CA"),
         (&["--out", &crl], "list of another CA"),
     ] {
         let words = [&["tls", "crl", "--dir", dir], line].concat();
         let (exit, _, err) = holdfast(&words);
         assert_eq!(exit, Exit::Usage);
-        assert!(err.contains(said), "{err}");
+        assert!(err.contains(expected), "{err}");
     }
 }
 
@@ -219,8 +219,8 @@ fn a_relay_gets_one_certificate_to_listen_and_one_to_dial() {
     tls(at, &["ca"]);
     let told = tls(at, &["cert", "--relay"]);
     assert!(told.contains("[relay]") && told.contains("trusted_relays = [\"relay.global.nomad\"]"), "{told}");
-    assert!(judged(at, "relay.pem", "server.global.nomad", 0).is_ok() && as_client(at, "relay.pem").is_err());
-    assert!(judged(at, "relay-client.pem", "localhost", 0).is_err() && as_client(at, "relay-client.pem").is_ok());
+    assert!(verify(at, "relay.pem", "server.global.nomad", 0).is_ok() && as_client(at, "relay.pem").is_err());
+    assert!(verify(at, "relay-client.pem", "localhost", 0).is_err() && as_client(at, "relay-client.pem").is_ok());
     assert_eq!((mode(at.join("relay-key.pem")), mode(at.join("relay-client-key.pem"))), (0o600, 0o600));
 
     let line = ["tls", "cert", "--relay", "--name", "r", "--dns", "server.global.nomad", "--dir", at.to_str().unwrap()];
@@ -242,5 +242,5 @@ fn an_authority_with_a_key_in_sec1_form_signs() {
     fs::write(&key_file, format!("-----BEGIN {label}-----\n{sec1}\n-----END {label}-----\n")).unwrap();
 
     tls(folder.path(), &["cert", "--relay"]);
-    assert_eq!(judged(folder.path(), "relay.pem", "server.global.nomad", 0), Ok(()));
+    assert_eq!(verify(folder.path(), "relay.pem", "server.global.nomad", 0), Ok(()));
 }

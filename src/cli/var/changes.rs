@@ -71,12 +71,12 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
 
 /// A lasting problem, which is reported when it begins, changes and ends, and not at each retry.
 #[derive(Debug, Default)]
-pub(super) struct Trouble {
+pub(super) struct Problem {
     /// The text of the failure that was reported last.
     reported: Option<String>,
 }
 
-impl Trouble {
+impl Problem {
     /// Reports a failure and its consequence, unless it repeats the last one.
     pub(super) fn report(&mut self, failure: &Failure, consequence: &str) {
         // An outage shows itself in many errors, which name one server after another.

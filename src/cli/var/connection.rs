@@ -64,8 +64,8 @@ impl Connection {
 
     /// Asks for the server's region if no server could be reached at the start. Returns whether one has now answered.
     fn learn_region(&mut self) -> bool {
-        let asked = self.scope.region.is_empty().then(|| region::of_server(&self.global));
-        let Some((region, settings, _)) = asked.and_then(Result::ok).filter(|(region, ..)| !region.is_empty()) else {
+        let reply = self.scope.region.is_empty().then(|| region::of_server(&self.global));
+        let Some((region, settings, _)) = reply.and_then(Result::ok).filter(|(region, ..)| !region.is_empty()) else {
             return false;
         };
         (self.scope.region, self.client) = (region, Client::new(settings));

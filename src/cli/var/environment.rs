@@ -110,8 +110,8 @@ mod tests {
             ["LD_PRELOAD", "PATH", "BASH_ENV", "PS4", "NODE_OPTIONS", "npm_config_script_shell", "HOLDFAST_TOKEN"]
         {
             let variables: &[&[(&str, &str)]] = &[&[(name, "secret")]];
-            let said = of(variables, "", &[]).err().unwrap();
-            assert!(said.contains(&format!("--allow {name}")) && !said.contains("secret"), "{said}");
+            let message = of(variables, "", &[]).err().unwrap();
+            assert!(message.contains(&format!("--allow {name}")) && !message.contains("secret"), "{message}");
             assert!(of(variables, "", &[name.to_owned()]).unwrap().values.contains_key(name));
             assert!(of(variables, "APP_", &[]).unwrap().values.contains_key(&format!("APP_{name}")));
         }

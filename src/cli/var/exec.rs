@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::base::time::Instant;
 use crate::cli::args::{ExecArgs, Global};
-use crate::cli::var::changes::{self, Items, Reading, Trouble};
+use crate::cli::var::changes::{self, Items, Problem, Reading};
 use crate::cli::var::child::{self, Event, Leftovers, Program, Supervisor, guard, say};
 use crate::cli::var::connection::Connection;
 use crate::cli::var::environment::{self, Environment};
@@ -48,9 +48,9 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
         changes::follow(connection.clone(), nth, path.clone(), supervisor.mailbox());
     }
     drop(connection);
-    let troubles = sources.paths.iter().map(|_| Trouble::default()).collect();
-    let unusable = Trouble::default();
-    Restarter { supervisor, sources, environment, troubles, unusable, phase: Phase::Running }.run()
+    let problems = sources.paths.iter().map(|_| Problem::default()).collect();
+    let unusable = Problem::default();
+    Restarter { supervisor, sources, environment, problems, unusable, phase: Phase::Running }.run()
 }
 
 /// The variables, with their last known items.
@@ -85,9 +85,9 @@ struct Restarter<'a> {
     /// The environment of the running command; during a restart, that of the next one.
     environment: Environment,
     /// The state of reading each path.
-    troubles: Vec<Trouble>,
+    problems: Vec<Problem>,
     /// The state of turning the items into an environment.
-    unusable: Trouble,
+    unusable: Problem,
     phase: Phase,
 }
 
@@ -124,15 +124,15 @@ impl Restarter<'_> {
     }
 
     fn on_reading(&mut self, (nth, read): Reading) {
-        let (Some(path), Some(known), Some(trouble)) =
-            (self.sources.paths.get(nth), self.sources.items.get_mut(nth), self.troubles.get_mut(nth))
+        let (Some(path), Some(known), Some(problem)) =
+            (self.sources.paths.get(nth), self.sources.items.get_mut(nth), self.problems.get_mut(nth))
         else {
             return;
         };
         match read {
-            Err(failure) => trouble.report(&failure, &format!("the command keeps the last items of {path}")),
+            Err(failure) => problem.report(&failure, &format!("the command keeps the last items of {path}")),
             Ok(items) => {
-                trouble.end(&format!("{path} can be read again"));
+                problem.end(&format!("{path} can be read again"));
                 if items != *known && self.phase == Phase::Running {
                     self.phase = Phase::Settling(now() + SETTLE_TIME);
                 }

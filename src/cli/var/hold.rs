@@ -239,7 +239,7 @@ fn supervise(
     grant: Grant,
 ) -> Result<Outcome, Failure> {
     let mut gone = limits(args, grant.since).1;
-    let mut trouble = "no answer".to_owned();
+    let mut problem = "no answer".to_owned();
     let mut is_lost = false;
     loop {
         match supervisor.next(None) {
@@ -258,11 +258,11 @@ fn supervise(
             Ok(_) if is_lost => {}
             Ok(Event::Overdue) => {
                 is_lost = true;
-                say(&format!("the lock on {path} was not renewed in time ({trouble}): ending the command"));
+                say(&format!("the lock on {path} was not renewed in time ({problem}): ending the command"));
             }
             Ok(Event::Message((sent, Ok(())))) => {
                 gone = limits(args, sent).1;
-                "no answer".clone_into(&mut trouble);
+                "no answer".clone_into(&mut problem);
                 supervisor.set_deadlines(limits(args, sent));
             }
             Ok(Event::Message((_, Err(error)))) if says_lost(&error) => {
@@ -270,7 +270,7 @@ fn supervise(
                 supervisor.set_deadlines((now(), gone.min(now() + args.kill_after)));
                 say(&format!("the lock on {path} is lost ({}): ending the command", Failure::Call(error)));
             }
-            Ok(Event::Message((_, Err(error)))) => trouble = Failure::Call(error).to_string(),
+            Ok(Event::Message((_, Err(error)))) => problem = Failure::Call(error).to_string(),
             Ok(Event::Signal(_) | Event::Timeout) => {}
         }
     }

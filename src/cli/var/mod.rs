@@ -390,7 +390,7 @@ fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> 
     let mut all: Vec<VariableMetadata> = Vec::new();
     let mut next = String::new();
     loop {
-        let asked = next.clone();
+        let requested = next.clone();
         let query = QueryOptions {
             prefix: prefix.to_owned(),
             filter: filter.to_owned(),
@@ -403,7 +403,7 @@ fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> 
         if reply.meta.next_token.is_empty() {
             break;
         }
-        if reply.meta.next_token == asked {
+        if reply.meta.next_token == requested {
             return Err(Failure::Other("the server keeps returning the same page".to_owned()));
         }
         next = reply.meta.next_token;

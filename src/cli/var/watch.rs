@@ -14,7 +14,7 @@ use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::{Global, WatchArgs};
 use crate::cli::private_file::PrivateFile;
-use crate::cli::var::changes::{self, Items, Reading, Trouble};
+use crate::cli::var::changes::{self, Items, Problem, Reading};
 use crate::cli::var::child::{self, End, Event, Leftovers, Program, Supervisor};
 use crate::cli::var::connection::Connection;
 use crate::cli::var::path;
@@ -41,7 +41,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &WatchArgs) -> Resul
     changes::follow(connection, 0, path.clone(), supervisor.mailbox());
     // The command runs at the start even if the file was current: an earlier watch may have ended between the two steps.
     let reload = Step::due();
-    Watcher { args, path, supervisor, value, reading: Trouble::default(), write: Step::default(), reload }.run()
+    Watcher { args, path, supervisor, value, reading: Problem::default(), write: Step::default(), reload }.run()
 }
 
 fn value_of(mut items: Items, path: &str, item: &str) -> Result<String, Failure> {
@@ -70,7 +70,7 @@ struct Step {
     /// The time of the next attempt, if one is needed.
     due: Option<Instant>,
     backoff: Backoff,
-    trouble: Trouble,
+    problem: Problem,
 }
 
 impl Step {
@@ -85,12 +85,12 @@ impl Step {
 
     fn succeeded(&mut self, news: &str) {
         self.backoff = Backoff::default();
-        self.trouble.end(news);
+        self.problem.end(news);
     }
 
     fn failed(&mut self, failure: &Failure, consequence: &str) {
         self.due = self.due.or(Some(self.backoff.next_attempt(now(), changes::RETRY_DELAYS)));
-        self.trouble.report(failure, consequence);
+        self.problem.report(failure, consequence);
     }
 }
 
@@ -100,7 +100,7 @@ struct Watcher<'a> {
     supervisor: Supervisor<Reading>,
     /// The last known value of the item.
     value: String,
-    reading: Trouble,
+    reading: Problem,
     write: Step,
     reload: Step,
 }

@@ -35,11 +35,11 @@ impl Session {
 
     /// Returns the first session that takes new writes, adding a spare one if necessary. It may not be open yet.
     fn available(&self) -> Result<Arc<SessionCore>, Error> {
-        if !self.core.book().is_reserved() {
+        if !self.core.sequences().is_reserved() {
             return Ok(Arc::clone(&self.core));
         }
         let mut spares = self.spares();
-        if let Some(spare) = spares.iter().find(|spare| !spare.book().is_reserved()) {
+        if let Some(spare) = spares.iter().find(|spare| !spare.sequences().is_reserved()) {
             return Ok(Arc::clone(spare));
         }
         let SessionCore { client, options, seen, .. } = &*self.core;
@@ -58,7 +58,7 @@ impl Session {
         loop {
             let core = self.available()?;
             core.ensure_open(deadline)?;
-            let begun = core.book().begin(may_wait);
+            let begun = core.sequences().begin(may_wait);
             match begun.map(|(session, sequence)| core.write_as(Place { session, sequence }, method, body, deadline)) {
                 Some(Attempt::Ended(answer)) => return answer,
                 Some(Attempt::Full(error)) if !pauses.wait(deadline) => return Err(error),
@@ -78,7 +78,7 @@ impl SessionCore {
         let (mut lowest, mut may_be_done) = (sequence, false);
         let answer = loop {
             let answer = self.client.core.perform(method, CallKind::Repeatable, deadline, &mut || {
-                let stamp = self.book().stamp(session, sequence)?;
+                let stamp = self.sequences().stamp(session, sequence)?;
                 lowest = stamp.acknowledged_below;
                 let stamped = stamped(body, &stamp);
                 is_nameless = stamped.is_none();
@@ -88,7 +88,7 @@ impl SessionCore {
             let Err(failed) = answer else { break answer };
             may_be_done |= failed.may_be_done;
             // An unknown outcome that is never queried would keep the session full for ever.
-            if !(is_full(&failed.error) && self.book().free_slot(session, lowest)) {
+            if !(is_full(&failed.error) && self.sequences().free_slot(session, lowest)) {
                 break Err(Failed { may_be_done, ..failed });
             }
         };
@@ -98,23 +98,23 @@ impl SessionCore {
                 if let Ok(meta) = WriteMeta::from_bytes(&reply) {
                     self.seen.fetch_max(meta.index, Ordering::Relaxed);
                 }
-                self.book().settle(session, sequence);
+                self.sequences().settle(session, sequence);
                 Attempt::Ended(Ok(reply))
             }
             (Err(_), None) => {
-                self.book().settle(session, sequence);
+                self.sequences().settle(session, sequence);
                 if is_nameless { Attempt::Ended(Err(nameless())) } else { Attempt::Unsent }
             }
             (Err(Failed { error, may_be_done: false }), Some(_)) if is_full(&error) => {
-                let mut book = self.book();
-                book.settle(session, sequence);
-                book.reserve_for_oldest(session);
+                let mut sequences = self.sequences();
+                sequences.settle(session, sequence);
+                sequences.reserve_for_oldest(session);
                 Attempt::Full(error)
             }
             (Err(Failed { error: Error::Answered { text, .. }, .. }), Some(_)) if says_session_is_outdated(&text) => {
-                let mut book = self.book();
-                book.settle(session, sequence);
-                book.end(session);
+                let mut sequences = self.sequences();
+                sequences.settle(session, sequence);
+                sequences.end(session);
                 Attempt::Unsent
             }
             (Err(failed), Some(_)) => Attempt::Ended(Err(self.record_failure(place, failed))),
@@ -123,19 +123,19 @@ impl SessionCore {
 
     /// Records the failure of a write, and returns the error for its caller.
     fn record_failure(&self, place: Place, failed: Failed) -> Error {
-        let mut book = self.book();
+        let mut sequences = self.sequences();
         let is_over = failed.error.class() == Class::SessionExpired;
         if is_over {
-            book.end(place.session);
+            sequences.end(place.session);
         }
         // An earlier attempt may have been applied before the session ended (R2.28).
         if is_over || failed.may_be_done {
-            book.mark_unknown(place.session, place.sequence);
-            drop(book);
+            sequences.mark_unknown(place.session, place.sequence);
+            drop(sequences);
             let cause = Box::new(failed.error);
             return self.client.count_unknown(Error::OutcomeUnknown { place: Some(place), cause });
         }
-        book.settle(place.session, place.sequence);
+        sequences.settle(place.session, place.sequence);
         failed.error
     }
 }

@@ -110,10 +110,10 @@ impl World {
 /// A server of this world; `lose` says which answers to writes are lost.
 fn server(lose: impl Fn(u64) -> bool + Send + Sync + 'static) -> (String, Arc<Mutex<World>>) {
     let world = Arc::new(Mutex::new(World::default()));
-    let (shared, heard) = (Arc::clone(&world), AtomicU64::new(0));
+    let (shared, received) = (Arc::clone(&world), AtomicU64::new(0));
     let address = serve(None, move |method, body| {
         let answer = shared.lock().unwrap().call(method, body);
-        if method == WRITE && lose(heard.fetch_add(1, Ordering::SeqCst)) {
+        if method == WRITE && lose(received.fetch_add(1, Ordering::SeqCst)) {
             return FakeAction::Then(None, ConnAction::Rst);
         }
         answer.map_or_else(FakeAction::Refuse, FakeAction::Reply)

@@ -12,13 +12,13 @@ const SMALL_CALL_BYTES: usize = 64 * 1024;
 pub(crate) struct Deadline {
     at: Instant,
     /// The time that the call had at first, and may have again after any progress.
-    patience: Duration,
+    timeout: Duration,
     moved_bytes: usize,
 }
 
 impl Deadline {
     pub(crate) fn new(now: Instant, at: Instant) -> Deadline {
-        Deadline { at, patience: at.saturating_duration_since(now), moved_bytes: 0 }
+        Deadline { at, timeout: at.saturating_duration_since(now), moved_bytes: 0 }
     }
 
     pub(crate) fn at(&self) -> Instant {
@@ -29,7 +29,7 @@ impl Deadline {
     pub(crate) fn advance(&mut self, now: Instant, bytes: usize) {
         self.moved_bytes = self.moved_bytes.saturating_add(bytes);
         if self.moved_bytes > SMALL_CALL_BYTES {
-            self.at = extended(self.at, now, bytes, self.patience);
+            self.at = extended(self.at, now, bytes, self.timeout);
         }
     }
 }

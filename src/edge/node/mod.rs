@@ -3,7 +3,7 @@
 //! At startup and on a reload, [`NodeFiles`] turns the configuration into a [`NodeSetup`]. At run time, [`NodeWorkers`]
 //! performs each [`NodeOutput`].
 
-mod facts;
+mod host_info;
 pub(in crate::edge) mod identity;
 mod probe;
 pub(in crate::edge) mod state_dir;
@@ -19,7 +19,7 @@ use rustls::ClientConfig;
 use crate::config::Config;
 use crate::server::io::{NodeInput, NodeOutput, NodeSetup, Token};
 
-use self::facts::Facts;
+use self::host_info::HostInfo;
 use self::probe::Prober;
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
@@ -34,7 +34,7 @@ const INTRO_TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Everything that is read from files for the agent, except its identity. A reload reads it again.
 #[derive(Clone, Debug)]
 pub(in crate::edge) struct NodeFiles {
-    facts: Facts,
+    host_info: HostInfo,
     service_token: Option<Token>,
     intro_token: Option<Token>,
     /// The TLS configuration of `https` checks, if there are any.
@@ -54,7 +54,7 @@ impl NodeFiles {
         Ok(NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
-            facts: Facts::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
+            host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             check_tls: probe::tls_config(&node.services, config.tls.ca_file.as_deref())
                 .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
         })
@@ -64,12 +64,12 @@ impl NodeFiles {
     /// device and the inode of the state directory, which no copy of the directory has.
     pub(in crate::edge) fn boot_id(&self, state_dir: &Path) -> std::io::Result<String> {
         let directory = std::fs::metadata(state_dir)?;
-        Ok(format!("{}.{:x}.{:x}", self.facts.boot_id, directory.dev(), directory.ino()))
+        Ok(format!("{}.{:x}.{:x}", self.host_info.boot_id, directory.dev(), directory.ino()))
     }
 
     /// Returns the setup of the node with this identity.
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
-        let NodeFiles { facts, service_token, intro_token, .. } = self.clone();
+        let NodeFiles { host_info, service_token, intro_token, .. } = self.clone();
         Arc::new(NodeSetup {
             id,
             secret,
@@ -77,10 +77,10 @@ impl NodeFiles {
             class: config.node.class.clone(),
             pool: config.node.pool.clone(),
             meta: config.node.meta.clone(),
-            attributes: facts.attributes,
-            cpu_cores: facts.cpu_cores,
-            cpu_mhz: facts.cpu_mhz,
-            memory_mib: facts.memory_mib,
+            attributes: host_info.attributes,
+            cpu_cores: host_info.cpu_cores,
+            cpu_mhz: host_info.cpu_mhz,
+            memory_mib: host_info.memory_mib,
             boot_id,
             service_token,
             intro_token,
@@ -106,16 +106,16 @@ pub(in crate::edge) struct NodeWorkers {
 }
 
 impl NodeWorkers {
-    /// Performs an output without blocking. Returns the answer if it is known at once; otherwise it is sent to `post`.
+    /// Performs an output without blocking. Returns the answer if it is known at once; otherwise it is sent to `inbox`.
     pub(in crate::edge) fn perform(
         &mut self,
         output: NodeOutput,
         tls: Option<Arc<ClientConfig>>,
-        post: &InboxSender,
+        inbox: &InboxSender,
     ) -> Option<NodeInput> {
         let reply = || {
-            let post = post.clone();
-            move |input: NodeInput| post.tell(InboxMessage::Node(input))
+            let inbox = inbox.clone();
+            move |input: NodeInput| inbox.tell(InboxMessage::Node(input))
         };
         match output {
             NodeOutput::Probe { ticket, probe, timeout } => {

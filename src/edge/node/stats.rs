@@ -6,7 +6,7 @@ use std::{fs, io, thread};
 
 use crossbeam_channel::Sender;
 
-use super::facts::{core_lines, core_mhz, meminfo_bytes, read_proc};
+use super::host_info::{core_lines, core_mhz, meminfo_bytes, read_proc};
 use crate::edge::sys::clock;
 use crate::server::io::NodeInput;
 use crate::wire::msgpack::Msg;

@@ -72,7 +72,7 @@ mod tests {
         let works = suspended().arg("true").output().is_ok_and(|ran| ran.status.success());
         assert!(works, "SKIP: time namespaces cannot be made here");
         let ran = suspended().arg(std::env::current_exe().unwrap()).arg("time_includes_suspend").output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout);
-        assert!(said.contains("1 passed"), "{said}");
+        let output = String::from_utf8_lossy(&ran.stdout);
+        assert!(output.contains("1 passed"), "{output}");
     }
 }

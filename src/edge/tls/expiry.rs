@@ -143,19 +143,19 @@ mod tests {
             begins_unix_seconds: 0,
         }]);
         let mut now = 0;
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
         loop {
             for (level, text) in expiry.due(at(now)) {
-                said.push((now / DAY_SECONDS, level, text));
+                messages.push((now / DAY_SECONDS, level, text));
             }
             assert!(expiry.due(at(now)).is_empty(), "a line comes once");
             let Some(wait) = expiry.next(at(now)) else { break };
             now += i64::try_from(wait.as_secs()).unwrap();
         }
-        let days: Vec<_> = said.iter().map(|(day, level, _)| (*day, *level)).collect();
+        let days: Vec<_> = messages.iter().map(|(day, level, _)| (*day, *level)).collect();
         assert_eq!(days, [(70, Level::Warn), (93, Level::Warn), (99, Level::Error), (100, Level::Error)]);
-        assert_eq!(said[0].2, "certificate expires soon: file=server.pem expires=1970-04-11T00:00:00Z left=30d0h");
-        assert_eq!(said[3].2, "certificate has expired: file=server.pem expired=1970-04-11T00:00:00Z");
+        assert_eq!(messages[0].2, "certificate expires soon: file=server.pem expires=1970-04-11T00:00:00Z left=30d0h");
+        assert_eq!(messages[3].2, "certificate has expired: file=server.pem expired=1970-04-11T00:00:00Z");
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
     if config.rpc || config.http || config.dials {
         let files = read_all(config, &mut digest)?;
         files.build(config, region, &mut material).map_err(|fault| vec![fault])?;
-        files.judge(config, region, now, &mut material);
+        files.check(config, region, now, &mut material);
     }
     material.fingerprint.copy_from_slice(digest.finish().as_ref());
     Ok(material)
@@ -128,7 +128,7 @@ impl Files<'_> {
     }
 
     /// Finds the dates that count, and the reasons why peers will reject a certificate.
-    fn judge(&self, config: &TlsConfig, region: &str, now: WallTime, material: &mut TlsMaterial) {
+    fn check(&self, config: &TlsConfig, region: &str, now: WallTime, material: &mut TlsMaterial) {
         let authorities = self.trust.as_ref().map(|trust| path::parse(&trust.authorities)).unwrap_or_default();
         let listens = self.own.presented(&authorities, config.dials, now);
         let dials = self.dials_with().presented(&authorities, config.dials, now);

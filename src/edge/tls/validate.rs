@@ -179,8 +179,8 @@ impl PresentedChain<'_> {
         now: WallTime,
     ) -> Result<(), Fault> {
         let Some(listener) = &rpc.tls else { return Ok(()) };
-        let (asked, now) = (self.server_name(name)?, unix_time(now.unix_seconds()));
-        let seen = handshake::perform(&dial.config, &listener.config, asked, now)
+        let (requested, now) = (self.server_name(name)?, unix_time(now.unix_seconds()));
+        let seen = handshake::perform(&dial.config, &listener.config, requested, now)
             .map_err(|error| self.fault(format!("a handshake with these files fails: {error}"), self.make_new()))?;
         if self.is_relay || sniff::is_server(Transport::Tls(Some(&seen)), rpc) {
             return Ok(());

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
+use super::checker::{Findings, check};
 use super::history::{CONFLICT, Consistency, Kind, Outcome, Record};
-use super::judge::{Judgement, judge};
 use crate::base::rng::Rng;
 
 mod restores;
 
 fn record(kind: Kind, key: &str, value: Option<&str>, times: (u64, u64), index: u64) -> Record {
-    let asked = Record::new(0, kind, key, value.map(str::to_owned), times.0);
-    Record { return_ns: times.1, outcome: Outcome::Ok, index, ..asked }
+    let request = Record::new(0, kind, key, value.map(str::to_owned), times.0);
+    Record { return_ns: times.1, outcome: Outcome::Ok, index, ..request }
 }
 
 fn append(element: &str, base: u64, times: (u64, u64), index: u64) -> Record {
@@ -37,15 +37,8 @@ fn refused(write: Record, class: &str) -> Record {
 }
 
 /// Lost, doubled, stale, refused and there, invented, variables without an order.
-fn found(judgement: &Judgement) -> [u64; 6] {
-    [
-        judgement.lost,
-        judgement.doubled,
-        judgement.stale,
-        judgement.refused_there,
-        judgement.invented,
-        judgement.unordered,
-    ]
+fn found(findings: &Findings) -> [u64; 6] {
+    [findings.lost, findings.doubled, findings.stale, findings.refused_there, findings.invented, findings.unordered]
 }
 
 // R2.34: what is right is accepted, with unknown outcomes either way.
@@ -74,9 +67,9 @@ fn histories_that_are_right_are_accepted() {
         vec![set("a", (1, 2), 5), read("one", "a", (3, 4), 5)],
         vec![unknown(set("a", (1, 2), 0)), read("one", "", (3, 4), 0), read("one", "a", (5, 6), 5)],
     ] {
-        let judgement = judge(&history);
-        assert_eq!(found(&judgement), [0; 6], "{:?}", judgement.examples);
-        assert!(!judgement.is_broken() && judgement.is_whole());
+        let findings = check(&history);
+        assert_eq!(found(&findings), [0; 6], "{:?}", findings.examples);
+        assert!(!findings.is_broken() && findings.is_whole());
     }
 }
 
@@ -128,9 +121,9 @@ fn planted_harm_is_found() {
         // Refused although nothing had changed.
         (vec![a(), refused(append("b", 5, (3, 4), 0), CONFLICT), read("list", "a", (5, 6), 5)], [0, 0, 0, 0, 0, 1]),
     ] {
-        let judgement = judge(&history);
-        assert_eq!(found(&judgement), expected, "{:?} of {history:?}", judgement.examples);
-        assert!(judgement.is_broken());
+        let findings = check(&history);
+        assert_eq!(found(&findings), expected, "{:?} of {history:?}", findings.examples);
+        assert!(findings.is_broken());
     }
 }
 
@@ -145,11 +138,11 @@ fn each_kind_of_read_is_judged_by_its_own_guarantee() {
     let last = || read("list", "a b", (20, 21), 6);
     for (value, index) in [("", 0), ("a", 5)] {
         for consistency in Consistency::ALL {
-            let judgement = judge(&[a(), b(), probe(consistency, read("list", value, (5, 6), index)), last()]);
+            let findings = check(&[a(), b(), probe(consistency, read("list", value, (5, 6), index)), last()]);
             let wrong = u64::from(consistency != Consistency::Stale);
-            assert_eq!(found(&judgement), [0, 0, wrong, 0, 0, wrong], "{consistency:?} {:?}", judgement.examples);
-            assert_eq!(judgement.examples.iter().any(|text| text.contains("at s2:4647")), wrong == 1);
-            assert_eq!(judgement.calls, 3, "a probe is not a call of the load");
+            assert_eq!(found(&findings), [0, 0, wrong, 0, 0, wrong], "{consistency:?} {:?}", findings.examples);
+            assert_eq!(findings.examples.iter().any(|text| text.contains("at s2:4647")), wrong == 1);
+            assert_eq!(findings.calls, 3, "a probe is not a call of the load");
         }
     }
 }
@@ -174,17 +167,17 @@ fn a_stale_read_returns_a_committed_state_of_any_age() {
         (vec![a(), b(), stale("b", (5, 6), 6), both()], [0, 0, 0, 0, 0, 1]),
         (vec![a(), b(), stale("a", (5, 6), 6), both()], [0, 0, 0, 0, 0, 1]),
     ] {
-        let judgement = judge(&history);
-        assert_eq!(found(&judgement), expected, "{:?} of {history:?}", judgement.examples);
-        assert!(judgement.is_whole());
+        let findings = check(&history);
+        assert_eq!(found(&findings), expected, "{:?} of {history:?}", findings.examples);
+        assert!(findings.is_whole());
     }
-    assert_eq!(judge(&[a(), stale("a", (3, 4), 5)]).unread, 1, "a stale read does not prove that a write survived");
+    assert_eq!(check(&[a(), stale("a", (3, 4), 5)]).unread, 1, "a stale read does not prove that a write survived");
 }
 
 #[test]
 fn what_nobody_read_back_is_not_proven() {
-    let judgement = judge(&[append("a", 0, (1, 4), 5), read("list", "a", (2, 3), 5)]);
-    assert_eq!((judgement.unread, judgement.is_broken(), judgement.is_whole()), (1, false, false));
+    let findings = check(&[append("a", 0, (1, 4), 5), read("list", "a", (2, 3), 5)]);
+    assert_eq!((findings.unread, findings.is_broken(), findings.is_whole()), (1, false, false));
 }
 
 #[test]
@@ -198,12 +191,12 @@ fn calls_gaps_and_classes_are_counted() {
         read("list", "a d", (4 * second, 5 * second), 6),
         Record { is_final: true, ..read("list", "a d", (9 * second, 9 * second), 6) },
     ];
-    let judgement = judge(&history);
-    assert_eq!((judgement.calls, judgement.writes, judgement.reads), (5, 4, 1));
-    assert_eq!((judgement.failed, judgement.conflicts, judgement.unknown, judgement.unknown_applied), (1, 1, 1, 1));
-    assert_eq!((judgement.span_ns, judgement.longest_gap_ns), (4 * second, 3 * second));
+    let findings = check(&history);
+    assert_eq!((findings.calls, findings.writes, findings.reads), (5, 4, 1));
+    assert_eq!((findings.failed, findings.conflicts, findings.unknown, findings.unknown_applied), (1, 1, 1, 1));
+    assert_eq!((findings.span_ns, findings.longest_gap_ns), (4 * second, 3 * second));
     let classes = [((Outcome::Fail, "not-sent".to_owned()), 1), ((Outcome::Unknown, "broken".to_owned()), 1)];
-    assert_eq!(judgement.classes, BTreeMap::from(classes));
+    assert_eq!(findings.classes, BTreeMap::from(classes));
 }
 
 /// A model of a correct cluster whose callers do not always get a reply.
@@ -320,7 +313,7 @@ impl Model {
 }
 
 /// Injects a violation into a history. Returns false if the history has no suitable call.
-fn harm(records: &mut [Record], how: usize) -> bool {
+fn mutate(records: &mut [Record], how: usize) -> bool {
     let there: Vec<String> =
         records.iter().filter(|one| one.is_final).flat_map(|one| one.elements().map(str::to_owned)).collect();
     let Some(at) = records.iter().position(|one| {
@@ -365,13 +358,13 @@ proptest! {
     #[test]
     fn what_the_model_does_is_accepted_and_harm_to_it_is_not(seed: u64, calls in 1u64..150, lists in 1u64..4) {
         let records = Model::run(seed, calls, lists, 10);
-        let judgement = judge(&records);
-        prop_assert_eq!(found(&judgement), [0; 6], "{:?} of {:#?}", judgement.examples, records);
-        prop_assert!(judgement.is_whole());
+        let findings = check(&records);
+        prop_assert_eq!(found(&findings), [0; 6], "{:?} of {:#?}", findings.examples, records);
+        prop_assert!(findings.is_whole());
         for how in 0..5 {
             let mut harmed = records.clone();
-            if harm(&mut harmed, how) {
-                let found = found(&judge(&harmed));
+            if mutate(&mut harmed, how) {
+                let found = found(&check(&harmed));
                 // A reordering has no figure of its own.
                 let figure = if how == 4 { 5 } else { how };
                 prop_assert!(found[figure] > 0, "harm {} gave {:?}", how, found);
@@ -389,17 +382,17 @@ proptest! {
         let reads = records.iter().filter(|one| one.kind == Kind::Read);
         let copies: Vec<Record> = reads.map(|read| probe(Consistency::Stale, late(read))).collect();
         records.extend(copies);
-        let judgement = judge(&records);
-        prop_assert!(!judgement.is_broken() && judgement.is_whole(), "{:?}", judgement.examples);
+        let findings = check(&records);
+        prop_assert!(!findings.is_broken() && findings.is_whole(), "{:?}", findings.examples);
     }
 }
 
 #[test]
 fn a_hundred_thousand_calls_are_judged() {
     let records = Model::run(7, 100_000, 40, 5);
-    let judgement = judge(&records);
-    assert_eq!((judgement.calls, found(&judgement)), (100_000, [0; 6]), "{:?}", judgement.examples);
-    assert!(judgement.is_whole() && judgement.unknown > 1000);
+    let findings = check(&records);
+    assert_eq!((findings.calls, found(&findings)), (100_000, [0; 6]), "{:?}", findings.examples);
+    assert!(findings.is_whole() && findings.unknown > 1000);
 }
 
 #[test]
@@ -410,5 +403,5 @@ fn orders_without_number_are_given_up() {
     let all: Vec<String> = (0..40).map(|nth| format!("e{nth}")).collect();
     history.push(read("list", &format!("{} e0", all.join(" ")), (3, 4), 99));
     history.push(refused(append("x", 1, (1, 9), 0), CONFLICT));
-    assert_eq!(judge(&history).undecided, 1);
+    assert_eq!(check(&history).undecided, 1);
 }

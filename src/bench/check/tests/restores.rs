@@ -2,8 +2,8 @@
 //! and restored between 30 and 34.
 
 use super::{append, found, probe, read, record, refused, set, unknown};
+use crate::bench::check::checker::check;
 use crate::bench::check::history::{CONFLICT, Consistency, Kind, Record};
-use crate::bench::check::judge::judge;
 
 fn restore() -> Record {
     Record { snapshot_ns: [10, 14], ..record(Kind::Restore, "counter", None, (30, 34), 0) }
@@ -67,11 +67,11 @@ fn the_writes_that_a_restore_undoes_are_excused() {
         ("the snapshot is restored twice", vec![saved(), undone(), again, last("a", 950)], 1),
         ("a second restore brings a write back", vec![saved(), undone(), forward, last("a b", 950)], 0),
     ] {
-        let judgement = judge(&[calls, vec![restore()]].concat());
-        assert!(!judgement.is_broken() && judgement.is_whole(), "{what}: {:?}", judgement.examples);
-        assert_eq!(judgement.undone, count, "{what}");
+        let findings = check(&[calls, vec![restore()]].concat());
+        assert!(!findings.is_broken() && findings.is_whole(), "{what}: {:?}", findings.examples);
+        assert_eq!(findings.undone, count, "{what}");
     }
-    assert_eq!(judge(&[saved(), undone(), last("a", 900)]).lost, 1, "without the record of a restore");
+    assert_eq!(check(&[saved(), undone(), last("a", 900)]).lost, 1, "without the record of a restore");
 }
 
 // R2.34
@@ -88,8 +88,8 @@ fn a_restore_excuses_nothing_else() {
         ("the index goes back", vec![saved(), undone(), last("a", 5)], unordered),
         ("the index changes twice", vec![saved(), undone(), at("a", 40, 900), last("a", 901)], unordered),
     ] {
-        let judgement = judge(&[calls, vec![restore()]].concat());
-        assert_eq!(found(&judgement), expected, "{what}: {:?}", judgement.examples);
+        let findings = check(&[calls, vec![restore()]].concat());
+        assert_eq!(found(&findings), expected, "{what}: {:?}", findings.examples);
     }
 }
 
@@ -97,8 +97,8 @@ fn a_restore_excuses_nothing_else() {
 fn only_a_new_cluster_may_apply_a_write_of_a_session_again() {
     let calls = [set("a", (20, 40), 901), read("one", "a", (22, 23), 5), read("one", "a", (50, 51), 901)];
     for new_cluster in [false, true] {
-        let judgement = judge(&[&calls[..], &[Record { new_cluster, ..restore() }]].concat());
-        assert_eq!(judgement.is_broken(), !new_cluster, "{:?}", judgement.examples);
+        let findings = check(&[&calls[..], &[Record { new_cluster, ..restore() }]].concat());
+        assert_eq!(findings.is_broken(), !new_cluster, "{:?}", findings.examples);
     }
 }
 
@@ -122,7 +122,7 @@ fn many_restores_of_vaguely_dated_snapshots_are_judged() {
         history.push(Record { snapshot_ns: [start + 5, start + 400], ..restore });
         history.push(read("list", &kept.join(" "), (start + 600, start + 601), start + 1000));
     }
-    let judgement = judge(&history);
-    assert!(!judgement.is_broken() && judgement.is_whole(), "{:?}", judgement.examples);
-    assert_eq!(judgement.undone, 40 * 19);
+    let findings = check(&history);
+    assert!(!findings.is_broken() && findings.is_whole(), "{:?}", findings.examples);
+    assert_eq!(findings.undone, 40 * 19);
 }

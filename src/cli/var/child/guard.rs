@@ -65,11 +65,11 @@ pub(crate) fn run_internal(line: &[OsString], err: &mut dyn Write) -> Exit {
 }
 
 fn become_command(supervisor: &OsString, command: &OsString, arguments: &[OsString], err: &mut dyn Write) -> Exit {
-    let asked = set_parent_process_death_signal(Some(Signal::KILL));
+    let requested = set_parent_process_death_signal(Some(Signal::KILL));
     // If the supervisor died before that call, no signal will come and nothing renews the lock.
     let is_supervised =
         getppid().is_some_and(|parent| supervisor.to_str() == Some(&parent.as_raw_nonzero().to_string()));
-    if asked.is_err() || !is_supervised {
+    if requested.is_err() || !is_supervised {
         return Exit::LockLost;
     }
     execute(Command::new(command).args(arguments), err)
@@ -160,10 +160,10 @@ fn guard() -> Exit {
             return Exit::Failed;
         }
     }
-    let (heard, hears) = unbounded();
+    let (sender, receiver) = unbounded();
     thread::spawn(move || {
         for line in BufReader::new(std::io::stdin()).lines().map_while(Result::ok) {
-            if heard.send(line).is_err() {
+            if sender.send(line).is_err() {
                 return;
             }
         }
@@ -176,7 +176,7 @@ fn guard() -> Exit {
     let mut command = None;
     loop {
         let left = gone_by.map_or(LOOK_PAUSE, |by| by.since(now()).min(LOOK_PAUSE));
-        match hears.recv_timeout(left) {
+        match receiver.recv_timeout(left) {
             Ok(line) => match line.strip_prefix(RUN) {
                 Some(pid) => command = pid.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw),
                 None => gone_by = line.parse().ok().map(Instant::from_nanos).or(gone_by),

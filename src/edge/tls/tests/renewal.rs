@@ -161,7 +161,7 @@ fn a_list_that_was_appended_to_an_older_one_counts() {
 }
 
 /// Returns the faults of the samples with these names: CAs, certificate, and revocation lists if any.
-fn judge_samples(files: &[&str]) -> String {
+fn check_samples(files: &[&str]) -> String {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/edge/tls/tests/samples");
     let file = |at: usize| files.get(at).map(|name| samples.join(name));
     let config = TlsConfig {
@@ -186,7 +186,7 @@ fn the_files_of_other_programs_are_accepted() {
         &["step-ca/bundle.pem", "step-ca/server.pem", "step-ca/crl.pem"],
         &["cert-manager/ca.pem", "cert-manager/server.pem"],
     ] {
-        assert_eq!(judge_samples(files), "", "{files:?}");
+        assert_eq!(check_samples(files), "", "{files:?}");
     }
 }
 
@@ -201,7 +201,7 @@ fn unsuitable_files_of_other_programs_get_a_cause_and_a_remedy() {
         (&["step-ca/ca.pem", "openssl/v1.pem"], ["format of version 1", "subjectAltName"]),
         (&["openssl/self-signed.pem", "openssl/self-signed.pem"], ["it has CA:TRUE", "with CA:FALSE"]),
     ] {
-        let faults = judge_samples(files);
+        let faults = check_samples(files);
         assert!(words.iter().all(|words| faults.contains(words)) && faults.lines().count() == 1, "{faults}");
     }
 }

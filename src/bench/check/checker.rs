@@ -21,7 +21,7 @@ const EXAMPLES_MAX: usize = 8;
 
 /// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Judgement {
+pub(crate) struct Findings {
     /// Calls of the writers and readers, excluding the final reads.
     pub(crate) calls: u64,
     pub(crate) writes: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Judgement {
     pub(crate) examples: Vec<String>,
 }
 
-impl Judgement {
+impl Findings {
     /// Returns whether any guarantee was violated.
     pub(crate) fn is_broken(&self) -> bool {
         self.lost + self.doubled + self.stale + self.refused_there + self.invented + self.unordered > 0
@@ -89,39 +89,39 @@ impl Judgement {
     }
 }
 
-/// Judges a history.
-pub(crate) fn judge(records: &[Record]) -> Judgement {
-    let mut judgement = Judgement::default();
-    count(records, &mut judgement);
+/// Checks a history.
+pub(crate) fn check(records: &[Record]) -> Findings {
+    let mut findings = Findings::default();
+    count(records, &mut findings);
     let restores = Restores::of(records);
-    judgement.restores = restores.0.len() as u64;
+    findings.restores = restores.0.len() as u64;
     let mut by_key: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.kind.is_of_value()) {
         by_key.entry(&record.key).or_default().push(record);
     }
     for (key, records) in by_key {
-        judgement.keys += 1;
-        rules(key, &records, &restores, &mut judgement);
+        findings.keys += 1;
+        rules(key, &records, &restores, &mut findings);
         match order::find(&records, &restores) {
             Order::Fits => {}
             Order::None(stuck) => {
-                judgement.unordered += 1;
-                judgement.say(|| format!("no order of the calls on {key} fits: {stuck}"));
+                findings.unordered += 1;
+                findings.say(|| format!("no order of the calls on {key} fits: {stuck}"));
             }
             Order::Undecided => {
-                judgement.undecided += 1;
-                judgement.say(|| format!("too many orders of the calls on {key} to look at"));
+                findings.undecided += 1;
+                findings.say(|| format!("too many orders of the calls on {key} to look at"));
             }
         }
     }
     // Each subject has its own share of examples, so that a flood of one kind hides no other.
     let [mut of_indexes, mut of_locks, mut of_watches, mut of_servers] = [const { Vec::new() }; 4];
-    judgement.indexes_reused = indexes::judge(records, &mut |text| keep_example(&mut of_indexes, text));
-    judgement.watches = watches::judge(records, &restores, &mut |text| keep_example(&mut of_watches, text));
-    judgement.locks = locks::judge(records, &restores, &mut |text| keep_example(&mut of_locks, text));
-    judgement.servers = outages::judge(records, &mut |text| keep_example(&mut of_servers, text));
-    judgement.examples.extend([of_indexes, of_locks, of_watches, of_servers].into_iter().flatten());
-    judgement
+    findings.indexes_reused = indexes::check(records, &mut |text| keep_example(&mut of_indexes, text));
+    findings.watches = watches::check(records, &restores, &mut |text| keep_example(&mut of_watches, text));
+    findings.locks = locks::check(records, &restores, &mut |text| keep_example(&mut of_locks, text));
+    findings.servers = outages::check(records, &mut |text| keep_example(&mut of_servers, text));
+    findings.examples.extend([of_indexes, of_locks, of_watches, of_servers].into_iter().flatten());
+    findings
 }
 
 fn keep_example(examples: &mut Vec<String>, text: String) {
@@ -130,7 +130,7 @@ fn keep_example(examples: &mut Vec<String>, text: String) {
     }
 }
 
-fn count(records: &[Record], into: &mut Judgement) {
+fn count(records: &[Record], into: &mut Findings) {
     let load = || records.iter().filter(|record| record.is_of_load());
     let begin = load().map(|record| record.call_ns).min().unwrap_or(0);
     let end = load().map(|record| record.return_ns).max().unwrap_or(0);
@@ -174,7 +174,7 @@ struct OfKey<'a> {
 }
 
 /// Checks the calls on one variable for each specific kind of violation.
-fn rules(key: &str, records: &[&Record], restores: &Restores<'_>, into: &mut Judgement) {
+fn rules(key: &str, records: &[&Record], restores: &Restores<'_>, into: &mut Findings) {
     let writers: BTreeMap<&str, &Record> =
         records.iter().filter_map(|record| Some((record.element()?, *record))).collect();
     let mut reads: Vec<&Record> =
@@ -211,7 +211,7 @@ fn rules(key: &str, records: &[&Record], restores: &Restores<'_>, into: &mut Jud
     }
 }
 
-fn refused_there(of: &OfKey<'_>, into: &mut Judgement) {
+fn refused_there(of: &OfKey<'_>, into: &mut Findings) {
     for (element, write) in &of.writers {
         if write.outcome == Outcome::Fail && of.seen.contains_key(element) && !of.restores.may_repeat(write) {
             into.refused_there += 1;
@@ -220,7 +220,7 @@ fn refused_there(of: &OfKey<'_>, into: &mut Judgement) {
     }
 }
 
-fn invented(of: &OfKey<'_>, into: &mut Judgement) {
+fn invented(of: &OfKey<'_>, into: &mut Findings) {
     for (element, first) in &of.seen {
         if of.writers.get(element).is_none_or(|write| write.call_ns > *first) {
             into.invented += 1;
@@ -229,7 +229,7 @@ fn invented(of: &OfKey<'_>, into: &mut Judgement) {
     }
 }
 
-fn doubled(of: &OfKey<'_>, into: &mut Judgement) {
+fn doubled(of: &OfKey<'_>, into: &mut Findings) {
     let mut twice: BTreeMap<&str, String> = BTreeMap::new();
     let mut indexes: BTreeMap<&str, u64> = BTreeMap::new();
     let acknowledged = of.writers.values().filter(|write| write.outcome == Outcome::Ok);
@@ -270,7 +270,7 @@ fn doubled(of: &OfKey<'_>, into: &mut Judgement) {
     }
 }
 
-fn lost(of: &OfKey<'_>, into: &mut Judgement) {
+fn lost(of: &OfKey<'_>, into: &mut Findings) {
     let Some(last) = of.last else { return };
     let there: BTreeSet<&str> = last.elements().collect();
     for (element, write) in &of.writers {
@@ -291,7 +291,7 @@ fn lost(of: &OfKey<'_>, into: &mut Judgement) {
 
 /// Counts linearizable reads whose index is below one returned before the read began, unless that later write is lost
 /// or undone.
-fn stale(of: &OfKey<'_>, into: &mut Judgement) {
+fn stale(of: &OfKey<'_>, into: &mut Findings) {
     let Some(last) = of.last else { return };
     let writes = of.writers.values().filter(|write| write.outcome == Outcome::Ok).copied();
     let reads = || of.reads.iter().copied().filter(|read| !read.allows_stale());

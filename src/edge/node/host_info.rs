@@ -13,7 +13,7 @@ const UNKNOWN_CORE_MHZ: u64 = 1000;
 
 /// Facts about the machine.
 #[derive(Clone, Debug)]
-pub(super) struct Facts {
+pub(super) struct HostInfo {
     pub(super) attributes: BTreeMap<String, String>,
     pub(super) cpu_cores: u32,
     /// Sum of the clock rates of the cores.
@@ -22,12 +22,12 @@ pub(super) struct Facts {
     pub(super) boot_id: String,
 }
 
-impl Facts {
+impl HostInfo {
     /// Reads the facts. An attribute that the machine does not provide is left out.
     ///
     /// # Errors
     /// The boot ID, the size of the memory or the number of cores is hidden.
-    pub(super) fn read() -> Result<Facts, String> {
+    pub(super) fn read() -> Result<HostInfo, String> {
         let boot_id = read_proc("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
         let memory_bytes = meminfo_bytes(&read_proc("/proc/meminfo")?, "MemTotal");
         let cores = core_lines(&read_proc("/proc/stat")?).count();
@@ -61,7 +61,7 @@ impl Facts {
         ];
         let known = attributes.into_iter().filter(|(_, value)| !value.is_empty());
         let attributes = known.map(|(name, value)| (name.to_owned(), value)).collect();
-        Ok(Facts { attributes, cpu_cores, cpu_mhz, memory_mib: memory_bytes >> 20, boot_id })
+        Ok(HostInfo { attributes, cpu_cores, cpu_mhz, memory_mib: memory_bytes >> 20, boot_id })
     }
 }
 
@@ -116,11 +116,16 @@ mod tests {
 
     #[test]
     fn this_machine_is_described() {
-        let facts = Facts::read().unwrap();
-        assert!(facts.cpu_cores > 0 && facts.cpu_mhz > 0 && facts.memory_mib > 0 && facts.boot_id.len() == 36);
-        assert_eq!(facts.attributes["kernel.name"], "linux");
+        let host_info = HostInfo::read().unwrap();
+        assert!(
+            host_info.cpu_cores > 0
+                && host_info.cpu_mhz > 0
+                && host_info.memory_mib > 0
+                && host_info.boot_id.len() == 36
+        );
+        assert_eq!(host_info.attributes["kernel.name"], "linux");
         for name in ["unique.hostname", "kernel.version", "os.name", "cpu.arch", "cpu.numcores", "memory.totalbytes"] {
-            assert!(!facts.attributes[name].contains(['"', '\n']), "{name}");
+            assert!(!host_info.attributes[name].contains(['"', '\n']), "{name}");
         }
     }
 

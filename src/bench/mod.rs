@@ -35,7 +35,7 @@ use crate::bench::net::{Net, Plan};
 use crate::bench::report::Report;
 use crate::console::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::class::PERMISSION_DENIED;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 use crate::wire::msgpack::Msg;
 
 /// A method that every server answers with an empty reply.
@@ -57,20 +57,21 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
             idle::run(&bench(context, common)?, *count, *open, waiting)
         }
         BenchCommand::Park { query, shape, waiting, wakes, keep, common } => {
-            let ask = park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
-            park::run(&bench(context, common)?, &ask)
+            let params =
+                park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
+            park::run(&bench(context, common)?, &params)
         }
         BenchCommand::Heartbeat { nodes, shape, span, keep, common } => {
             heartbeat::run(&bench(context, common)?, *nodes, *shape, span, *keep)
         }
         BenchCommand::Read { variables, shape, span, common } => {
-            vars::read(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::read(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::List { variables, shape, span, common } => {
-            vars::list(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::list(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::Write { variables, shape, span, common } => {
-            vars::write(&bench(context, common)?, &variables.ask(*shape, span))
+            vars::write(&bench(context, common)?, &variables.params(*shape, span))
         }
         BenchCommand::Failover { workers, common } => {
             let (report, broken) = failover::run(&bench(context, common)?, workers)?;
@@ -91,7 +92,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
 }
 
 impl Variables {
-    fn ask<'a>(&self, shape: Shape, span: &'a Span) -> vars::VarParams<'a> {
+    fn params<'a>(&self, shape: Shape, span: &'a Span) -> vars::VarParams<'a> {
         vars::VarParams { count: self.vars, bytes: self.size, shape, span }
     }
 }
@@ -116,7 +117,7 @@ impl Bench<'_> {
 
     /// Names the certificate as a cause if nodes were denied their registration, which needs no token.
     fn explain_denied_nodes(&self, failure: Failure) -> Failure {
-        if self.context.settings.tls.is_none() || !failure.to_string().ends_with(PERMISSION_DENIED) {
+        if self.context.settings.tls.is_none() || failure.kind() != ErrorKind::Denied {
             return failure;
         }
         let remedy = "the benchmark acts as nodes, which need a certificate from \"holdfast tls cert --client\"";
@@ -133,13 +134,13 @@ impl Bench<'_> {
             warmup: span.warmup,
             duration: Some(span.duration),
             count: span.count,
-            patience: self.reply_timeout(),
+            timeout: self.reply_timeout(),
         }
     }
 
     /// Returns limits for a run without warm-up that lasts until the source is exhausted.
     fn to_the_end(&self) -> RunLimits {
-        RunLimits { warmup: Duration::ZERO, duration: None, count: None, patience: self.reply_timeout() }
+        RunLimits { warmup: Duration::ZERO, duration: None, count: None, timeout: self.reply_timeout() }
     }
 
     /// Options of a read that any server may answer.

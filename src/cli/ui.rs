@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use crate::cli::output;
-use crate::cli::server::{asked, tag};
+use crate::cli::server::{is_responder, tag};
 use crate::cli::web::{self, Endpoint};
 use crate::cli::{Context, Exit, Failure};
 use crate::client;
@@ -15,6 +15,7 @@ use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::relay::ProcessHealth;
 use crate::wire::body::status::ServerMembersResponse;
+use crate::wire::class::ErrorKind;
 
 /// Maximum body size to read when probing whether a port uses TLS.
 const ANSWER_BYTES: usize = 1024;
@@ -38,7 +39,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
                 url = format!("{url}?ott={}", token.one_time_secret_id);
             }
             // Without ACLs nobody has to log in.
-            Err(client::Error::Answered { text, .. }) if text.ends_with("ACL support disabled") => {}
+            Err(error) if error.kind() == ErrorKind::AclDisabled => {}
             other => drop(other?),
         }
     }
@@ -61,7 +62,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
 /// Returns the URL of the web interface of the server that answers.
 fn server_url(context: &Context, servers: &client::Client) -> Result<String, Failure> {
     let reply: ServerMembersResponse = servers.call("Status.Members", &GenericRequest { query: context.query() })?;
-    let member = reply.members.iter().find(|member| asked(member, &reply)).or(reply.members.first());
+    let member = reply.members.iter().find(|member| is_responder(member, &reply)).or(reply.members.first());
     let address = member.map(|member| tag(member, "http_addr")).unwrap_or_default();
     if address.is_empty() {
         return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::client::error::{Class, Error};
-use crate::client::retry::Pauses;
+use crate::client::error::Error;
+use crate::client::pauses::Pauses;
 use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::EventStreamWrapper;
 
@@ -17,8 +18,6 @@ use crate::wire::streaming::EventStreamWrapper;
 const SILENCE_MAX: Duration = Duration::from_secs(75);
 /// Time for which the iterator retries temporary errors before it returns one.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
-/// Suffix of the error with which a server asks the client to reopen the stream.
-const RESUBSCRIBE: &str = "client should resubscribe";
 
 /// An item of an event stream.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,15 +86,14 @@ impl Events {
     /// Returns an error if the server refuses the stream, or if a temporary error lasts longer than `limit`.
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
         let deadline = Instant::now() + limit;
-        let client = self.client.clone();
-        let mut pauses = Pauses::new(&client.core.rng);
+        let mut pauses = Pauses::default();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(None);
             }
             match self.read_message(left.min(SILENCE_MAX)) {
-                Ok(Some(heard)) => return Ok(Some(heard)),
+                Ok(Some(item)) => return Ok(Some(item)),
                 // A heartbeat, or a duplicate.
                 Ok(None) => {}
                 // The stream is intact, but idle.
@@ -127,12 +125,12 @@ impl Events {
             return Err(Error::answered(error.message));
         }
         let document = message.event.map(|event| event.data.0).unwrap_or_default();
-        let heard = read(&document)?;
-        let end = match &heard {
+        let item = read(&document)?;
+        let end = match &item {
             Some(Heard::Events { index, .. }) => *index,
             Some(Heard::Gap { from: 0, to }) => {
                 self.next = to.saturating_add(1);
-                return Ok(heard);
+                return Ok(item);
             }
             Some(Heard::Gap { to, .. }) => *to,
             None => return Ok(None),
@@ -142,7 +140,7 @@ impl Events {
             return Ok(None);
         }
         self.next = end.saturating_add(1);
-        Ok(heard)
+        Ok(item)
     }
 
     fn open(&self) -> Result<Stream, Error> {
@@ -162,7 +160,7 @@ impl Iterator for Events {
         loop {
             match self.next_within(RETRY_LIMIT) {
                 Ok(None) => {}
-                Ok(Some(heard)) => return Some(Ok(heard)),
+                Ok(Some(item)) => return Some(Ok(item)),
                 Err(error) => return Some(Err(error)),
             }
         }
@@ -184,9 +182,7 @@ fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
 
 /// Returns whether the stream may be reopened after `error`: the error is temporary, or the server asks for it.
 fn is_temporary(error: &Error) -> bool {
-    error.class().may_try_again(true)
-        || error.class() == Class::Broken
-        || error.answer().is_some_and(|text| text.ends_with(RESUBSCRIBE))
+    error.class().may_try_again(true) || error.kind() == ErrorKind::SubscriptionClosed
 }
 
 #[cfg(test)]

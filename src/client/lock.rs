@@ -26,6 +26,7 @@ use crate::wire::body::var::{
     Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
     VariablesRenewLockRequest, VariablesRenewLockResponse,
 };
+use crate::wire::class::split_status;
 
 /// Number of renewals per TTL.
 pub(crate) const RENEWALS_A_TTL: u32 = 3;
@@ -191,7 +192,7 @@ impl Claim {
         loop {
             let since = boot_now();
             let wait = give_up.since(clock()).min(WAIT_MAX);
-            let failure = match self.ask(caller, wait) {
+            let failure = match self.try_acquire(caller, wait) {
                 Ok(Some(fence)) if wait.is_zero() && !always_renews => return Ok(Some(Grant { fence, since })),
                 // The time of the grant within the wait is unknown. A renewal gives the TTL a known start.
                 Ok(Some(fence)) => {
@@ -220,7 +221,7 @@ impl Claim {
     }
 
     /// Requests the lock once. Returns the fencing token, or `None` if another client holds the lock.
-    fn ask(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
+    fn try_acquire(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
         // Nomad servers ignore `keep_items` and replace the items with those of the request, so send the current ones.
         let read = VariablesReadRequest { path: self.path.clone(), query: self.scope.fresh() };
         let there: VariablesReadResponse = caller.call("Variables.Read", &read)?;
@@ -439,7 +440,7 @@ impl fmt::Debug for LockGuard {
 /// Returns whether the error of a renewal means that the lock is lost: the variable is missing, is not locked, or has
 /// another holder. Other errors, such as a missing leader, say nothing about the lock.
 pub(crate) fn says_lost(error: &Error) -> bool {
-    error.answer().is_some_and(|text| text.starts_with("RPC Error:: 404,") || text.starts_with("RPC Error:: 409,"))
+    matches!(error.answer().and_then(split_status), Some((404 | 409, _)))
 }
 
 /// Returns whether to retry an acquisition. A retry with the same ID is safe, whatever the outcome of the last attempt.

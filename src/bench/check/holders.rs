@@ -15,6 +15,7 @@ use crate::wire::body::var::{
     Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesRenewLockRequest,
     VariablesRenewLockResponse,
 };
+use crate::wire::class::ErrorKind;
 
 /// Holders that contend for the same lock.
 const HOLDERS_A_LOCK: usize = 2;
@@ -75,7 +76,7 @@ impl Claim {
         let var = Some(self.variable(VariableLock { id: self.id.clone(), ..VariableLock::default() }));
         let (op, write) = ("lock-release".to_owned(), worker.shared.write.clone());
         let request = VariablesApplyRequest { op, var, write, ..VariablesApplyRequest::default() };
-        worker.way.call_without_session("Variables.Apply", &request)
+        worker.caller.call_without_session("Variables.Apply", &request)
     }
 
     fn variable(&self, lock: VariableLock) -> Variable {
@@ -83,7 +84,7 @@ impl Claim {
     }
 
     fn acquire(&self, worker: &mut Worker, ttl: Duration) -> Outcome {
-        let mut record = worker.asked(Kind::Acquire, &self.path, Some(self.name.clone()));
+        let mut record = worker.begin_record(Kind::Acquire, &self.path, Some(self.name.clone()));
         record.ttl_ns = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
         let reply = self.send_acquire(worker, ttl);
         record.return_ns = worker.shared.now();
@@ -101,17 +102,21 @@ impl Claim {
 
     /// Renews or releases the lock. Returns whether the claim held the lock, or `None` if the reply does not tell.
     fn update(&self, worker: &mut Worker, kind: Kind) -> Option<bool> {
-        let mut record = worker.asked(kind, &self.path, Some(self.name.clone()));
+        let mut record = worker.begin_record(kind, &self.path, Some(self.name.clone()));
         let reply = if kind == Kind::Renew {
             let (path, lock_id, write) = (self.path.clone(), self.id.clone(), worker.shared.write.clone());
             let request = VariablesRenewLockRequest { path, lock_id, write };
-            worker.way.call_without_session("Variables.RenewLock", &request).map(|_: VariablesRenewLockResponse| true)
+            worker
+                .caller
+                .call_without_session("Variables.RenewLock", &request)
+                .map(|_: VariablesRenewLockResponse| true)
         } else {
             self.send_release(worker).map(|reply| reply.result == "ok")
         };
         record.return_ns = worker.shared.now();
-        let reply =
-            reply.or_else(|error| if says_lost(&error) || says_unlocked(&error) { Ok(false) } else { Err(error) });
+        // The errors of a release have no status code.
+        let is_lost = |error: &client::Error| says_lost(error) || error.kind() == ErrorKind::NotLocked;
+        let reply = reply.or_else(|error| if is_lost(&error) { Ok(false) } else { Err(error) });
         (record.outcome, record.class) = match &reply {
             Ok(true) => (Outcome::Ok, String::new()),
             Ok(false) => (Outcome::Fail, NOT_HOLDER.to_owned()),
@@ -143,12 +148,6 @@ impl Claim {
             worker.wait(RETRY);
         }
     }
-}
-
-/// Returns whether the error of a release means that nobody holds the lock. These errors have no status code.
-fn says_unlocked(error: &client::Error) -> bool {
-    let texts = ["variable doesn't exist", "variable doesn't hold a lock"];
-    error.refusal().is_some_and(|text| texts.iter().any(|known| text.ends_with(known)))
 }
 
 /// Returns the path of the lock that the `nth` holder contends for.

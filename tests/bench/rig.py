@@ -1,14 +1,19 @@
-"""Processes, clients and load for the benchmarks http, services and storms.
+"""Processes, clients and load for the benchmarks.
 
-Every process listens on the loopback address, on free ports from BASE (default 23200) upwards, and stores its data in
-the folder WORK if that is set. BIN names a folder of programs that are already built.
+Every process listens on the loopback address. These variables apply to every script that uses this module:
+
+    BIN=target/debug     a folder of programs that are already built; by default they are built as packages are
+    WORK=/big/disk       the folder for the servers' data; by default the temporary folder
+    BASE=23200           free ports from this one upwards; by default the kernel chooses them
 """
 
+import base64
 import http.client
 import json
 import os
 import re
 import resource
+import shutil
 import signal
 import socket
 import ssl
@@ -16,22 +21,27 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 # As the packaged unit sets it.
 os.environ["GLIBC_TUNABLES"] = "glibc.malloc.tcache_count=127"
 # A system's settings may choose a key exchange that costs many times more than X25519, which Go's clients offer.
 os.environ.setdefault("OPENSSL_CONF", "/dev/null")
+# Turns off the search for updates in the commands of Nomad and Consul.
+os.environ["CHECKPOINT_DISABLE"] = "1"
 ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ.get("BIN") or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "dist").resolve()
-BASE = int(os.environ.get("BASE", "23200"))
-PORTS = iter(range(BASE, BASE + 60))
+BASE = int(os.environ.get("BASE") or 0)
 FILLERS = 16
-NO_LIMITS = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\nconsul_max_conns_per_client = 0\n"
+# Lines for [limits].
+NO_CONN_LIMITS = "rpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n"
+NO_LIMITS = f"{NO_CONN_LIMITS}new_nodes_per_client = 0\nvariables_per_namespace = 0\nvariable_bytes_per_namespace = 0\n"
+# The configuration that `Holdfast.put_large` needs.
+LARGE_VARIABLES = '[variables]\nmax_size = "512KiB"\n'
 
 # The script for wrk. Its arguments are the method, the format of the path, the number of paths, the format of the body,
 # a seed and the server's process ID. After a warm-up, in which the TLS handshakes end, it prints the server's line of
@@ -71,42 +81,101 @@ class Refused(Exception):
     """A server answered a call with an error."""
 
 
-def prepare() -> None:
-    """Builds the programs as packages are built, unless BIN is set, and raises the limit of open files."""
-    if "BIN" not in os.environ:
-        subprocess.run(["cargo", "build", "--profile", "dist", "--bins", "--locked", "--quiet"], check=True, cwd=ROOT)
+class Failed(SystemExit):
+    """A command failed or a wait timed out. Unless it is caught, it ends the script with its message."""
+
+
+def prepare(features: str = "") -> None:
+    """Builds the programs as packages are built, unless BIN is set, and sets up this process for running them."""
+    if not os.environ.get("BIN"):
+        build = ["cargo", "build", "--profile", "dist", "--bins", "--locked", "--quiet"]
+        subprocess.run(build + (["--features", features] if features else []), check=True, cwd=ROOT)
+    sys.stdout.reconfigure(line_buffering=True)
+    # An exit closes the stacks, which end the processes and remove their data.
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     # The caller's addresses and tokens must not reach the programs under test.
     for name in [name for name in os.environ if name.startswith(("HOLDFAST_", "NOMAD_", "CONSUL_"))]:
         del os.environ[name]
 
 
-def free_port() -> int:
-    for port in PORTS:
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        return port
-    sys.exit(f"too few free ports from {BASE} upwards: set BASE")
+def require(program: str) -> None:
+    if not shutil.which(program):
+        sys.exit(f"missing: {program} (Debian package {program})")
+
+
+def is_wanted(row: str) -> bool:
+    """Returns whether the name of a row begins with an argument of the script, or there are no arguments."""
+    return row.startswith(tuple(sys.argv[1:]) or "")
+
+
+def reserve_port(stack: ExitStack) -> int:
+    """Returns a port that stays reserved until `stack` is closed, also while its program restarts.
+
+    A socket that is bound but does not listen keeps Linux from handing out the port. A program that sets SO_REUSEADDR
+    can still listen on it.
+    """
+    holder = stack.enter_context(socket.socket())
+    for port in range(BASE, 65536) if BASE else [0]:
+        with suppress(OSError):
+            holder.bind(("127.0.0.1", port))
+            # Set only after `bind`, which would otherwise accept a port that is already reserved.
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            return holder.getsockname()[1]
+    sys.exit(f"no free port from {BASE} upwards: set BASE")
 
 
 def new_folder(stack: ExitStack) -> Path:
     return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ.get("WORK"))))
 
 
-def until(what: str, is_so: Callable[[], object], seconds: float = 60) -> None:
+def until(what: str, is_so: Callable[[], Any], seconds: float = 60, pause: float = 0.05) -> Any:
+    """Waits until `is_so` returns something true, and returns that."""
     deadline = time.monotonic() + seconds
-    while not is_so():
+    while not (found := is_so()):
         if time.monotonic() > deadline:
-            sys.exit(f"not within {seconds} s: {what}")
+            raise Failed(f"not within {seconds} s: {what}")
+        time.sleep(pause)
+    return found
+
+
+def retry(action: Callable[[], Any], seconds: float) -> Any:
+    """Repeats `action` while it fails, and returns its result. After `seconds`, its last failure is raised."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return action()
+        except Failed:
+            if time.monotonic() > deadline:
+                raise
         time.sleep(0.05)
 
 
-def in_parallel(count: int, work: Callable[[range], object]) -> None:
+def run(*command: object, **options: Any) -> str:
+    """Returns the output of a command that must succeed. The options are those of `subprocess.run`."""
+    words = [str(word) for word in command]
+    ended = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, **options)
+    if ended.returncode:
+        raise Failed(f"{' '.join(words)}: exit status {ended.returncode}\n{ended.stdout}{ended.stderr}".rstrip())
+    return ended.stdout
+
+
+def version(peer: str) -> str:
+    ended = subprocess.run([peer, "-v"], check=True, capture_output=True, text=True)
+    return (ended.stdout + ended.stderr).splitlines()[0]
+
+
+def print_indented(lines: Iterable[str]) -> None:
+    for line in lines:
+        print(f"    {line}")
+
+
+def in_parallel(count: int, work: Callable[[range], object], threads: int = FILLERS) -> None:
     """Divides the numbers below `count` among several threads."""
-    with ThreadPoolExecutor(FILLERS) as pool:
-        list(pool.map(work, (range(first, count, FILLERS) for first in range(min(FILLERS, count)))))
+    with ThreadPoolExecutor(threads) as pool:
+        list(pool.map(work, (range(first, count, threads) for first in range(min(threads, count)))))
 
 
 def cpu_seconds(stat: str) -> float:
@@ -131,34 +200,70 @@ def client_context() -> ssl.SSLContext:
 def certificates(folder: Path) -> str:
     """Creates a CA and a server's P-256 certificate. Returns the lines of [tls] for HTTPS, which Nomad also reads."""
     for words in (["ca"], ["cert", "--server"]):
-        subprocess.run([BIN / "holdfast", "tls", *words, "--dir", folder], check=True, capture_output=True)
+        run(BIN / "holdfast", "tls", *words, "--dir", folder)
     files = {"ca_file": "ca", "cert_file": "server", "key_file": "server-key"}
     return "http = true\n" + "".join(f'{key} = "{folder}/{stem}.pem"\n' for key, stem in files.items())
 
 
 class Process:
-    """A program that serves HTTP, and perhaps RPC, until `stack` is closed."""
+    """A program that listens on `port`, usually for HTTP, and perhaps for RPC, until `stack` is closed."""
 
     def __init__(self, stack: ExitStack, name: str, tls: bool = False) -> None:
         self.stack, self.name, self.tls, self.folder = stack, name, tls, new_folder(stack)
-        self.port, self.rpc_port, self.token = free_port(), 0, ""
+        self.port, self.rpc_port, self.token = reserve_port(stack), 0, ""
+        self.log = self.folder / "log"
+        self.log.touch()
 
-    def start(self, command: Sequence[str | Path]) -> None:
-        log = self.stack.enter_context((self.folder / "log").open("w"))
-        self.child = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
-        self.stack.callback(self.child.wait)
-        self.stack.callback(self.child.kill)
+    def start(self, command: Sequence[str | Path], group: bool = False, **options: Any) -> None:
+        """Starts the program, or starts it again after its end. With `group`, signals also reach its children."""
+        if not hasattr(self, "child"):
+            self.stack.callback(self.stop)
+        self.is_group = group
+        with self.log.open("a") as log:
+            self.child = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=group, **options
+            )
 
-    def await_answer(self, method: str, path: str, body: object = None) -> Any:
+    def send_signal(self, number: int) -> None:
+        if not self.is_group:
+            self.child.send_signal(number)
+        elif self.child.poll() is None:
+            os.killpg(self.child.pid, number)
+
+    def stop(self, number: int = signal.SIGKILL, seconds: float = 600) -> None:
+        child = self.child
+        self.send_signal(number)
+        until(f"{self.name} exits", lambda: child.poll() is not None, seconds, 0.005)
+
+    def pause(self, seconds: float) -> None:
+        self.send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        self.send_signal(signal.SIGCONT)
+
+    def log_lines(self) -> list[str]:
+        return self.log.read_text().splitlines()
+
+    def await_log(self, pattern: str, seconds: float = 60) -> Self:
+        """Waits for a line of the log, precisely enough to time a start."""
+
+        def is_logged() -> object:
+            if self.child.poll() is not None:
+                raise Failed(f"{self.name} did not start:\n{self.log.read_text()}")
+            return re.search(pattern, self.log.read_text(), re.MULTILINE)
+
+        until(f"{self.name} logs {pattern}", is_logged, seconds, 0.005)
+        return self
+
+    def await_answer(self, method: str, path: str, body: object = None, seconds: float = 60) -> Any:
         """Repeats a request until it succeeds."""
-        deadline = time.monotonic() + 60
+        deadline = time.monotonic() + seconds
         while True:
             try:
                 return self.ask(method, path, body)
             except (OSError, http.client.HTTPException, Refused) as error:
                 if self.child.poll() is not None or time.monotonic() > deadline:
-                    sys.exit(f"{self.name} did not start: {error}\n{(self.folder / 'log').read_text()}")
-                time.sleep(0.1)
+                    sys.exit(f"{self.name} did not start: {error}\n{self.log.read_text()}")
+                time.sleep(0.05)
 
     def connect(self) -> http.client.HTTPConnection:
         if self.tls:
@@ -246,30 +351,164 @@ class Process:
 
 
 class Holdfast(Process):
-    """A server or a relay without limits by client. Its ports are known before it runs."""
+    """A server or a relay. Its ports are known before it runs."""
 
     def __init__(self, stack: ExitStack, name: str = "holdfast", tls: bool = False, consul: bool = False) -> None:
         super().__init__(stack, name, tls)
-        self.rpc_port = free_port()
+        self.rpc_port = reserve_port(stack)
         self.rpc_address = f"127.0.0.1:{self.rpc_port}"
         self.listen = f'[listen]\nrpc = "{self.rpc_address}"\n'
-        self.listen += f'http = "127.0.0.1:{free_port()}"\nconsul' if consul else "http"
+        self.listen += f'http = "127.0.0.1:{reserve_port(stack)}"\nconsul' if consul else "http"
         self.listen += f' = "127.0.0.1:{self.port}"\n'
+        self.consul_limit = "consul_max_conns_per_client = 0\n" if consul else ""
+        self.programs, self.server_name = BIN, f"hf{self.port}"
+        self.config, self.data = self.folder / "holdfastd.toml", self.folder / "data"
 
-    def run(self, config: str) -> None:
-        config += f"{self.listen}[telemetry]\nprometheus = true\n"
-        config += f"[tls]\n{certificates(self.folder)}" if self.tls else ""
-        (self.folder / "holdfastd.toml").write_text(config)
-        self.start([BIN / "holdfastd", "-c", self.folder / "holdfastd.toml"])
+    def write_config(self, head: str, limits: str) -> None:
+        tls = f"[tls]\n{certificates(self.folder)}" if self.tls else ""
+        self.config.write_text(f"{head}\n{self.listen}{tls}[limits]\n{limits}{self.consul_limit}")
 
-    def serve(self, tables: str = "") -> "Holdfast":
-        """Starts a server. Its nodes stay up for an hour without a heartbeat."""
-        quotas = "new_nodes_per_client = 0\nvariables_per_namespace = 0\nvariable_bytes_per_namespace = 0\n"
-        head = f'name = "hf{self.port}"\ndata_dir = "{self.folder}/data"\n'
-        self.run(f'{head}{tables}[heartbeat]\ngrace = "1h"\n{NO_LIMITS}{quotas}')
+    def configure(self, tables: str = "", limits: str = NO_LIMITS) -> None:
+        """Writes the configuration of a server, for its next start."""
+        self.write_config(f'name = "{self.server_name}"\ndata_dir = "{self.data}"\n{tables}', limits)
+
+    def launch(self, wrapper: Sequence[str] = (), **options: Any) -> None:
+        """Starts holdfastd with the configuration and the data that it has."""
+        self.start([*wrapper, self.programs / "holdfastd", "-c", self.config], **options)
+
+    def serve(self, tables: str = "", limits: str = NO_LIMITS) -> Self:
+        self.configure(tables, limits)
+        self.launch()
         return self
 
-    def relay(self, server: "Holdfast", tables: str = "") -> "Holdfast":
-        self.run(f'role = "relay"\n[relay]\nservers = ["{server.rpc_address}"]\n{tables}{NO_LIMITS}')
+    def relay(self, servers: Sequence["Holdfast"], tables: str = "", limits: str = NO_CONN_LIMITS) -> Self:
+        upstreams = json.dumps([server.rpc_address for server in servers])
+        self.write_config(f'role = "relay"\n[relay]\nservers = {upstreams}\n{tables}', limits)
+        self.launch()
         self.await_answer("GET", "/v1/status/leader")
         return self
+
+    def restart(self, number: int, down_seconds: float) -> None:
+        self.stop(number)
+        time.sleep(down_seconds)
+        self.launch()
+
+    def put_large(self, count: int) -> None:
+        """Writes `count` variables of 480 KiB of random text."""
+        (self.folder / "value").write_bytes(base64.b64encode(os.urandom(360 * 1024)))
+
+        def write(numbers: range) -> None:
+            for nth in numbers:
+                cli([self], "var put --force", f"fill/{nth}", f"value=@{self.folder}/value")
+
+        in_parallel(count, write, threads=4)
+
+
+def addresses(servers: Iterable[Holdfast]) -> str:
+    return ",".join(server.rpc_address for server in servers)
+
+
+def pids(processes: Iterable[Process]) -> str:
+    return ",".join(str(process.child.pid) for process in processes)
+
+
+def cli(servers: Iterable[Holdfast], words: str, *arguments: object) -> str:
+    """Returns the output of a holdfast command that must succeed. Only `words` is split at spaces."""
+    return run(BIN / "holdfast", "--address", addresses(servers), *words.split(), *arguments)
+
+
+def cluster_table(join: list[str], size: int = 3) -> str:
+    return f"[cluster]\nbootstrap_expect = {size}\njoin = {json.dumps(join)}\n"
+
+
+class Cluster:
+    """Three fresh, healthy servers with Raft. `config` continues their table [cluster]."""
+
+    def __init__(self, stack: ExitStack, config: str = "") -> None:
+        self.servers = [Holdfast(stack, f"hf{nth}") for nth in range(3)]
+        for server in self.servers:
+            server.serve(cluster_table([each.rpc_address for each in self.servers]) + config)
+        self.await_health()
+
+    def await_health(self) -> None:
+        try:
+            retry(lambda: cli(self.servers, "--timeout 1s server health"), 60)
+        except Failed:
+            print_indented(f"{server.name}: {line}" for server in self.servers for line in server.log_lines()[-5:])
+            raise
+
+    def leader_first(self) -> list[Holdfast]:
+        """Waits for a leader, and returns it and the two followers."""
+
+        def find() -> Holdfast | None:
+            address = self.servers[0].await_answer("GET", "/v1/status/leader")
+            return next((server for server in self.servers if server.rpc_address == address), None)
+
+        at = self.servers.index(until("a leader", find))
+        return self.servers[at:] + self.servers[:at]
+
+
+class Bench:
+    """A run of `holdfast bench` in the background, which ends at the latest when `stack` is closed."""
+
+    def __init__(self, stack: ExitStack, servers: Iterable[Holdfast], words: str) -> None:
+        folder = new_folder(stack)
+        self.output, self.errors = folder / "output", folder / "errors"
+        command = [BIN / "holdfast", "--address", addresses(servers), "bench", *words.split()]
+        with self.output.open("w") as output, self.errors.open("w") as errors:
+            self.child = stack.enter_context(subprocess.Popen(command, stdout=output, stderr=errors))
+        stack.callback(self.child.kill)
+
+    def succeeds(self) -> bool:
+        return self.child.wait() == 0
+
+    def lines(self, pattern: str = "", skip: int = 0) -> list[str]:
+        """Waits for the end. Returns the matching lines of the report after the first `skip`, and all errors."""
+        self.child.wait()
+        report = self.output.read_text().splitlines()[skip:]
+        return [line for line in report if re.search(pattern, line)] + self.errors.read_text().splitlines()
+
+    def report(self) -> dict[str, Any]:
+        """Waits for the end of a run with --json."""
+        self.child.wait()
+        report = json.loads(self.output.read_text() or "{}")
+        if "results" not in report:
+            raise Failed(f"no report: {self.errors.read_text().strip()}")
+        return report
+
+    def figure(self, keys: str) -> float:
+        """Returns the sum of these figures of the report. A figure that the report omits counts as 0."""
+        results = self.report()["results"]
+        return sum(results.get(key) or 0 for key in keys.split())
+
+
+def failover_row(title: str, servers: list[Holdfast], seconds: int, fault: Callable[[], object]) -> bool:
+    """Prints what callers of `servers` see during a fault. Returns whether all guarantees held."""
+    print(f"\n{title}")
+    with ExitStack() as stack:
+        bench = Bench(stack, servers, f"failover --duration {os.environ.get('FAILOVER_SECONDS', seconds)}s")
+        time.sleep(3)
+        fault()
+        print_indented(bench.lines(skip=2))
+        return bench.succeeds()
+
+
+def consul(stack: ExitStack, name: str = "consul") -> Process:
+    """Starts the program in CONSUL as a single server that contacts nothing."""
+    server = Process(stack, name)
+    ports = {"http": server.port, "server": reserve_port(stack), "serf_lan": reserve_port(stack)}
+    config = {
+        "server": True,
+        "bootstrap": True,
+        "data_dir": f"{server.folder}/data",
+        "bind_addr": "127.0.0.1",
+        "client_addr": "127.0.0.1",
+        "disable_update_check": True,
+        "ports": ports | {"serf_wan": -1, "dns": -1},
+        "limits": {"http_max_conns_per_client": 10_000},
+        # Shortens the first election.
+        "performance": {"raft_multiplier": 1},
+    }
+    (server.folder / "consul.json").write_text(json.dumps(config))
+    server.start([os.environ["CONSUL"], "agent", "-config-file", server.folder / "consul.json"])
+    return server

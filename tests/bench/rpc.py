@@ -20,11 +20,12 @@ def pack(value: object) -> bytes:
         case int():
             return b"\xd3" + struct.pack(">q", value)
         case str():
-            return b"\xda" + struct.pack(">H", len(value.encode())) + value.encode()
+            text = value.encode()
+            return (bytes([0xA0 + len(text)]) if len(text) < 32 else b"\xdb" + struct.pack(">I", len(text))) + text
         case list():
-            return b"\xdc" + struct.pack(">H", len(value)) + b"".join(map(pack, value))
+            return b"\xdd" + struct.pack(">I", len(value)) + b"".join(map(pack, value))
         case dict():
-            return b"\xde" + struct.pack(">H", len(value)) + b"".join(pack(key) + pack(value[key]) for key in value)
+            return b"\xdf" + struct.pack(">I", len(value)) + b"".join(pack(key) + pack(value[key]) for key in value)
     raise TypeError(f"no msgpack for {value!r}")
 
 
@@ -83,6 +84,8 @@ class Fleet:
 
     EACH = 10
     PATH = "/v1/service/s%06d"
+    # With these lines, a server keeps the nodes up for an hour without a heartbeat.
+    CONFIG = '[heartbeat]\ngrace = "1h"\n'
 
     def __init__(self, server: Process, nodes: int) -> None:
         if nodes < self.EACH:

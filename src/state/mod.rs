@@ -11,6 +11,7 @@ pub mod acl;
 mod check_and_set;
 mod compat;
 pub mod events;
+pub(crate) mod first_index;
 pub mod keyring;
 pub(crate) mod kv;
 mod namespaces;

@@ -215,11 +215,12 @@ impl<'a> Query<'a> {
 
 /// Whether a parameter's name is `known`, apart from case, punctuation and, unless that name is short, one letter.
 fn resembles(name: &str, known: &str) -> bool {
-    let letters = |name: &str| -> String {
-        name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
-    };
-    let (name, known) = (letters(name), letters(known));
-    name == known || (known.len() > 3 && name.len().abs_diff(known.len()) <= 1 && edit_distance(&name, &known) == 1)
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase())
+    }
+    let [bytes, known_bytes] = [name, known].map(|name| letters(name).map(char::len_utf8).sum::<usize>());
+    let distance = || edit_distance(&String::from_iter(letters(name)), &String::from_iter(letters(known)));
+    letters(name).eq(letters(known)) || (known_bytes > 3 && bytes.abs_diff(known_bytes) <= 1 && distance() == 1)
 }
 
 /// The namespace of a request that names none.

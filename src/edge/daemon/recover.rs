@@ -17,8 +17,8 @@ use crate::base::time::Instant;
 use crate::consensus::raft::{Log, Persist, RaftReplica};
 use crate::consensus::{Limits, LogEntry, Recovered, Replica, SnapshotMeta};
 use crate::server::io::ClusterFile;
-use crate::server::tasks::restore::plan::first_index;
 use crate::state::State;
+use crate::state::first_index::first_index;
 use crate::wire::entry::server::split_build;
 use crate::wire::entry::{Command, Entry};
 

@@ -4,7 +4,7 @@
 //! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
 //! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
-pub(crate) mod plan;
+pub(in crate::server) mod plan;
 
 use std::collections::VecDeque;
 use std::fmt;

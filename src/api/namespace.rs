@@ -10,6 +10,7 @@ use crate::wire::body::namespace::{
     NamespaceSpecificRequest, NamespaceUpsertRequest, SingleNamespaceResponse,
 };
 use crate::wire::body::query::GenericRequest;
+use crate::wire::class::server::{HAS_VARIABLES, says_namespace_is_in_use};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
@@ -23,12 +24,6 @@ use super::{Ctx, Request};
 
 /// The namespace that is always there.
 const DEFAULT: &str = "default";
-
-/// Suffix of the state's error for deleting a namespace that is not empty.
-const HAS_VARIABLES: &str = "has variables associated with it";
-
-/// Suffix of that error for a namespace with instances of services.
-const HAS_SERVICES: &str = "has services associated with it";
 
 /// Namespace.ListNamespaces: those that the caller may see.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -142,8 +137,7 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
 /// Converts the state's refusal of Namespace.DeleteNamespaces to the caller's error. The namespace has services, has
 /// got a variable meanwhile, or does not exist.
 pub(super) fn refused(text: &str, ctx: &Ctx) -> String {
-    let is_in_use = text.ends_with(HAS_VARIABLES) || text.ends_with(HAS_SERVICES);
-    if is_in_use { errors(&[with_region(text, ctx)]) } else { text.to_owned() }
+    if says_namespace_is_in_use(text) { errors(&[with_region(text, ctx)]) } else { text.to_owned() }
 }
 
 fn with_region(text: &str, ctx: &Ctx) -> String {

@@ -13,6 +13,7 @@ pub use crate::consensus::compat::engine::*;
 
 /// The available consensus engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::manual_non_exhaustive, reason = "the hidden variant is a released engine, not a marker")]
 pub enum Engine {
     /// A group of one to seven servers with a log each.
     #[default]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::api::event::{RESUBSCRIBE, is_persistent};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::{Bytes, DecodeError, Messages, Msg};
 use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
 
@@ -143,7 +143,7 @@ impl ResumableStream {
         let document = event.unwrap_or_default().data.0;
         if let Some(error) = error {
             self.is_refused = (is_first && Class::of_text(&error.message).may_try_again(true))
-                || (self.is_persistent && error.message == RESUBSCRIBE);
+                || (self.is_persistent && ErrorKind::of_reply(&error.message) == ErrorKind::SubscriptionClosed);
             self.is_over = !self.is_refused;
             return Ok(Some(message.into()));
         }

@@ -8,6 +8,8 @@
 pub(crate) mod client;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "the client library only looks up kinds"))]
 mod kind;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 
 pub use self::kind::ErrorKind;
 #[cfg(feature = "server")]

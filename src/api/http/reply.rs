@@ -3,7 +3,8 @@
 //! Source: Nomad `command/agent/http.go`.
 
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, split_status, without_position, without_prefixes};
+use crate::wire::class::server::says_path_is_invalid;
+use crate::wire::class::{Class, ErrorCode, ErrorKind, split_status, without_prefixes};
 use crate::wire::http::HttpReply;
 use crate::wire::json::{push_json_string, push_pretty};
 
@@ -61,7 +62,7 @@ pub(super) fn json_bytes_reply(status: u16, mut body: Vec<u8>, pretty: bool) -> 
 /// Maps a call's error to an HTTP response.
 pub(super) fn error_reply(text: &str, code: ErrorCode) -> HttpReply {
     if let Some((status, rest)) = coded(text) {
-        if without_position(rest).starts_with("invalid path ") {
+        if says_path_is_invalid(rest) {
             return text_reply(status, &format!("{rest}; {PATH_RULE}"));
         }
         return text_reply(status, rest);

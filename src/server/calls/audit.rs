@@ -17,7 +17,7 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::conn::report::Cause;
 use crate::state::State;
-use crate::wire::class::{ErrorCode, ErrorKind, LEADERSHIP_LOST, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::patch::text_at;
 
 use crate::server::context::ServerContext;
@@ -194,7 +194,7 @@ pub(in crate::server) fn without_caller(
 fn result_of_error(error: &str) -> &'static str {
     match error {
         "" => "ok",
-        _ if error == LEADERSHIP_LOST || error.starts_with(OUTCOME_UNKNOWN) => "unknown",
+        _ if matches!(Class::of_handler(error), Class::LeadershipLost | Class::OutcomeUnknown) => "unknown",
         _ => "refused",
     }
 }

@@ -4,9 +4,9 @@
 //! then on the two clusters have the same IDs and different logs. A copy must then not pass for its original even while
 //! that is down. Its hello gives it away: it has met servers that are alive here at other addresses.
 
+use crate::wire::class::server::DUPLICATE;
 use crate::wire::raft::{Hello, MetServer, ServerHello};
 
-use super::identity::DUPLICATE;
 use super::machine::PeerMachine;
 
 /// Returns the part of `met` that contradicts the hello of a server that has not proved its membership, without the

@@ -12,14 +12,14 @@ use crate::base::time::Instant;
 use crate::conn::Security;
 use crate::forward::servers::MAX_REGIONS;
 use crate::wire::body::session::SessionKey;
+use crate::wire::class::server::{DUPLICATE, LinkRefusal, NO_PROOF};
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
 
 use super::forks::contradicting;
-use super::identity::{DUPLICATE, Verdict};
+use super::identity::Verdict;
 use super::links::LinkKind;
 use super::machine::{FrameOutcome, PeerAction, PeerMachine};
-use super::proof::NO_PROOF;
 
 /// Version of the protocol between servers.
 const VERSION: u64 = 1;
@@ -266,7 +266,7 @@ impl PeerMachine {
     /// Logs another server's refusal of this one and closes the link.
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
-        self.last_refusal = Some((now, reason == NO_PROOF));
+        self.last_refusal = Some((now, LinkRefusal::of(reason) == LinkRefusal::NoProof));
         let short = shortened(reason);
         self.log_seldom(
             now,

@@ -16,14 +16,11 @@ use log::Level;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
+use crate::wire::class::server::{DUPLICATE, LinkRefusal};
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::machine::{PeerAction, PeerMachine};
 
-/// Beginning of the reason that is sent to a duplicate.
-pub(super) const DUPLICATE: &str = "duplicate server ID";
-/// Reason that a leader sends to a server that has been removed from the cluster.
-pub(super) const REMOVED: &str = "this server was removed from the cluster";
 /// Time for which a server's previous address is tried before a claimant at another address is admitted.
 const MOVE_WAIT: Duration = Duration::from_secs(2);
 /// Time after which an undecided claim is logged.
@@ -224,7 +221,7 @@ impl PeerMachine {
     pub(super) fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
         let Some(peer) = self.peer_table.peer(id) else { return };
         let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
-        if reason == REMOVED && leads {
+        if LinkRefusal::of(reason) == LinkRefusal::Removed && leads {
             let by = peer.server.name.clone();
             self.set_removed(now, &by);
         }

@@ -12,11 +12,12 @@ use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Membership;
 use crate::server::io::{ClusterFile, Settings};
+use crate::wire::class::server::LinkRefusal;
 use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
 use super::bootstrap::{Bootstrap, BootstrapStep, is_majority};
 use super::handshake::shortened;
-use super::identity::{DUPLICATE, Identity};
+use super::identity::Identity;
 use super::links::{LinkAction, LinkKind, LinkTiming, Links};
 use super::proof::Proofs;
 use super::table::{Peer, PeerTable};
@@ -358,7 +359,7 @@ impl PeerMachine {
             (_, RaftFrame::Hello(hello)) => return self.on_hello(now, conn, &kind, &hello),
             (_, RaftFrame::Proof { macs }) => return self.on_proof(now, conn, &kind, macs),
             (LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id)), RaftFrame::Refused { reason })
-                if reason.starts_with(DUPLICATE) =>
+                if LinkRefusal::of(&reason) == LinkRefusal::Duplicate =>
             {
                 self.links.on_refused(conn);
                 self.on_refused_as_duplicate(now, id, &shortened(&reason));

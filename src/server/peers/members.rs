@@ -18,13 +18,13 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
+use crate::wire::class::server::REMOVED;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
 use crate::wire::entry::{Command, NEWEST_COMMAND, is_known_to};
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
-use super::identity::REMOVED;
 use super::table::Peer;
 
 /// Interval between the leader's membership checks.

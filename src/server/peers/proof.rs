@@ -21,10 +21,6 @@ const BYTES: usize = 32;
 /// Maximum signatures kept from one proof: for the current secret, the previous one, and an operator-supplied one.
 const MACS_MAX: usize = 3;
 
-/// Reason sent to a server that is refused for a missing or wrong proof.
-pub(super) const NO_PROOF: &str = "it does not show the cluster's secret: on a member \"holdfast operator secret show \
-                                   DATA_DIR\" prints it, and cluster.secret_file gives it to a server";
-
 /// The secret that a link's peer has proved it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProvedSecret {

@@ -5,7 +5,9 @@ use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
 };
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_prefixes};
+use crate::wire::class::{
+    Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_hops, without_prefixes,
+};
 use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
@@ -91,7 +93,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
 /// Every temporary failure has status 500. Patroni retries that, and demotes its primary after one 429, 503 or 504.
 pub(in crate::api::http) fn error(text: &str, code: ErrorCode) -> HttpReply {
     let bare = without_prefixes(text);
-    match (code.class, coded(text.trim_start_matches("rpc error: "))) {
+    match (code.class, coded(without_hops(text))) {
         (Class::OutcomeUnknown, _) => text_reply(500, bare),
         (_, Some((status @ (400 | 403 | 404 | 413), _))) => text_reply(status, bare),
         (Class::LeadershipLost | Class::Broken, _) => text_reply(500, &format!("{OUTCOME_UNKNOWN}: {bare}")),

@@ -1,0 +1,45 @@
+//! Classifies the texts that reach a server without a kind: stored results, and refusals on links between servers.
+
+use super::without_position;
+
+/// Suffix of the state's error for deleting a namespace that has variables.
+pub(crate) const HAS_VARIABLES: &str = "has variables associated with it";
+
+/// Returns whether the state has refused to delete a namespace because it is not empty.
+pub(crate) fn says_namespace_is_in_use(text: &str) -> bool {
+    text.ends_with(HAS_VARIABLES) || text.ends_with("has services associated with it")
+}
+
+/// Returns whether an error, without its status, is Nomad's for a variable's path.
+pub(crate) fn says_path_is_invalid(text: &str) -> bool {
+    without_position(text).starts_with("invalid path ")
+}
+
+/// Start of the reason for refusing a server whose ID another process uses.
+pub(crate) const DUPLICATE: &str = "duplicate server ID";
+/// Reason that a leader sends to a server that has been removed from the cluster.
+pub(crate) const REMOVED: &str = "this server was removed from the cluster";
+/// Reason for refusing a server that has not proven the cluster secret.
+pub(crate) const NO_PROOF: &str = "it does not show the cluster's secret: on a member \"holdfast operator secret show \
+                                   DATA_DIR\" prints it, and cluster.secret_file gives it to a server";
+
+/// The cause for which another server has refused a link. The frame has only a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LinkRefusal {
+    Duplicate,
+    Removed,
+    NoProof,
+    Other,
+}
+
+impl LinkRefusal {
+    /// Returns the cause that a reason names.
+    pub(crate) fn of(reason: &str) -> LinkRefusal {
+        match reason {
+            REMOVED => LinkRefusal::Removed,
+            NO_PROOF => LinkRefusal::NoProof,
+            _ if reason.starts_with(DUPLICATE) => LinkRefusal::Duplicate,
+            _ => LinkRefusal::Other,
+        }
+    }
+}

@@ -17,7 +17,8 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::conn::report::Cause;
 use crate::state::State;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
+use crate::wire::class::server::says_write_may_apply;
+use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::patch::text_at;
 
 use crate::server::context::ServerContext;
@@ -194,7 +195,7 @@ pub(in crate::server) fn without_caller(
 fn result_of_error(error: &str) -> &'static str {
     match error {
         "" => "ok",
-        _ if matches!(Class::of_handler(error), Class::LeadershipLost | Class::OutcomeUnknown) => "unknown",
+        _ if says_write_may_apply(error) => "unknown",
         _ => "refused",
     }
 }
@@ -268,7 +269,11 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     if let Some(objects) = record.objects {
         extract.set_written(objects);
     }
-    let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
+    let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
+    if cx.settings.relay.is_some() {
+        // Only the servers know whose token it is, and whether they have ACLs.
+        subject.accessor.clear();
+    }
     record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject)
 }
 

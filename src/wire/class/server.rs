@@ -1,6 +1,6 @@
 //! Classifies the texts that reach a server without a kind: stored results, and refusals on links between servers.
 
-use super::without_position;
+use super::{LEADERSHIP_LOST, OUTCOME_UNKNOWN, without_position};
 
 /// Suffix of the state's error for deleting a namespace that has variables.
 pub(crate) const HAS_VARIABLES: &str = "has variables associated with it";
@@ -13,6 +13,11 @@ pub(crate) fn says_namespace_is_in_use(text: &str) -> bool {
 /// Returns whether an error, without its status, is Nomad's for a variable's path.
 pub(crate) fn says_path_is_invalid(text: &str) -> bool {
     without_position(text).starts_with("invalid path ")
+}
+
+/// Returns whether this server's own error leaves open that the write is applied.
+pub(crate) fn says_write_may_apply(text: &str) -> bool {
+    text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)
 }
 
 /// Start of the reason for refusing a server whose ID another process uses.

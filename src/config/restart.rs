@@ -16,7 +16,8 @@ impl Config {
             "listen.http_origins" http_origins, "listen.ui" ui,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
-                wrapping_key_file min_free_bytes digest_entries,
+                min_free_bytes digest_entries,
+            "cluster.wrapping_key_file" wrapping_key_file,
             "regions." regions,
             "rpc.hold_timeout" hold_timeout, "rpc.max_query_time" max_query_time,
             "rpc.default_query_time" default_query_time, "rpc.handshake_timeout" handshake_timeout,

@@ -137,6 +137,9 @@ fn hint_for_call(error: &client::Error) -> Option<&'static str> {
         _ => match error.kind() {
             ErrorKind::TokenTtlTooLong => "see acl.max_token_ttl in holdfastd.toml(5)",
             ErrorKind::AclDisabled => "see acl.enabled in holdfastd.toml(5)",
+            ErrorKind::KeyInUse => {
+                "\"holdfast operator keyring rotate --full\" moves variables and secrets to a new key"
+            }
             ErrorKind::InvalidPath => PATH_RULE,
             ErrorKind::InvalidUuid => {
                 "a token is the Secret that \"holdfast acl token create\" printed, as in \

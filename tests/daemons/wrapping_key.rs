@@ -84,6 +84,8 @@ fn the_cluster_secret_is_stored_encrypted_also_after_its_rotation() {
     fs::write(&file, FIRST).unwrap();
     let named = plain.clone().config(&format!("[cluster]\nwrapping_key_file = {file:?}"));
     named.write_config();
+    let doctor = program().args(["doctor", "--config"]).arg(named.config_file()).output().unwrap();
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("only from the next start"));
     let daemon = named.start().with_keys();
     assert!(is_encrypted() && with_key() == first);
     assert!(show(&[]).failed(1).contains("--wrapping-key"));

@@ -140,7 +140,13 @@ pub fn given(named: Option<&Path>) -> Result<KeyFile, String> {
 fn read_given(path: &Path) -> Result<KeyFile, String> {
     let shown = secret::path(path);
     let wrong = |error: &dyn std::fmt::Display| format!("cluster.secret_file: {shown}: {error}");
-    let text = encoding::read(fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+    let bytes = fs::read(path).map_err(|error| wrong(&error))?;
+    if bytes.starts_with(super::wrapping::PREFIX) {
+        return Err(wrong(
+            &"it is encrypted: use what \"holdfast operator secret show --wrapping-key FILE DATA_DIR\" prints",
+        ));
+    }
+    let text = encoding::read(bytes).map_err(|error| wrong(&error))?;
     from_text(text.trim()).ok_or_else(|| {
         format!(
             "cluster.secret_file: {shown}: it does not hold a cluster's secret, or not all of it: write into it what \
@@ -200,6 +206,8 @@ mod tests {
         assert_eq!(read_given(&found(None).unwrap()), Ok(sample().secret));
         assert_eq!(found(Some(&named)), Some(named.clone()));
         assert!(read_given(&named).unwrap_err().contains("named"));
+        fs::write(&named, include_bytes!("../../../tests/data_dirs/wrapped-key-1")).unwrap();
+        assert!(read_given(&named).unwrap_err().contains("--wrapping-key"));
         for wrong in [&text[1..], &text[..text.len() - 1], "", "hfs1-"] {
             fs::write(&named, wrong).unwrap();
             let why = read_given(&named).unwrap_err();

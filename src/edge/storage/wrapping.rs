@@ -12,7 +12,7 @@ use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
 
 /// The start of a wrapped file in every format, and the first line of format 1.
-const PREFIX: &[u8] = b"holdfast wrapped key ";
+pub(super) const PREFIX: &[u8] = b"holdfast wrapped key ";
 const HEADER: &[u8] = b"holdfast wrapped key 1\n";
 /// The name under which the cipher's key is derived and used.
 const CONTEXT: &str = "\u{1}wrapping";

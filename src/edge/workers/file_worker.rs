@@ -1,6 +1,7 @@
 //! A thread that reads and writes small files in the data directory: the cluster file, the cluster secret and keys. It
 //! handles requests in order, so that a slow disk never blocks the event loop.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -65,7 +66,8 @@ impl FileWorker {
     ) -> io::Result<FileWorker> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
-        let worker = Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped };
+        let mut worker =
+            Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped, unreadable: BTreeSet::new() };
         thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
         Ok(FileWorker { requests, _stop: stop })
     }
@@ -83,10 +85,12 @@ struct Worker {
     keyring: Keyring,
     post: InboxSender,
     stopped: Receiver<()>,
+    /// The keys whose files could not be read last time. Other servers keep asking, and the error is logged once.
+    unreadable: BTreeSet<String>,
 }
 
 impl Worker {
-    fn run(&self, requests: &Receiver<FileRequest>) {
+    fn run(&mut self, requests: &Receiver<FileRequest>) {
         for request in requests {
             if self.perform(request).is_none() {
                 return;
@@ -95,7 +99,7 @@ impl Worker {
     }
 
     /// Performs and answers a request. Returns `None` if the daemon has stopped.
-    fn perform(&self, request: FileRequest) -> Option<()> {
+    fn perform(&mut self, request: FileRequest) -> Option<()> {
         let answer = match request {
             FileRequest::KeepCluster(file) => {
                 self.keep(|| cluster_file::keep(&self.data_dir, &file))?;
@@ -143,12 +147,15 @@ impl Worker {
         }
     }
 
-    fn read_keys(&self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {
+    fn read_keys(&mut self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {
         let mut files = Vec::new();
         for key_id in key_ids {
             match self.keyring.read(&key_id) {
-                Ok(Some(bytes)) => files.push((key_id, KeyFile(bytes))),
-                Ok(None) => {}
+                Ok(bytes) => {
+                    self.unreadable.remove(&key_id);
+                    files.extend(bytes.map(|bytes| (key_id, KeyFile(bytes))));
+                }
+                Err(_) if !self.unreadable.insert(key_id.clone()) => {}
                 Err(error) => log::error!(target: LOG_TARGET, "key cannot be read: key_id={key_id} error=\"{error}\""),
             }
         }

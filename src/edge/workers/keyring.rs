@@ -28,6 +28,8 @@ pub(in crate::edge) const FOLDER: &str = "keyring";
 const EXTENSION: &str = "pk8";
 /// Extension of a deleted key's file.
 const LAID_ASIDE: &str = "pk8.deleted";
+/// The remedy for a key's file that was copied in from a server with another wrapping key.
+const FOREIGN_FILE: &str = "add its wrapping key to cluster.wrapping_key_file and restart";
 
 /// Makes and loads signing keys.
 #[derive(Clone, Debug)]
@@ -69,14 +71,23 @@ impl Keyring {
     /// # Errors
     /// A file cannot be written. The message names it.
     pub(in crate::edge) fn rewrap(&self) -> Result<(), String> {
+        for (name, path, secret) in self.outdated_files()? {
+            self.write(&name, &path, &secret)?;
+            log::info!(target: LOG_TARGET, "file rewritten as the first line of the wrapping key file asks: path={path:?}");
+        }
+        Ok(())
+    }
+
+    /// Returns the name, path and secret of each file that is not as the first wrapping key makes it.
+    fn outdated_files(&self) -> Result<Vec<(String, PathBuf, Vec<u8>)>, String> {
+        let mut outdated = Vec::new();
         for (name, path, file) in self.secret_files() {
             let secret = self.wrapping.unwrap(&name, &file).map_err(|why| format!("{}: {why}", path.display()))?;
             if self.wrapping.wrap(&name, &secret)? != file {
-                self.write(&name, &path, &secret)?;
-                log::info!(target: LOG_TARGET, "file rewritten as the first line of the wrapping key file asks: path={path:?}");
+                outdated.push((name, path, secret));
             }
         }
-        Ok(())
+        Ok(outdated)
     }
 
     /// Returns the name, path and contents of each file that a wrapping key covers. The cluster secret is among them,
@@ -91,7 +102,7 @@ impl Keyring {
     fn read_key(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
         let path = self.path_of(key_id);
         let key = read_file(&path)?.map(|file| self.wrapping.unwrap(key_id, &file));
-        key.transpose().map_err(|why| format!("{}: {why}", path.display()))
+        key.transpose().map_err(|why| format!("{}: {why}; {FOREIGN_FILE}", path.display()))
     }
 
     fn write(&self, key_id: &str, path: &Path, key: &[u8]) -> Result<(), String> {
@@ -269,7 +280,9 @@ impl Keyring {
             match self.wrapping.unwrap(&key_id, &file) {
                 Ok(key) => keys.push(EncryptionKey::derive(&key_id, &key)?),
                 // A file that was copied in from another server must not cost this one its other keys.
-                Err(why) => log::error!(target: LOG_TARGET, "key not loaded: file={} error={why:?}", path.display()),
+                Err(why) => {
+                    log::error!(target: LOG_TARGET, "key not loaded: file={} error={why:?}; {FOREIGN_FILE}", path.display())
+                }
             }
         }
         VariableCipher::new(keys, active).ok_or_else(|| format!("{}: key {active} is missing", self.folder.display()))
@@ -338,20 +351,21 @@ fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
     Ok(files)
 }
 
-/// Checks that the wrapping key opens the data directory. Returns a warning if that needs one and none is given here,
-/// because the server's unit may still have a credential.
+/// Checks that the wrapping key opens the data directory. Returns a warning if a file awaits its encryption, or if one
+/// is encrypted and no key is given here: the server's unit may still have a credential.
 ///
 /// # Errors
 /// The wrapping key is unreadable, malformed or wrong.
 pub(crate) fn check_wrapping_key(config: &Config) -> Result<Option<String>, String> {
     let given = WrappingKeys::given(config.wrapping_key_file.as_deref())?;
     let Some(keyring) = config.data_dir.as_deref().map(Keyring::new) else { return Ok(None) };
-    let warning = "the key ring is encrypted and cluster.wrapping_key_file is not set: the server starts only with the \
-                   systemd credential cluster.wrapping_key, which was not checked";
-    match given {
-        Some(wrapping) => keyring.wrapped_with(wrapping).map(|_| None),
-        None => Ok(keyring.wrapped_with(WrappingKeys::default()).err().map(|_| warning.to_owned())),
-    }
+    let Some(wrapping) = given else {
+        let warning = "the key ring is encrypted and cluster.wrapping_key_file is not set: the server starts only with \
+                       the systemd credential cluster.wrapping_key, which was not checked";
+        return Ok(keyring.wrapped_with(WrappingKeys::default()).err().map(|_| warning.to_owned()));
+    };
+    let outdated = keyring.wrapped_with(wrapping)?.outdated_files()?.pop();
+    Ok(outdated.map(|(_, path, _)| format!("the wrapping key applies to {} only from the next start", path.display())))
 }
 
 /// Reads a key's file. Returns `None` if it does not exist.

@@ -268,7 +268,11 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     if let Some(objects) = record.objects {
         extract.set_written(objects);
     }
-    let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
+    let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
+    if cx.settings.relay.is_some() {
+        // Only the servers know whose token it is, and whether they have ACLs.
+        subject.accessor.clear();
+    }
     record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject)
 }
 

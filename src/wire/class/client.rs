@@ -16,6 +16,7 @@ const DETAILS: &[(&str, MatchAt, ErrorKind)] = &[
     ("TTL must be", MatchAt::Anywhere, ErrorKind::InvalidTtl),
     ("variable doesn't exist", MatchAt::End, ErrorKind::NotLocked),
     ("variable doesn't hold a lock", MatchAt::End, ErrorKind::NotLocked),
+    ("root key in use", MatchAt::Start, ErrorKind::KeyInUse),
     ("client should resubscribe", MatchAt::End, ErrorKind::SubscriptionClosed),
 ];
 

@@ -53,6 +53,8 @@ kinds! {
     NotLocked = "not-locked",
     /// The server has closed an event stream, and asks the client to open it again.
     SubscriptionClosed = "subscription-closed",
+    /// Variables or secrets are still encrypted with the key that is to be removed.
+    KeyInUse = "key-in-use",
     /// This server lacks a key of the key ring, which others may have.
     MissingKey = "missing-key",
     /// A working server turns down a valid call for lack of space or capacity.

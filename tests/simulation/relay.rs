@@ -55,15 +55,15 @@ fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
 // R7.2
 faults! {
     RELAYED, all of Mutant::OF_RELAY;
-    a_stream_that_goes_on_too_late: SkipEntries;
-    a_query_that_waits_too_long: LongerWait;
-    an_event_of_which_half_came_before: TearMessage;
-    a_request_that_comes_while_its_relay_moves: LoseWhileMoving, 15;
+    resumed_stream_that_skips_entries_is_caught: SkipEntries;
+    query_that_blocks_too_long_is_caught: LongerWait;
+    torn_event_is_caught: TearMessage;
+    request_lost_during_a_relay_move_is_caught: LoseWhileMoving, 15;
 }
 
 // Mistakes with numbers of writes are found behind a relay too.
 #[test]
-fn a_write_that_a_relay_sends_with_a_new_number() {
+fn write_restamped_by_a_relay_is_caught() {
     RELAYED.catch(Mutant::Restamp);
 }
 

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_are_measured_against_what_callers_may_hold() {
+    fn descriptor_limit_is_checked_against_connection_limits() {
         let judged = |limit, open, conns| judge_descriptors(limit, open, &config(conns)).verdict;
         assert_eq!(judged(262_144, Some(100), 100), Verdict::Ok);
         assert_eq!(judged(1_024, None, 100), Verdict::Warn);

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proposals_gather_behind_several_until_one_is_settled_or_the_time_is_over() {
+    fn gathering_follows_a_multi_proposal_batch_until_stopped_or_timed_out() {
         let (mut batching, now, end) = (Batching::default(), Instant::ZERO, Instant::ZERO + GATHER_MAX);
         batching.on_batch(now, 1);
         assert_eq!(batching.gathers_until(now), None);

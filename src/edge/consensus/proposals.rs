@@ -119,7 +119,7 @@ mod tests {
 
     // R1.81
     #[test]
-    fn they_wait_in_order_and_not_for_ever() {
+    fn queued_proposals_keep_their_order_and_expire() {
         let (mut way, taken) = way();
         taken.lock().unwrap().0 = 1;
         assert!(way.propose(at(0), batch(0..2)).is_empty());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_are_refused_at_once() {
+    fn proposals_over_the_queue_cap_are_refused_at_once() {
         let (mut way, _) = way();
         assert!(way.propose(at(0), batch(0..WAITING_MAX as u64)).is_empty());
         assert_eq!(way.propose(at(0), batch(0..2)), [CallId(0), CallId(1)]);

@@ -50,7 +50,7 @@ fn found(judgement: &Judgement) -> [u64; 6] {
 
 // R2.34: what is right is accepted, with unknown outcomes either way.
 #[test]
-fn histories_that_are_right_are_accepted() {
+fn correct_histories_are_accepted() {
     let a = || append("a", 0, (1, 2), 5);
     for history in [
         vec![],
@@ -82,7 +82,7 @@ fn histories_that_are_right_are_accepted() {
 
 // R2.34: each kind of harm is told by its name.
 #[test]
-fn planted_harm_is_found() {
+fn injected_violations_are_found() {
     let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
     for (history, expected) in [
         // Lost, when it was acknowledged and when it was only seen.
@@ -140,7 +140,7 @@ fn probe(consistency: Consistency, read: Record) -> Record {
 
 // R2.34
 #[test]
-fn each_kind_of_read_is_judged_by_its_own_guarantee() {
+fn each_kind_of_read_is_checked_against_its_own_guarantee() {
     let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
     let last = || read("list", "a b", (20, 21), 6);
     for (value, index) in [("", 0), ("a", 5)] {
@@ -182,7 +182,7 @@ fn a_stale_read_returns_a_committed_state_of_any_age() {
 }
 
 #[test]
-fn what_nobody_read_back_is_not_proven() {
+fn unread_write_leaves_the_check_incomplete() {
     let judgement = judge(&[append("a", 0, (1, 4), 5), read("list", "a", (2, 3), 5)]);
     assert_eq!((judgement.unread, judgement.is_broken(), judgement.is_whole()), (1, false, false));
 }
@@ -363,7 +363,7 @@ type Process = (Option<(Record, bool)>, BTreeMap<String, u64>);
 proptest! {
     // R2.34: whatever a cluster that is right does is accepted, and each harm that is done to it afterwards is found.
     #[test]
-    fn what_the_model_does_is_accepted_and_harm_to_it_is_not(seed: u64, calls in 1u64..150, lists in 1u64..4) {
+    fn model_histories_pass_and_their_mutants_fail(seed: u64, calls in 1u64..150, lists in 1u64..4) {
         let records = Model::run(seed, calls, lists, 10);
         let judgement = judge(&records);
         prop_assert_eq!(found(&judgement), [0; 6], "{:?} of {:#?}", judgement.examples, records);
@@ -395,7 +395,7 @@ proptest! {
 }
 
 #[test]
-fn a_hundred_thousand_calls_are_judged() {
+fn history_of_a_hundred_thousand_calls_is_checked() {
     let records = Model::run(7, 100_000, 40, 5);
     let judgement = judge(&records);
     assert_eq!((judgement.calls, found(&judgement)), (100_000, [0; 6]), "{:?}", judgement.examples);
@@ -403,7 +403,7 @@ fn a_hundred_thousand_calls_are_judged() {
 }
 
 #[test]
-fn orders_without_number_are_given_up() {
+fn history_with_too_many_orderings_is_undecided() {
     // Any of these writes may be there or not, in any order, and what is read fits none of them.
     let mut history: Vec<Record> =
         (0..40).map(|nth| unknown(Record { base: None, ..append(&format!("e{nth}"), 0, (1, 2), 0) })).collect();

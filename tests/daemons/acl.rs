@@ -256,7 +256,8 @@ fn operations_without_a_log_entry_of_their_own_are_audited() {
     assert_eq!(daemon.exit().code(), Some(0));
     let lines: Vec<Value> = fs::read_to_string(&audit).unwrap().lines().map(|line| line.parse().unwrap()).collect();
     let streams = ["Operator.SnapshotSave", "Operator.SnapshotRestore"].map(|method| (method, "started"));
-    for (method, result) in calls.map(|method| (method, "ok")).into_iter().chain(streams) {
+    let result_of = |method| if matches!(method, "Holdfast.Join" | "Holdfast.ForceLeave") { "ignored" } else { "ok" };
+    for (method, result) in calls.map(|method| (method, result_of(method))).into_iter().chain(streams) {
         let line = lines.iter().find(|line| line["method"] == method).unwrap_or_else(|| panic!("no line of {method}"));
         assert_eq!((&line["result"], &line["accessor"]), (&json!(result), &token["AccessorID"]), "{line}");
     }

@@ -46,7 +46,8 @@ pub struct Servers {
     avoided: Option<Arc<str>>,
     /// The preferred server for calls that any server may answer, so that successive replies do not go back in time.
     preferred: Option<Arc<str>>,
-    /// Whether this region's servers are Nomad's, which forward any call to their leader but never take one back.
+    /// Whether this region's servers are Nomad's, which forward any call to their leader but never take one back. They
+    /// neither support sessions nor report each other's silence.
     pub(crate) are_nomad: bool,
     /// The servers of this region that have failed recently, with the time of the last failure.
     failed: BTreeMap<Arc<str>, Instant>,

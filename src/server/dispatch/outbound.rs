@@ -101,7 +101,7 @@ impl Server {
             }
             (Purpose::Stream(key), OutboundResult::Opened(at, argument)) => {
                 self.forwarding.stop_waiting(context!(self, now), key);
-                let is_nomad = self.forwarding.servers.are_nomad;
+                let is_nomad = self.forwarding.fronts_nomad();
                 self.with_streams(now, |sources, cx| sources.bridge_to_server(cx, key, at, argument, is_nomad));
             }
             (Purpose::Stream(key), OutboundResult::Unsent { error, .. }) => {

@@ -68,7 +68,7 @@ impl Server {
         self.process_outbound(now);
         self.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
         self.reroute_after_leader_change(now);
-        if self.forwarding.servers.are_nomad && former_leader != self.discovery.leader {
+        if self.forwarding.fronts_nomad() && former_leader != self.discovery.leader {
             for id in self.forwarding.forwarded_to(|_| true) {
                 self.forward(now, id, |forwarding, cx| forwarding.repeat_at_leader(cx, id));
             }

@@ -81,7 +81,8 @@ impl Forwarding {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let is_own = active.is_for_own_region(cx.settings);
         let is_of_us = matches!(toward, Destination::Leader) || (is_own && matches!(toward, Destination::Any { .. }));
-        if is_of_us && self.stamps.assign_sequence(cx, id, true) == SequenceGrant::Waits {
+        // Nomad's servers have no sessions.
+        if is_of_us && !self.fronts_nomad() && self.stamps.assign_sequence(cx, id, true) == SequenceGrant::Waits {
             return Next::Hold;
         }
         let state = cx.current_state.load();

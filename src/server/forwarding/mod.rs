@@ -118,6 +118,11 @@ impl Forwarding {
         times.into_iter().flatten().chain(self.queries.next()).min()
     }
 
+    /// Whether this is a relay whose servers are Nomad's.
+    pub(super) fn fronts_nomad(&self) -> bool {
+        self.servers.are_nomad
+    }
+
     /// Notes that the leader has changed or was lost.
     pub(super) fn leader_changed(&mut self) {
         self.stamps.leader_changed();

@@ -101,8 +101,6 @@ impl SessionOpenResult {
 /// The sessions of this server.
 #[derive(Debug, Default)]
 pub(in crate::server) struct OwnSessions {
-    /// Whether the servers behind this relay lack support for sessions.
-    pub(in crate::server) unsupported: bool,
     /// Whether the servers have denied this relay a session because of its token, and have not opened one since.
     pub(in crate::server) is_denied: bool,
     actions: VecDeque<SessionAction>,
@@ -352,7 +350,7 @@ impl OwnSessions {
         id: CallId,
         may_wait: bool,
     ) -> SequenceGrant {
-        let Some(active) = cx.calls.active(id).filter(|active| !self.unsupported && active.can_be_stamped()) else {
+        let Some(active) = cx.calls.active(id).filter(|active| active.can_be_stamped()) else {
             return SequenceGrant::Without;
         };
         let kind = if active.may_wait_for_lock() { WriteKind::Waiting } else { WriteKind::Ordinary };

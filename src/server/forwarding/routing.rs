@@ -89,7 +89,7 @@ impl Forwarding {
         RouteStatus {
             here: cx.leader.leads_with_lease(cx.now),
             // R1.68: a leader whose address is unknown counts as no leader. Nomad's servers find theirs themselves.
-            elsewhere: !view.is_self && self.servers.leader().is_some() && !self.servers.are_nomad,
+            elsewhere: !view.is_self && self.servers.leader().is_some() && !self.fronts_nomad(),
             applied: cx.notified_api_index,
             is_barred: cx.leader.is_barred || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),

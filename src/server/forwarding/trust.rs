@@ -143,7 +143,7 @@ pub(super) fn borrows_node_certificate(server: &ServerInfo, method: &str, body: 
 impl Forwarding {
     /// Returns whether the caller's certificate rules out a call or stream, and logs the reason if it does.
     pub(super) fn denies(&self, cx: &mut ServerContext<'_>, method: &str, caller: &Caller, is_rpc: bool) -> bool {
-        let as_at_nomad_rpc = is_rpc && self.servers.are_nomad;
+        let as_at_nomad_rpc = is_rpc && self.fronts_nomad();
         let refusal = cx.settings.certificates.refusal(method, caller, &cx.settings.region, as_at_nomad_rpc);
         refusal.inspect(|reason| log_refusal(cx, method, caller, reason)).is_some()
     }

@@ -28,7 +28,7 @@ use crate::conn::Refusal;
 use crate::conn::report::Cause;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::has_field;
-use crate::forward::servers::Neighbour;
+use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::{ErrorKind, unknown_method};
@@ -117,8 +117,6 @@ pub(in crate::server) struct Discovery {
     probes: Probes,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
-    /// Whether the servers are not holdfast's, and so neither support sessions nor report each other's silence.
-    servers_are_nomad: bool,
     /// Methods that only the servers know, by name and by whether the call is a read.
     foreign: BTreeMap<(&'static str, bool), &'static Method>,
 }
@@ -235,11 +233,11 @@ impl Discovery {
     }
 
     /// Fails a query whose reply is overdue, and returns its outbound call.
-    fn pop_overdue(&mut self, now: Instant, outputs: &mut Outputs) -> Option<Ticket> {
+    fn pop_overdue(&mut self, now: Instant, outputs: &mut Outputs, known: &mut Servers) -> Option<Ticket> {
         let is_overdue = |watch: &ServerWatch| watch.asked.is_some() && watch.deadline.is_some_and(|at| at <= now);
         let nth = self.watches.iter().position(is_overdue)?;
         let (to, ticket) = self.watches[nth].asked.take()?;
-        self.on_table(now, outputs, (nth, &to), Err("no answer in time".into()));
+        self.on_table(now, outputs, known, (nth, &to), Err("no answer in time".into()));
         ticket
     }
 
@@ -287,10 +285,11 @@ impl Discovery {
         &mut self,
         now: Instant,
         outputs: &mut Outputs,
+        known: &mut Servers,
         (nth, to): (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> Option<Vec<Neighbour>> {
-        self.note_contact(now);
+        self.note_contact(now, known);
         let body = match result {
             Ok(body) => body,
             // Both watches may have asked before either was answered.
@@ -298,7 +297,7 @@ impl Discovery {
                 if refusal.kind == ErrorKind::UnknownMethod
                     && unknown_method(&refusal.text).is_some_and(|(name, _)| name.starts_with("Holdfast")) =>
             {
-                if !std::mem::replace(&mut self.servers_are_nomad, true) {
+                if !std::mem::replace(&mut known.are_nomad, true) {
                     outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
                 }
                 self.end(now, nth, Some(Duration::ZERO));
@@ -311,7 +310,7 @@ impl Discovery {
                 return None;
             }
         };
-        if self.servers_are_nomad {
+        if known.are_nomad {
             let peers = nomad_peers(&body).filter(|peers| self.admits(now, outputs, to, peers));
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
             if peers.is_some() {
@@ -364,7 +363,7 @@ fn nomad_peers(body: &[u8]) -> Option<Vec<Neighbour>> {
 impl Discovery {
     /// Gives up overdue queries and sends the next one. Returns `false` if nothing was due.
     pub(in crate::server) fn ask_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
-        if let Some(ticket) = self.pop_overdue(cx.now, cx.outputs) {
+        if let Some(ticket) = self.pop_overdue(cx.now, cx.outputs, &mut forwarding.servers) {
             forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
             return true;
         }
@@ -372,7 +371,7 @@ impl Discovery {
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
         let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
-        let outgoing = if self.servers_are_nomad {
+        let outgoing = if forwarding.fronts_nomad() {
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
@@ -391,16 +390,14 @@ impl Discovery {
         result: Result<Box<[u8]>, Refusal>,
     ) -> bool {
         let leader = Arc::clone(&self.leader);
-        let listed = self.on_table(cx.now, cx.outputs, asked, result);
-        forwarding.stamps.unsupported = self.servers_are_nomad;
-        forwarding.servers.are_nomad = self.servers_are_nomad;
+        let listed = self.on_table(cx.now, cx.outputs, &mut forwarding.servers, asked, result);
         if self.leader != leader {
             forwarding.leader_changed();
         }
         // The adopted table keeps its leader until another is elected. Nomad's tables name none.
-        forwarding.note_leader(cx.now, self.servers_are_nomad || self.is_confirmed());
+        forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
-        self.probes.set_servers(cx.now, &listed, self.servers_are_nomad);
+        self.probes.set_servers(cx.now, &listed, forwarding.fronts_nomad());
         self.listed = listed;
         self.publish(cx, forwarding)
     }
@@ -415,7 +412,7 @@ impl Discovery {
             let watch = &mut self.watches[nth];
             match &watch.asked {
                 // Nomad's servers answer at once, so two that disagree would be asked without a pause.
-                None if self.servers_are_nomad => {}
+                None if forwarding.fronts_nomad() => {}
                 // The new table may have a server for this idle watch.
                 None => watch.next_at = watch.next_at.min(now + AFTER_NEWS),
                 Some((at, _)) if forwarding.servers.is_alive(at) => {}

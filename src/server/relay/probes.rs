@@ -77,17 +77,15 @@ impl Target {
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     targets: BTreeMap<Arc<str>, Target>,
-    /// Whether the servers are probed periodically and name the leader.
-    polls: bool,
     /// The leader that was named last; empty if no server that answers knows one.
     leader: Arc<str>,
 }
 
 impl Probes {
     /// Adopts the table of servers. A server that it calls dead is forgotten, and so is trusted when it returns.
+    /// `polls` is true for servers that are probed periodically and name the leader.
     pub(super) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
         let alive = || listed.iter().filter(|server| server.is_alive).map(|server| &server.address);
-        self.polls = polls;
         self.targets.retain(|address, target| {
             target.is_unlisted = !alive().any(|other| other == address);
             !target.is_unlisted || target.probe.is_some()
@@ -136,7 +134,13 @@ impl Probes {
     }
 
     /// Ends a probe and schedules the next. Returns whether the server is silent, if that has changed.
-    pub(super) fn on_result(&mut self, now: Instant, address: &str, result: ProbeResult<'_>) -> Option<bool> {
+    pub(super) fn on_result(
+        &mut self,
+        now: Instant,
+        address: &str,
+        result: ProbeResult<'_>,
+        polls: bool,
+    ) -> Option<bool> {
         let target = self.targets.get_mut(address)?;
         let (probe, was_silent) = (target.probe.take()?, target.is_silent);
         if target.is_unlisted {
@@ -160,7 +164,7 @@ impl Probes {
             target.due = Some(target.not_before);
         }
         let is_silent = target.is_silent;
-        if self.polls {
+        if polls {
             self.plan_polls(now, is_news || (is_silent && !was_silent));
         }
         (is_silent != was_silent).then_some(is_silent)

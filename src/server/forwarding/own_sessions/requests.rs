@@ -16,11 +16,6 @@ use crate::wire::msgpack::Msg;
 use super::{OWN_TTL, SessionAction};
 
 impl Forwarding {
-    /// Whether this is a relay whose servers are Nomad's.
-    pub(in crate::server) fn fronts_nomad(&self) -> bool {
-        self.servers.are_nomad
-    }
-
     /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
     /// the leader that the request comes from a server.
     pub(in crate::server) fn send_session_action(

@@ -68,7 +68,7 @@ impl Discovery {
             return Some(self.end_probe(cx, forwarding, &to, ProbeResult::TimedOut, "no answer in time"));
         }
         let to = self.probes.due(now)?;
-        let method = if self.servers_are_nomad { "Status.Leader" } else { "Status.Ping" };
+        let method = if forwarding.fronts_nomad() { "Status.Leader" } else { "Status.Ping" };
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let request = OutboundRequest::call(method, GenericRequest { query }.to_shared());
         let ticket = forwarding.call(cx, &to, Purpose::Liveness, request);
@@ -88,7 +88,7 @@ impl Discovery {
             let error = how.answer().err().map(|refusal| refusal.text).unwrap_or_default();
             return self.end_probe(cx, forwarding, to, ProbeResult::Failed, &error);
         };
-        let leader = answer.ok().filter(|_| self.servers_are_nomad).and_then(|body| String::from_bytes(&body).ok());
+        let leader = answer.ok().filter(|_| forwarding.fronts_nomad()).and_then(|body| String::from_bytes(&body).ok());
         self.end_probe(cx, forwarding, to, ProbeResult::Answered(leader.as_deref()), "")
     }
 
@@ -100,7 +100,7 @@ impl Discovery {
         result: ProbeResult<'_>,
         error: &str,
     ) -> bool {
-        match self.probes.on_result(cx.now, to, result) {
+        match self.probes.on_result(cx.now, to, result, forwarding.fronts_nomad()) {
             Some(true) => {
                 cx.outputs.log(Level::Warn, format!("server does not answer: server={to} error={error:?}"));
                 // The server may have been replaced.
@@ -109,7 +109,7 @@ impl Discovery {
             Some(false) => cx.outputs.log(Level::Info, format!("server answers again: server={to}")),
             None => {}
         }
-        if self.servers_are_nomad && self.leader != *self.probes.leader() {
+        if forwarding.fronts_nomad() && self.leader != *self.probes.leader() {
             self.leader = Arc::clone(self.probes.leader());
             cx.outputs.log(Level::Info, format!("leader of the servers: leader={:?}", self.leader));
             forwarding.leader_changed();

@@ -13,7 +13,7 @@ use log::Level;
 use super::Discovery;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::servers::Neighbour;
+use crate::forward::servers::{Neighbour, Servers};
 use crate::server::outputs::Outputs;
 
 /// Time for which no server of the known cluster must have answered before the relay follows another cluster.
@@ -57,8 +57,8 @@ impl Discovery {
     }
 
     /// Notes that the known cluster is still there, if a watch or a probe shows that.
-    pub(super) fn note_contact(&mut self, now: Instant) {
-        if self.is_confirmed() || (self.servers_are_nomad && !self.probes.are_all_silent()) {
+    pub(super) fn note_contact(&mut self, now: Instant, servers: &Servers) {
+        if self.is_confirmed() || (servers.are_nomad && !self.probes.are_all_silent()) {
             self.replacement.contact_at = now;
         }
     }

@@ -115,7 +115,7 @@ impl Rig {
         let mut outputs = Outputs::new(Metrics::default());
         for _ in 0..seconds * 100 {
             self.now += Duration::from_millis(10);
-            self.discovery.pop_overdue(self.now, &mut outputs);
+            self.discovery.pop_overdue(self.now, &mut outputs, &mut Servers::default());
             while let Some((nth, ..)) = self.discovery.pop_due(self.now, &self.table) {
                 self.held_until[nth] = self.discovery.watches[nth].wait().map(|wait| self.now + wait);
                 self.queries += 1;
@@ -130,7 +130,9 @@ impl Rig {
                     Some(Server::Answers(table)) if table.mark == watch.mark && is_held => continue,
                     Some(Server::Answers(table)) => Ok(table.to_bytes().into()),
                 };
-                if let Some(table) = self.discovery.on_table(self.now, &mut outputs, (nth, &to), result) {
+                if let Some(table) =
+                    self.discovery.on_table(self.now, &mut outputs, &mut Servers::default(), (nth, &to), result)
+                {
                     self.discovery.listed.clone_from(&table);
                     self.table = table;
                 }

@@ -69,11 +69,7 @@ use self::io::Settings;
 use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
-use self::relay::agent::NodeAgent;
-use self::relay::discovery::Discovery;
-use self::relay::node_methods::NodeMethods;
-use self::relay::node_sessions::NodeSessions;
-use self::relay::server_rules::ServerRules;
+use self::relay::role::RelayRole;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
 use self::report::status::UnitStatus;
@@ -125,11 +121,8 @@ pub struct Server {
     dials: Dials,
     peers: Peers,
     forwarding: Forwarding,
-    discovery: Discovery,
-    node_sessions: NodeSessions,
-    node_methods: NodeMethods,
-    server_rules: ServerRules,
-    agent: NodeAgent,
+    /// `None` on a server.
+    relay: Option<RelayRole>,
     // The process itself.
     shutdown: Shutdown,
     health: HealthMonitor,
@@ -154,9 +147,10 @@ impl Server {
             failover_ttl: settings.heartbeat_failover_ttl,
         };
         let agent = ConsulAgent { name: settings.name.clone(), datacenter: settings.datacenter.clone() };
+        let relay = RelayRole::new(now, &settings);
         let visitors = OriginPolicy {
             // A relay learns from its servers whether they have ACLs.
-            acl_enabled: settings.acl_enabled && !settings.is_relay(),
+            acl_enabled: settings.acl_enabled && relay.is_none(),
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
@@ -188,11 +182,7 @@ impl Server {
             dials: Dials::default(),
             peers,
             forwarding: Forwarding::new(&settings),
-            discovery: Discovery::new(settings.relay.as_ref()),
-            node_sessions: NodeSessions::default(),
-            node_methods: NodeMethods::default(),
-            server_rules: ServerRules::default(),
-            agent: NodeAgent::new(now, &settings),
+            relay,
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             health: HealthMonitor::new(now),
             status: UnitStatus::default(),

@@ -27,7 +27,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
-use crate::server::forwarding::{SessionOpenResult, count_node_session};
+use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
 use crate::server::io::work::AppliedWrite;
 use crate::server::io::{Output, Work};
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
@@ -43,18 +43,17 @@ use crate::wire::http::HttpRequest;
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
     pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
-        let known = api::method(&call.method);
-        let method =
-            match known.or_else(|unknown| self.discovery.foreign_method(&call.method, &call.body).ok_or(unknown)) {
-                Ok(method) => method,
-                Err(unknown) => {
-                    self.outputs.metrics.count(Id::RpcRequestError);
-                    self.conns.with(now, conn, |now, c| {
-                        c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
-                    });
-                    return;
-                }
-            };
+        let mut foreign = || self.relay.as_mut()?.discovery.foreign_method(&call.method, &call.body);
+        let method = match api::method(&call.method).or_else(|unknown| foreign().ok_or(unknown)) {
+            Ok(method) => method,
+            Err(unknown) => {
+                self.outputs.metrics.count(Id::RpcRequestError);
+                self.conns.with(now, conn, |now, c| {
+                    c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
+                });
+                return;
+            }
+        };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
         let (body, large) = match call.body.len() {
@@ -140,7 +139,7 @@ impl Server {
         if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
             return self.answer_error(now, id, &text);
         }
-        if self.settings.is_relay() && self.intercept_relay_call(now, id) {
+        if self.relay.is_some() && self.intercept_relay_call(now, id) {
             return;
         }
         if let Some(active) = self.calls.active(id) {
@@ -349,7 +348,7 @@ impl Server {
         result: &ReplyResult,
         code: ErrorCode,
     ) {
-        if self.settings.is_relay() && self.intercept_relay_answer(now, id, (result, code.kind)) {
+        if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }
         if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
@@ -392,12 +391,20 @@ impl Server {
 
     fn on_effect(&mut self, now: Instant, conn: ConnId, (passed_on, registers): (bool, bool), effect: Effect) {
         match effect {
-            Effect::ProveNode(node) if !registers && self.knows_better_credential(conn, &node) => {}
-            Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
+            Effect::ProveNode(node) => {
+                // Replies to a node's calls reach a relay in any order, so it may know a better credential already.
+                let caller = self.conns.caller_of(conn).filter(|_| self.relay.is_some() && !registers);
+                let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());
+                if !known.is_some_and(|known| node_proof::is_better(known, &node)) {
+                    self.conns.prove_node(conn, node);
+                }
+            }
             Effect::BindNode(node_id) => {
                 self.conns.bind_node(conn, &node_id, self.ctx.wall);
-                count_node_session(context!(self, now), conn);
-                self.node_sessions.ensure_session(context!(self, now), conn, &node_id, registers);
+                match &mut self.relay {
+                    Some(relay) => relay.node_sessions.ensure_session(context!(self, now), conn, &node_id, registers),
+                    None => count_node_session(context!(self, now), conn),
+                }
             }
             Effect::ResetHeartbeat(node_id) => {
                 if self.leader.view().is_self {

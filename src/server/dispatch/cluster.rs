@@ -115,7 +115,7 @@ impl Server {
 
     pub(in crate::server) fn refresh_neighbours(&mut self, now: Instant) {
         // On a relay the table of servers belongs to `Discovery`, which fills it again only when the servers change.
-        if self.settings.is_relay() {
+        if self.relay.is_some() {
             return;
         }
         // A Raft leader is known only through a link. A database names its leader to anybody, and a copy of the

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -16,7 +17,6 @@ use crate::conn::{Conn, Event, Protocol, table};
 use crate::server::Server;
 use crate::server::conns::dials;
 use crate::server::conns::{ConnOrigin, StreamUse};
-use crate::server::context::context;
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
@@ -39,7 +39,7 @@ impl Server {
         }
         self.conns.adopt(id, via.clone(), peer, conn);
         if let ConnOrigin::Node(node_id, to) = &via {
-            self.node_sessions.on_dialled(context!(self, now), node_id, to, id);
+            self.with_node_sessions(now, |sessions, cx| sessions.on_dialled(cx, node_id, to, id));
         }
         self.process_conn_events(now, id);
     }
@@ -60,7 +60,7 @@ impl Server {
                 self.with_outbound(now, |calls, _| calls.on_dial_failed(now, &address, error))
             }
             Some(ConnOrigin::Node(node_id, to)) => {
-                self.node_sessions.on_dial_failed(context!(self, now), &node_id, &to, error)
+                self.with_node_sessions(now, |sessions, cx| sessions.on_dial_failed(cx, &node_id, &to, error))
             }
             Some(ConnOrigin::Accepted(_)) | None => {}
         }
@@ -144,7 +144,7 @@ impl Server {
 
     fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
         match event {
-            Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.settings.is_relay() => {
+            Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.relay.is_some() => {
                 let peer = self.conns.peer_of(id);
                 let text = format!("refused a raft link: remote_addr={peer}; cluster.join must not name a relay");
                 self.outputs.log_limited(now, Cause::RaftName, Level::Warn, text);
@@ -165,7 +165,10 @@ impl Server {
                 Some(node_id) => self.on_call_for_node(now, id, node_id, call),
             },
             Event::Streaming { stream, method } => {
-                let method = self.streaming_method(id, &method);
+                let method = match &mut self.relay {
+                    Some(relay) => relay.node_methods.streaming(&method, self.conns.represented_node(id).is_some()),
+                    None => api::streaming_method(&method),
+                };
                 self.with_streams(now, |sources, cx| sources.on_streaming(cx, id, stream, method))
             }
             Event::Argument { stream, body, base } => {
@@ -195,10 +198,14 @@ impl Server {
                     self.with_peers(now, |peers, cx| peers.on_raft_ready(cx, id, &address))
                 }
                 Some(ConnOrigin::Pool(address)) => {
-                    self.agent.on_connected(now);
+                    if let Some(relay) = &mut self.relay {
+                        relay.agent.on_connected(now);
+                    }
                     self.with_outbound(now, |calls, conns| calls.on_ready(now, conns, id, &address))
                 }
-                Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ready(context!(self, now), &node_id, id),
+                Some(ConnOrigin::Node(node_id, _)) => {
+                    self.with_node_sessions(now, |sessions, cx| sessions.on_ready(cx, &node_id, id))
+                }
                 Some(ConnOrigin::Accepted(_)) | None => {}
             },
             Event::Lost { stream, written } => {
@@ -210,7 +217,9 @@ impl Server {
                     self.with_streams(now, |sources, cx| sources.move_off(cx, id, MoveReason::Voluntary));
                 }
                 // Calls in flight to the node finish on this connection; later ones take another route.
-                Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ended(context!(self, now), &node_id, id),
+                Some(ConnOrigin::Node(node_id, _)) => {
+                    self.with_node_sessions(now, |sessions, cx| sessions.on_ended(cx, &node_id, id))
+                }
                 _ => {}
             },
             Event::Closed => self.on_closed(now, id, true),
@@ -235,11 +244,13 @@ impl Server {
             ConnOrigin::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {
                 self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, None));
             }
-            ConnOrigin::Node(node_id, _) => self.node_sessions.on_ended(context!(self, now), node_id, id),
+            ConnOrigin::Node(node_id, _) => {
+                self.with_node_sessions(now, |sessions, cx| sessions.on_ended(cx, node_id, id))
+            }
             ConnOrigin::Accepted(_) | ConnOrigin::Pool(_) => {}
         }
         if let Some(node_id) = &facts.node {
-            self.node_sessions.node_left(context!(self, now), node_id);
+            self.with_node_sessions(now, |sessions, cx| sessions.node_left(cx, node_id));
         }
         if open {
             self.conns.table.part(id, conn);

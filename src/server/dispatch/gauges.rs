@@ -44,7 +44,6 @@ impl Server {
     /// Updates all gauges to their current values.
     pub(super) fn refresh_gauges(&mut self) {
         self.conns.count(&mut self.outputs.metrics);
-        self.agent.count(&mut self.outputs.metrics);
         let state = self.current_state.load_full();
         let leads = self.ctx.is_leader;
         for (id, value) in [
@@ -68,12 +67,12 @@ impl Server {
             (Id::LockWaiters, self.lock_queue.len()),
             (Id::NodeConns, self.conns.nodes.len()),
             (Id::Leader, usize::from(leads)),
-            (Id::RelayNodes, self.node_sessions.len()),
         ] {
             self.outputs.metrics.set(id, value as f64);
         }
-        if !self.settings.is_relay() {
-            set_service_gauges(&mut self.outputs.metrics, &state);
+        match &self.relay {
+            Some(relay) => relay.count(&mut self.outputs.metrics),
+            None => set_service_gauges(&mut self.outputs.metrics, &state),
         }
         self.outputs.metrics.set(Id::KvKeys, state.kv_usage().variables as f64);
         self.outputs.metrics.set(Id::KvBytes, state.kv_usage().bytes as f64);

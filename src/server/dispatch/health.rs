@@ -55,12 +55,9 @@ impl Server {
         let subjects = Subjects {
             peers: &self.peers,
             forwarding: &self.forwarding,
-            discovery: &self.discovery,
-            server_rules: &self.server_rules,
-            agent: &self.agent,
+            relay: self.relay.as_ref(),
             backups_fail: self.tasks.backups.is_failing(),
             keys: [self.tasks.resealing.condition(), self.keys.files.condition()],
-            unreachable_nodes: self.node_sessions.condition(),
         };
         let symptoms = self.health.observations.gather(context!(self, now), &subjects);
         let is_busy = self.writes.stalled_since().is_some();

@@ -86,7 +86,7 @@ impl Server {
             }
             "Holdfast.Connections" => self.ctx.connections = Some(Arc::new(self.conns.list_conns())),
             "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
-                if self.settings.is_relay() {
+                if self.relay.is_some() {
                     self.health.outages.want_probe();
                 }
                 self.check_health(now);

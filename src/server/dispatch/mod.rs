@@ -6,7 +6,6 @@
 // `context!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
 
-mod agent;
 mod calls;
 mod cluster;
 mod conns;
@@ -44,7 +43,7 @@ use super::conns::rechecks;
 use super::context::context;
 use super::io::{ClusterOutput, Input, Output, Reload, Work};
 use super::peers::Peers;
-use super::relay::agent::NodeAgent;
+use super::relay::role::RelayRole;
 use super::report::stats;
 use super::streams::ServedStreams;
 use super::tasks::Input as Chore;
@@ -146,6 +145,8 @@ impl Server {
         let [heartbeats, ends, sessions, resealing, backups] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let [draining, handing_over] = self.shutdown.deadlines();
+        let [discovery, node_sessions, server_rules, agent] =
+            self.relay.as_ref().map_or([None; 4], |relay| relay.deadlines(&self.forwarding));
         [
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
@@ -164,13 +165,13 @@ impl Server {
             ("keys of others", other_keys),
             ("snapshots", snapshots),
             ("forwarding", self.forwarding.next()),
-            ("servers of a relay", self.discovery.next()),
-            ("sessions of nodes", self.node_sessions.next()),
+            ("servers of a relay", discovery),
+            ("sessions of nodes", node_sessions),
             draining,
             handing_over,
             ("health", self.health.next()),
-            ("rules of the servers", self.server_rules.next(&self.settings, &self.forwarding)),
-            ("node agent", self.agent.next(&self.forwarding)),
+            ("rules of the servers", server_rules),
+            ("node agent", agent),
         ]
     }
 
@@ -278,8 +279,7 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, heard));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
-        self.on_server_rules_due(now);
-        self.on_agent_due(now);
+        self.with_relay(now, RelayRole::on_due);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);
     }
@@ -299,9 +299,12 @@ impl Server {
             reload.consul_max_conns_per_client,
         );
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
-        if let Some(relay) = reload.relay {
-            self.reload_relay(relay);
-            self.with_agent(now, NodeAgent::reload);
+        if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
+            if old.token != new.token {
+                self.forwarding.stamps.token_changed();
+            }
+            *old = new;
+            self.with_relay(now, RelayRole::reload);
         }
         self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);

@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
+use crate::server::relay::role::RelayRole;
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
@@ -31,11 +32,7 @@ impl Server {
         self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
         self.forwarding.ask_regions(context!(self, now));
         self.process_outbound(now);
-        while self.discovery.ask_next(context!(self, now), &mut self.forwarding) {
-            self.process_outbound(now);
-        }
-        self.probe_servers(now);
-        self.node_sessions.on_due(context!(self, now), &mut self.forwarding.servers, &mut self.forwarding.outbound);
+        while self.with_relay(now, RelayRole::discover) == Some(true) {}
         while let Some(verdict) = self.forwarding.asks.pop_due(now) {
             self.on_node_located(now, verdict);
         }
@@ -61,14 +58,18 @@ impl Server {
 
     /// Handles the outputs of the outbound calls: dials, metrics, and the results of finished calls.
     pub(super) fn process_outbound(&mut self, now: Instant) {
-        if self.forwarding.outbound.waiting() > 0 {
-            self.discovery.expect_answer(now);
+        if let Some(relay) = &mut self.relay
+            && self.forwarding.outbound.waiting() > 0
+        {
+            relay.discovery.expect_answer(now);
         }
         while let Some(output) = self.forwarding.outbound.poll_output() {
             match output {
                 outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
                 outbound::Output::Sent(ticket, Purpose::Call(id)) => {
-                    self.discovery.expect_answer(now);
+                    if let Some(relay) = &mut self.relay {
+                        relay.discovery.expect_answer(now);
+                    }
                     self.forwarding.on_forward_sent(context!(self, now), id, ticket)
                 }
                 outbound::Output::Sent(..) => {}
@@ -88,8 +89,11 @@ impl Server {
 
     /// Dispatches the result of an outbound call according to its purpose.
     fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: OutboundResult) {
-        if purpose != Purpose::Liveness && matches!(how, OutboundResult::Lost | OutboundResult::Unsent { .. }) {
-            self.discovery.suspect(now, to);
+        if let Some(relay) = &mut self.relay
+            && purpose != Purpose::Liveness
+            && matches!(how, OutboundResult::Lost | OutboundResult::Unsent { .. })
+        {
+            relay.discovery.suspect(now, to);
         }
         self.forwarding.note_result(context!(self, now), to, &how);
         match (purpose, how) {
@@ -124,14 +128,19 @@ impl Server {
                 }
                 self.peers.machine.regions.extend([self.forwarding.servers.row(region)]);
             }
-            (Purpose::NodeSession(node_id, conn), how) => {
-                self.node_sessions.on_introduced(context!(self, now), &node_id, conn, how)
-            }
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
-            (Purpose::Liveness, how) => self.on_probed(now, to, how),
-            (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
-            (Purpose::Agent, how) => self.with_agent(now, |agent, cx, links| agent.on_answer(cx, links, ticket, how)),
-            (Purpose::Rules, how) => self.on_server_rules(now, how.answer()),
+            (
+                purpose @ (Purpose::Table(_)
+                | Purpose::Liveness
+                | Purpose::Rules
+                | Purpose::NodeSession(..)
+                | Purpose::Agent),
+                how,
+            ) => {
+                self.with_relay(now, |relay, cx, forwarding| {
+                    relay.on_result(cx, forwarding, (ticket, purpose, to), how)
+                });
+            }
             (Purpose::Session, OutboundResult::Answered(result)) => {
                 self.on_session_open_result(now, SessionOpenResult::answered(result))
             }
@@ -170,16 +179,17 @@ impl Server {
 
     /// Handles the result of opening one of this server's own sessions.
     pub(super) fn on_session_open_result(&mut self, now: Instant, opening: SessionOpenResult) {
-        if let SessionOpenResult::Refused(text) = &opening {
-            let is_news = self.settings.is_relay() && self.forwarding.stamps.note_denial(text);
-            let level = if is_news { Level::Warn } else { Level::Debug };
-            self.outputs.log(level, format!("no session for forwarded writes: error={text:?}"));
-            if is_news {
-                self.server_rules.ask_soon();
+        let mut level = Level::Debug;
+        match (&opening, &mut self.relay) {
+            (SessionOpenResult::Opened(..), Some(relay)) => relay.server_rules.on_session_opened(),
+            (SessionOpenResult::Refused(text), Some(relay)) if self.forwarding.stamps.note_denial(text) => {
+                relay.server_rules.ask_soon();
+                level = Level::Warn;
             }
+            _ => {}
         }
-        if matches!(opening, SessionOpenResult::Opened(..)) {
-            self.server_rules.on_session_opened();
+        if let SessionOpenResult::Refused(text) = &opening {
+            self.outputs.log(level, format!("no session for forwarded writes: error={text:?}"));
         }
         if self.forwarding.stamps.on_open_result(now, opening) {
             self.retry_held(now);
@@ -192,7 +202,7 @@ impl Server {
         if !view.is_self {
             self.parking.reroute_to_leader();
         }
-        if !view.is_self && self.forwarding.servers.leader().is_none() && !self.settings.is_relay() {
+        if !view.is_self && self.forwarding.servers.leader().is_none() && self.relay.is_none() {
             return;
         }
         for id in self.forwarding.forwarded_to(|_| true) {

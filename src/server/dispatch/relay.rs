@@ -1,107 +1,127 @@
-//! Dispatch for relays only: moves, calls to its nodes, and updates of its server table.
+//! Dispatch for relays only: drives the [`RelayRole`], reacts to its events, and passes on calls to its nodes.
 
 use std::sync::Arc;
 
-use crate::api;
+use crate::api::agent::monitor_of_node;
 use crate::api::outcome::{Outcome, ToNode};
 use crate::base::id::ConnId;
+use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::conn::{Answer, Refusal, RpcCall};
-use crate::forward::outbound::OutboundResult;
+use crate::conn::{Answer, RpcCall};
 use crate::server::Server;
 use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
-use crate::server::context::context;
-use crate::server::forwarding::node_proof;
-use crate::server::relay::node_sessions::NO_PATH;
+use crate::server::context::{ServerContext, context};
+use crate::server::forwarding::Forwarding;
+use crate::server::relay::agent::{Links, NodeAgent, unsupported};
+use crate::server::relay::node_sessions::{NO_PATH, NodeSessions};
+use crate::server::relay::role::{RelayEvent, RelayRole};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Origin;
 
 impl Server {
+    /// Runs `work` on a relay, then handles its events and the outputs of its calls. Returns `None` on a server.
+    pub(super) fn with_relay<R>(
+        &mut self,
+        now: Instant,
+        work: impl FnOnce(&mut RelayRole, &mut ServerContext<'_>, &mut Forwarding) -> R,
+    ) -> Option<R> {
+        let result = work(self.relay.as_mut()?, context!(self, now), &mut self.forwarding);
+        while let Some(relay) = &mut self.relay
+            && let Some(event) = relay.poll_event()
+        {
+            match event {
+                RelayEvent::ServersChanged => {
+                    let leader = Arc::clone(&relay.discovery.leader);
+                    self.on_servers_changed(now, leader);
+                }
+                RelayEvent::RulesChecked => {
+                    self.http.facts.visitors = relay.server_rules.origin_policy(&self.settings);
+                    // The relay is ready only now, so that it treats its first HTTP request like every later one.
+                    if relay.server_rules.allows_serving() {
+                        self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
+                    }
+                }
+                RelayEvent::TableChecked => {}
+            }
+            self.health.check_soon();
+        }
+        self.process_outbound(now);
+        Some(result)
+    }
+
+    /// Runs `work` on a relay's agent, then handles the outputs of the calls that it has made.
+    pub(super) fn with_agent(
+        &mut self,
+        now: Instant,
+        work: impl FnOnce(&mut NodeAgent, &mut ServerContext<'_>, &mut Links<'_>),
+    ) {
+        self.with_relay(now, |relay, cx, forwarding| {
+            work(&mut relay.agent, cx, &mut Links { forwarding, sessions: &mut relay.node_sessions })
+        });
+    }
+
+    /// Runs `work` on the sessions of a relay's nodes.
+    pub(super) fn with_node_sessions(
+        &mut self,
+        now: Instant,
+        work: impl FnOnce(&mut NodeSessions, &mut ServerContext<'_>),
+    ) {
+        if let Some(relay) = &mut self.relay {
+            work(&mut relay.node_sessions, context!(self, now));
+        }
+    }
+
     /// Moves traffic off a server at an operator's request. Calls and streams that cannot move stay there.
     pub(in crate::server) fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
             self.with_streams(now, |sources, cx| sources.move_off(cx, conn, MoveReason::Voluntary));
         }
-        self.node_sessions.leave_servers(context!(self, now), |to| to == server);
+        self.with_node_sessions(now, |sessions, cx| sessions.leave_servers(cx, |to| to == server));
         for id in self.forwarding.forwarded_to(|to| to == server) {
             self.forward(now, id, |forwarding, cx| forwarding.recall_query(cx, id));
         }
     }
 
-    /// Handles a server's reply to a request for the server table, or the failure of that request.
-    pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
-        if result.is_err() || !self.discovery.reaches_a_server() {
-            // The server may come back with other rules.
-            self.server_rules.ask_soon();
-        }
-        if self.discovery.on_answer(context!(self, now), &mut self.forwarding, (nth, to), result) {
-            self.on_servers_changed(now);
-        }
-        if self.forwarding.servers.alive().next().is_some() {
-            self.health.check_soon();
-        }
-    }
-
-    /// Sends the probes that are due, and ends those that are overdue.
-    pub(super) fn probe_servers(&mut self, now: Instant) {
-        while let Some(has_changed) = self.discovery.probe_next(context!(self, now), &mut self.forwarding) {
-            self.process_outbound(now);
-            if has_changed {
-                self.on_servers_changed(now);
-            }
-        }
-    }
-
-    /// Handles a server's reply to a probe, or the failure of that probe.
-    pub(super) fn on_probed(&mut self, now: Instant, to: &str, how: OutboundResult) {
-        if self.discovery.on_probed(context!(self, now), &mut self.forwarding, to, how) {
-            self.on_servers_changed(now);
-        }
-    }
-
     /// Moves traffic to the servers that the changed routing table prefers.
-    fn on_servers_changed(&mut self, now: Instant) {
-        let former_leader = std::mem::replace(&mut self.ctx.leader_rpc_addr, Arc::clone(&self.discovery.leader));
-        self.ctx.known_leader = !self.discovery.leader.is_empty();
+    fn on_servers_changed(&mut self, now: Instant, leader: Arc<str>) {
+        let is_new_leader = self.ctx.leader_rpc_addr != leader;
+        (self.ctx.known_leader, self.ctx.leader_rpc_addr) = (!leader.is_empty(), leader);
         self.process_outbound(now);
-        self.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
+        if let Some(relay) = &mut self.relay {
+            relay.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
+        }
         self.reroute_after_leader_change(now);
-        if self.forwarding.fronts_nomad() && former_leader != self.discovery.leader {
+        if self.forwarding.fronts_nomad() && is_new_leader {
             for id in self.forwarding.forwarded_to(|_| true) {
                 self.forward(now, id, |forwarding, cx| forwarding.repeat_at_leader(cx, id));
             }
         }
-        self.health.check_soon();
     }
 
-    /// Returns whether a relay keeps a connection's credential although a reply has proven `node`. Replies to a node's
-    /// calls arrive in any order.
-    pub(super) fn knows_better_credential(&mut self, conn: ConnId, node: &api::ProvenNode) -> bool {
-        let caller = self.conns.caller_of(conn).filter(|_| self.settings.is_relay());
-        caller.is_some_and(|caller| caller.proven_node.as_ref().is_some_and(|known| node_proof::is_better(known, node)))
-    }
-
-    /// Finds the method of a streaming call. A relay passes on any that a server sends to a node.
-    pub(super) fn streaming_method(
-        &mut self,
-        conn: ConnId,
-        name: &str,
-    ) -> Result<&'static api::StreamingMethod, api::UnknownMethod> {
-        if !self.settings.is_relay() {
-            return api::streaming_method(name);
+    /// Takes over a streaming call if a server has made it to the relay's own node. Returns `false` for any other.
+    pub(super) fn intercept_agent_stream(&mut self, now: Instant, key: Key) -> bool {
+        let Some(relay) = &self.relay else { return false };
+        let Some((conn, _, method, body)) = self.sources.starting(key) else { return false };
+        if !self.conns.represented_node(conn).is_some_and(|node_id| relay.node_sessions.is_own(&node_id)) {
+            return false;
         }
-        self.node_methods.streaming(name, self.conns.represented_node(conn).is_some())
+        self.with_streams(now, |sources, cx| match method.name {
+            "Agent.Monitor" => sources.on_outcome(cx, key, monitor_of_node(&body), 0),
+            name => sources.refuse(cx, key, &unsupported(name)),
+        });
+        true
     }
 
     /// Passes a server's call on to a node behind this relay.
     pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
-        if self.node_sessions.is_own(&node_id) {
+        let Some(relay) = &mut self.relay else { return };
+        if relay.node_sessions.is_own(&node_id) {
             return self.with_agent(now, |agent, cx, links| agent.on_call(cx, links, conn, &call));
         }
         let Some(caller) = self.conns.caller_of(conn) else { return };
-        let method = match self.node_methods.unary(&call.method) {
+        let method = match relay.node_methods.unary(&call.method) {
             Ok(method) => method,
             Err(unknown) => {
                 self.conns.with(now, conn, |now, c| {

@@ -1,14 +1,12 @@
-//! Dispatch for relays only: the calls that a relay answers itself, and its inquiries about the servers' rules.
+//! Dispatch for relays only: the calls that a relay answers itself.
 
 use crate::api::outcome::{Effect, Outcome, Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
-use crate::conn::Refusal;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::context::{Next, context};
-use crate::server::io::Relay;
 use crate::server::relay::authorization::{self, Verdict};
 use crate::server::relay::calls::{self, RelayRequest};
 use crate::server::tables::parked::Query;
@@ -61,6 +59,7 @@ impl Server {
 
     /// Carries out a request that has been allowed.
     fn serve_relay_request(&mut self, now: Instant, request: RelayRequest, query: &Query) -> Result<Reply, String> {
+        let relay = self.relay.as_ref().ok_or("internal error")?;
         let with_effect = |effect| Ok(Reply { effects: vec![effect], ..Reply::default() });
         let body = match request {
             RelayRequest::Reload => return with_effect(Effect::Reload),
@@ -74,13 +73,10 @@ impl Server {
                 ProcessHealth { relay, region: self.settings.region.clone(), health }.to_shared()
             }
             RelayRequest::AgentSelf => {
-                calls::agent_self(&self.settings, &self.forwarding, self.server_rules.has_acls()).to_shared()
+                calls::agent_self(&self.settings, &self.forwarding, relay.server_rules.has_acls()).to_shared()
             }
             RelayRequest::Connections => self.conns.list_conns().to_shared(),
-            RelayRequest::Table => {
-                calls::table(&self.forwarding, &self.discovery, &self.node_sessions, &self.sources, &self.conns)
-                    .to_shared()
-            }
+            RelayRequest::Table => calls::table(&self.forwarding, relay, &self.sources, &self.conns).to_shared(),
             RelayRequest::Leave => {
                 let server = calls::server_to_leave(&query.body, &self.forwarding.servers)?;
                 self.leave(now, &server);
@@ -96,39 +92,5 @@ impl Server {
             Outcome::Reply(reply) => Ok(reply),
             _ => Err("internal error".to_owned()),
         }
-    }
-
-    /// Asks the servers for their rules, if that is due.
-    pub(super) fn on_server_rules_due(&mut self, now: Instant) {
-        if self.server_rules.on_due(context!(self, now), &mut self.forwarding) {
-            self.apply_server_rules(now);
-        }
-        self.process_outbound(now);
-    }
-
-    /// Handles a server's answer about its rules.
-    pub(super) fn on_server_rules(&mut self, now: Instant, result: Result<Box<[u8]>, Refusal>) {
-        self.server_rules.on_answer(context!(self, now), &self.forwarding, result);
-        self.apply_server_rules(now);
-    }
-
-    /// Applies what is known of the servers' rules. The relay is ready only then, so that it treats its first HTTP
-    /// request like every later one.
-    fn apply_server_rules(&mut self, now: Instant) {
-        self.http.facts.visitors = self.server_rules.origin_policy(&self.settings);
-        if self.server_rules.allows_serving() {
-            self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
-        }
-        self.health.check_soon();
-    }
-
-    /// Adopts the reloaded settings of `[relay]`.
-    pub(super) fn reload_relay(&mut self, relay: Relay) {
-        if self.settings.relay.as_ref().is_some_and(|old| old.token != relay.token) {
-            self.forwarding.stamps.token_changed();
-        }
-        self.discovery.set_configured(&relay.servers);
-        self.settings.relay = Some(relay);
-        self.server_rules.ask_soon();
     }
 }

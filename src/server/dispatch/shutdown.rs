@@ -27,8 +27,8 @@ impl Server {
     }
 
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
-        let (conns, agent) = (&self.conns, &self.agent);
-        let is_deserted = || conns.accepted() == 0 && !conns.table.has_parting() && !agent.is_leaving();
+        let is_leaving = || self.relay.as_ref().is_some_and(|relay| relay.agent.is_leaving());
+        let is_deserted = || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_leaving();
         let action = self.shutdown.poll_exit(now, is_deserted);
         self.apply_shutdown_action(now, action);
     }

@@ -59,7 +59,7 @@ impl Server {
 
     /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
-        if self.settings.is_relay() && self.intercept_agent_stream(now, key) {
+        if self.intercept_agent_stream(now, key) {
             return;
         }
         self.forward_stream(now, key, |forwarding, cx, sources| forwarding.route_stream(cx, sources, key));

@@ -55,7 +55,7 @@ fn is_trusted_relay(cx: &ServerContext<'_>, caller: &Caller) -> bool {
 /// Counts a connection that has just been bound to a node as that node's own, if a trusted relay opened it. A relay
 /// opens one for each of its nodes, and has applied its own limits to their real addresses.
 pub(in crate::server) fn count_node_session(cx: &mut ServerContext<'_>, conn: ConnId) {
-    let Some(caller) = cx.conns.caller_of(conn).filter(|_| !cx.settings.is_relay()) else { return };
+    let Some(caller) = cx.conns.caller_of(conn) else { return };
     if is_cluster_server(&caller, cx.ctx) || is_trusted_relay(cx, &caller) || is_listed_proxy(&caller, cx.ctx) {
         cx.conns.count_by_node(cx.now, cx.outputs, conn);
     }

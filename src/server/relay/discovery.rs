@@ -38,7 +38,6 @@ use self::replacement::Replacement;
 use super::probes::Probes;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::Relay;
 use crate::server::outputs::Outputs;
 
 /// Number of servers watched at a time.
@@ -102,10 +101,10 @@ impl ServerWatch {
     }
 }
 
-/// The state machine that keeps a relay's table of servers current. Idle on a server.
+/// The state machine that keeps a relay's table of servers current.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Discovery {
-    /// The configured server addresses; empty on a server.
+    /// The configured server addresses.
     configured: Vec<Arc<str>>,
     watches: [ServerWatch; WATCHES],
     /// Term of the newest table received.
@@ -122,13 +121,11 @@ pub(in crate::server) struct Discovery {
 }
 
 impl Discovery {
-    pub(in crate::server) fn new(relay: Option<&Relay>) -> Discovery {
-        let given = relay.into_iter().flat_map(|relay| &relay.servers).map(|address| address.as_str().into());
-        Discovery { configured: given.collect(), ..Discovery::default() }
-    }
-
-    fn is_relay(&self) -> bool {
-        !self.configured.is_empty()
+    pub(super) fn new(configured: &[String]) -> Discovery {
+        Discovery {
+            configured: configured.iter().map(|address| address.as_str().into()).collect(),
+            ..Discovery::default()
+        }
     }
 
     /// Whether the last query of at least one watch was answered, and not all servers have fallen silent since.
@@ -150,7 +147,7 @@ impl Discovery {
         {
             return Some(method);
         }
-        if !self.is_relay() || self.foreign.len() >= FOREIGN_METHODS_MAX || name.len() > NAME_BYTES_MAX {
+        if self.foreign.len() >= FOREIGN_METHODS_MAX || name.len() > NAME_BYTES_MAX {
             return None;
         }
         // Like the built-in methods, these live as long as the process.
@@ -172,9 +169,6 @@ impl Discovery {
     /// Returns the time at which the next query is due, or one in flight is overdue.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| if watch.asked.is_some() { watch.deadline } else { Some(watch.next_at) };
-        if !self.is_relay() {
-            return None;
-        }
         self.watches.iter().filter_map(due).chain(self.probes.next()).chain(self.check_at).min()
     }
 
@@ -209,9 +203,6 @@ impl Discovery {
     /// Begins the query of the next watch that is due. Returns the watch, the server to ask, and the mark of that
     /// server's last table.
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
-        if !self.is_relay() {
-            return None;
-        }
         let is_due = |watch: &ServerWatch| watch.asked.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
         let free = self.candidates(&self.watches[nth], known);

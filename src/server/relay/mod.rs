@@ -1,11 +1,12 @@
 //! The parts that only a relay uses: server discovery and probes, local calls, upstream sessions for its nodes,
-//! and the agent of its own node.
+//! and the agent of its own node. `role` owns them all.
 
 pub(super) mod agent;
 pub(super) mod authorization;
 pub(super) mod calls;
-pub(super) mod discovery;
-pub(super) mod node_methods;
+mod discovery;
+mod node_methods;
 pub(super) mod node_sessions;
 mod probes;
-pub(super) mod server_rules;
+pub(super) mod role;
+mod server_rules;

@@ -128,7 +128,7 @@ impl NodeSessions {
         }
     }
 
-    /// Ensures, on a relay, that a node that has proven itself on `conn` has a session at a server. `has_registered` is
+    /// Ensures that a node that has proven itself on `conn` has a session at a server. `has_registered` is
     /// true if the proof was a registration.
     pub(in crate::server) fn ensure_session(
         &mut self,
@@ -137,7 +137,7 @@ impl NodeSessions {
         node_id: &Arc<str>,
         has_registered: bool,
     ) {
-        if !cx.settings.is_relay() || self.is_own(node_id) || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
+        if self.is_own(node_id) || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
         }
         let Some(node) = proven_on(cx, conn).filter(|proven| proven.id == *node_id) else { return };

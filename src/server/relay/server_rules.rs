@@ -46,7 +46,7 @@ enum Acls {
     Refused,
 }
 
-/// The state machine that learns the servers' rules. Idle on a server.
+/// The state machine that learns the servers' rules.
 #[derive(Debug, Default)]
 pub(in crate::server) struct ServerRules {
     /// `None` until a server has answered.
@@ -71,10 +71,10 @@ pub(in crate::server) struct ServerRules {
 
 impl ServerRules {
     /// Returns the time at which the next call is due, or the one in flight is overdue.
-    pub(in crate::server) fn next(&self, settings: &Settings, forwarding: &Forwarding) -> Option<Instant> {
+    pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         match self.asked {
             Some((_, deadline)) => Some(deadline),
-            None => (settings.is_relay() && forwarding.servers.alive().next().is_some()).then_some(self.due),
+            None => forwarding.servers.alive().next().map(|_| self.due),
         }
     }
 
@@ -109,7 +109,7 @@ impl ServerRules {
 
     /// Sends the call that is due, or gives up one that is overdue. Returns `true` in the latter case.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
-        if self.next(cx.settings, forwarding).is_none_or(|at| at > cx.now) {
+        if self.next(forwarding).is_none_or(|at| at > cx.now) {
             return false;
         }
         if let Some((ticket, _)) = self.asked.take() {

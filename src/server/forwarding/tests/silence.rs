@@ -98,7 +98,7 @@ impl Cluster {
     /// Returns the servers that `operator relay` shows as dead, and those that it shows as leading.
     fn shown(&self) -> (Vec<String>, Vec<String>) {
         let server = &self.rig.server;
-        let rows = table(&server.forwarding, &server.discovery, &server.node_sessions, &server.sources, &server.conns);
+        let rows = table(&server.forwarding, server.relay.as_ref().unwrap(), &server.sources, &server.conns);
         let dead = rows.servers.iter().filter(|row| !row.alive).map(|row| row.address.clone()).collect();
         (dead, rows.servers.iter().filter(|row| row.leader).map(|row| row.address.clone()).collect())
     }
@@ -156,7 +156,7 @@ fn a_call_waits_for_its_server_if_no_other_answers() {
     cluster.frozen = SERVERS.to_vec();
     cluster.run(Duration::from_secs(18));
     assert_eq!(cluster.shown().0, SERVERS);
-    assert!(!cluster.rig.server.discovery.reaches_a_server());
+    assert!(!cluster.rig.server.relay.as_ref().unwrap().discovery.reaches_a_server());
     let conn = write(&mut cluster.rig);
     cluster.run(Duration::from_secs(7));
     cluster.frozen.clear();

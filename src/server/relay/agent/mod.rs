@@ -63,7 +63,7 @@ impl InFlight {
     }
 }
 
-/// The agent with its calls. Idle on a server, and on a relay without a node.
+/// The agent with its calls. Idle on a relay without a node.
 #[derive(Debug, Default)]
 pub(in crate::server) struct NodeAgent {
     /// `None` if there is no node, or the agent has stopped.

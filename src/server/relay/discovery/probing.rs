@@ -21,9 +21,7 @@ impl Discovery {
 
     /// Notes that a call was forwarded or waits for a connection, so that its answer may become late.
     pub(in crate::server) fn expect_answer(&mut self, now: Instant) {
-        if self.is_relay() {
-            self.check_at.get_or_insert(now + LATE);
-        }
+        self.check_at.get_or_insert(now + LATE);
     }
 
     /// Notes that a connection to a server has failed, or could not be made.

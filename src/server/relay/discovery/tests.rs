@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::base::metric::Metrics;
+use crate::server::relay::role::RelayRole;
+use crate::server::tests::rig::settings;
 
 fn scout() -> Discovery {
-    let servers = vec!["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
-    Discovery::new(Some(&Relay { servers, ..Relay::default() }))
+    let servers = ["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
+    Discovery::new(&servers)
 }
 
 #[test]
@@ -20,7 +22,7 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
     assert!(scout.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
     let again = scout.pop_due(now + RETRY_MIN, &[]);
     assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
-    assert_eq!(Discovery::new(None).next(), None);
+    assert!(RelayRole::new(now, &settings()).is_none());
 }
 
 #[test]
@@ -38,7 +40,7 @@ fn who_has_answered_is_asked_for_its_next_table() {
 
 #[test]
 fn a_lone_server_is_asked_once() {
-    let mut scout = Discovery::new(Some(&Relay { servers: vec!["a:1".to_owned()], ..Relay::default() }));
+    let mut scout = Discovery::new(&["a:1".to_owned()]);
     assert!(scout.pop_due(Instant::ZERO, &[]).is_some());
     assert_eq!(scout.pop_due(Instant::ZERO, &[]), None);
     assert_eq!(scout.watches[1].next_at, Instant::ZERO + LOOK_AGAIN);

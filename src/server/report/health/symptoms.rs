@@ -12,9 +12,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::{ProcessStats, TlsStatus};
 use crate::server::peers::Peers;
-use crate::server::relay::agent::NodeAgent;
-use crate::server::relay::discovery::Discovery;
-use crate::server::relay::server_rules::ServerRules;
+use crate::server::relay::role::RelayRole;
 use crate::wire::archive::MAX_STATE_BYTES;
 
 use super::GRACE;
@@ -52,13 +50,10 @@ pub(in crate::server) enum Symptom {
 pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) peers: &'a Peers,
     pub(in crate::server) forwarding: &'a Forwarding,
-    pub(in crate::server) discovery: &'a Discovery,
-    pub(in crate::server) server_rules: &'a ServerRules,
-    pub(in crate::server) agent: &'a NodeAgent,
+    pub(in crate::server) relay: Option<&'a RelayRole>,
     pub(in crate::server) backups_fail: bool,
     /// The conditions of re-encryption and of the key files.
     pub(in crate::server) keys: [Option<Condition>; 2],
-    pub(in crate::server) unreachable_nodes: Option<Condition>,
 }
 
 /// The facts about health that no other state machine keeps.
@@ -139,7 +134,7 @@ impl Observations {
         }
         certain.extend(subjects.peers.identity_conditions());
         certain.extend(super::database::condition(cx.leader));
-        certain.extend(subjects.server_rules.condition(subjects.forwarding));
+        certain.extend(subjects.relay.and_then(|relay| relay.server_rules.condition(subjects.forwarding)));
         // Each of the above explains why there is no leader to be reached.
         let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
         let mut symptoms = Vec::new();
@@ -166,7 +161,7 @@ impl Observations {
         certain.extend(self.refused_certificate(cx));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(self.audit(cx.now));
-        certain.extend(subjects.agent.faults(cx.now, subjects.forwarding));
+        certain.extend(subjects.relay.iter().flat_map(|relay| relay.agent.faults(cx.now, subjects.forwarding)));
         if subjects.backups_fail {
             let remedy = "see the log for the error, and check the space and permissions of the backup directory";
             certain.push(Condition::degraded("backups_failing", "the last scheduled backup failed", remedy));
@@ -177,14 +172,19 @@ impl Observations {
         symptoms.extend(subjects.keys.iter().flatten().map(|keys| Symptom::IfLasting(keys.name, keys.clone())));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
-        symptoms.extend(subjects.unreachable_nodes.clone().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
-        symptoms.extend(subjects.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
+        if let Some(relay) = subjects.relay {
+            symptoms.extend(relay.node_sessions.condition().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
+            symptoms.extend(relay.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
+        }
         symptoms
     }
 
     /// Returns the symptom that keeps this process from serving or forwarding the calls that need a leader.
     fn service(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Symptom> {
-        let obstacle = if cx.settings.is_relay() { relay_obstacle(subjects) } else { self.obstacle(cx, subjects) };
+        let obstacle = match subjects.relay {
+            Some(relay) => relay_obstacle(relay, subjects.forwarding),
+            None => self.obstacle(cx, subjects),
+        };
         self.has_served |= obstacle.is_none();
         let obstacle = self.settle(cx.now, obstacle)?;
         Some(if self.has_served {
@@ -365,9 +365,9 @@ impl Observations {
     }
 }
 
-fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
-    if subjects.forwarding.servers.alive().next().is_none() || !subjects.discovery.reaches_a_server() {
-        if subjects.discovery.refuses_another_cluster() {
+fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding) -> Option<Condition> {
+    if forwarding.servers.alive().next().is_none() || !relay.discovery.reaches_a_server() {
+        if relay.discovery.refuses_another_cluster() {
             let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
             let remedy = "start the servers; if the other cluster replaces them, list only its servers in \
                           relay.servers and send the relay SIGHUP";
@@ -377,7 +377,7 @@ fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
                       relay.proxy_protocol match them; the log has the error";
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
     }
-    subjects.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
+    relay.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
 }
 
 fn slow_replication() -> Condition {

@@ -1,0 +1,139 @@
+//! The state machines that only a relay has, and the flow of events between them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::metric::{Id, Metrics};
+use crate::base::time::Instant;
+use crate::forward::outbound::{OutboundResult, Ticket};
+use crate::server::context::ServerContext;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::io::Settings;
+
+use super::agent::{Links, NodeAgent};
+use super::discovery::Discovery;
+use super::node_methods::NodeMethods;
+use super::node_sessions::NodeSessions;
+use super::server_rules::ServerRules;
+
+/// A change in a relay's knowledge, to which the rest of the process must react.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum RelayEvent {
+    /// The routing table has changed.
+    ServersChanged,
+    /// An inquiry about the servers' rules has ended.
+    RulesChecked,
+    /// A query for the table of servers has ended, which may change the relay's health.
+    TableChecked,
+}
+
+/// The state that a relay has and a server lacks.
+#[derive(Debug)]
+pub(in crate::server) struct RelayRole {
+    pub(in crate::server) discovery: Discovery,
+    pub(in crate::server) server_rules: ServerRules,
+    pub(in crate::server) node_sessions: NodeSessions,
+    pub(in crate::server) node_methods: NodeMethods,
+    pub(in crate::server) agent: NodeAgent,
+    events: VecDeque<RelayEvent>,
+}
+
+impl RelayRole {
+    /// Creates the state of a relay. Returns `None` for the settings of a server.
+    pub(in crate::server) fn new(now: Instant, settings: &Settings) -> Option<RelayRole> {
+        settings.is_relay().then(|| RelayRole {
+            discovery: Discovery::new(settings.relay_servers()),
+            server_rules: ServerRules::default(),
+            node_sessions: NodeSessions::default(),
+            node_methods: NodeMethods::default(),
+            agent: NodeAgent::new(now, settings),
+            events: VecDeque::new(),
+        })
+    }
+
+    /// Returns the next event. Drain the events after calling any other method.
+    pub(in crate::server) fn poll_event(&mut self) -> Option<RelayEvent> {
+        self.events.pop_front()
+    }
+
+    /// Returns the deadlines of discovery, the nodes' sessions, the inquiry about the rules, and the agent.
+    pub(in crate::server) fn deadlines(&self, forwarding: &Forwarding) -> [Option<Instant>; 4] {
+        [
+            self.discovery.next(),
+            self.node_sessions.next(),
+            self.server_rules.next(forwarding),
+            self.agent.next(forwarding),
+        ]
+    }
+
+    /// Takes the next step of discovery that is due. Returns `false` if there was none.
+    pub(in crate::server) fn discover(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        if self.discovery.ask_next(cx, forwarding) {
+            return true;
+        }
+        let Some(has_changed) = self.discovery.probe_next(cx, forwarding) else { return false };
+        self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
+        true
+    }
+
+    /// Does the work that is due, apart from discovery.
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
+        self.node_sessions.on_due(cx, &mut forwarding.servers, &mut forwarding.outbound);
+        if self.server_rules.on_due(cx, forwarding) {
+            self.events.push_back(RelayEvent::RulesChecked);
+        }
+        if self.agent.next(forwarding).is_some_and(|at| at <= cx.now) {
+            self.agent.on_due(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
+        }
+    }
+
+    /// Passes the result of one of the relay's own calls to the state machine that made it.
+    pub(in crate::server) fn on_result(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        (ticket, purpose, to): (Ticket, Purpose, &Arc<str>),
+        how: OutboundResult,
+    ) {
+        match purpose {
+            Purpose::Table(nth) => {
+                let result = how.answer();
+                if result.is_err() || !self.discovery.reaches_a_server() {
+                    // The server may come back with other rules.
+                    self.server_rules.ask_soon();
+                }
+                if self.discovery.on_answer(cx, forwarding, (nth, to), result) {
+                    self.events.push_back(RelayEvent::ServersChanged);
+                } else if forwarding.servers.alive().next().is_some() {
+                    self.events.push_back(RelayEvent::TableChecked);
+                }
+            }
+            Purpose::Liveness => {
+                let has_changed = self.discovery.on_probed(cx, forwarding, to, how);
+                self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
+            }
+            Purpose::Rules => {
+                self.server_rules.on_answer(cx, forwarding, how.answer());
+                self.events.push_back(RelayEvent::RulesChecked);
+            }
+            Purpose::NodeSession(node_id, conn) => self.node_sessions.on_introduced(cx, &node_id, conn, how),
+            Purpose::Agent => {
+                self.agent.on_answer(cx, &mut Links { forwarding, sessions: &mut self.node_sessions }, ticket, how)
+            }
+            other => debug_assert!(false, "not a call of the relay: {other:?}"),
+        }
+    }
+
+    /// Adopts the reloaded settings.
+    pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
+        self.discovery.set_configured(cx.settings.relay_servers());
+        self.server_rules.ask_soon();
+        self.agent.reload(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
+    }
+
+    /// Sets the relay's gauges.
+    pub(in crate::server) fn count(&self, metrics: &mut Metrics) {
+        metrics.set(Id::RelayNodes, self.node_sessions.len() as f64);
+        self.agent.count(metrics);
+    }
+}

@@ -4,6 +4,7 @@
 //! Nomad `helper/pool/pool.go`, `nomad/rpc.go`. Rules: R1.57 to R1.78, R3.5 to R3.12.
 
 mod compat;
+pub(crate) mod deadline;
 pub mod outbound;
 pub mod pool;
 pub(crate) mod preview;

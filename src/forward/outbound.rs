@@ -13,10 +13,13 @@ use std::time::Duration;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
+use crate::base::timers::Timers;
 use crate::conn::Refusal;
 use crate::conn::liveness::DeadReason;
 use crate::conn::table::Table;
+use crate::wire::class::Class;
 
+use super::deadline::Deadline;
 use super::pool::{Pool, Wait};
 
 #[doc(hidden)]
@@ -62,6 +65,8 @@ pub enum OutboundResult {
         /// Whether the request had been queued on a connection that was then lost.
         had_connection: bool,
     },
+    /// The call's deadline has passed. The request may have been sent.
+    TimedOut,
 }
 
 impl OutboundResult {
@@ -70,7 +75,8 @@ impl OutboundResult {
         match self {
             OutboundResult::Answered(result) => result,
             OutboundResult::Unsent { error, .. } => Err(Refusal::from(&*error)),
-            OutboundResult::Opened(..) | OutboundResult::Lost => Err(Refusal::from("stream closed")),
+            OutboundResult::Opened(..) | OutboundResult::Lost => Err(Refusal::own(Class::Broken, "stream closed")),
+            OutboundResult::TimedOut => Err(Refusal::own(Class::Broken, "no answer in time")),
         }
     }
 }
@@ -122,6 +128,7 @@ struct Call<P> {
     stage: Stage,
     /// Bytes of the answer that had arrived at the last [`Outbound::answer_has_grown`].
     answer_bytes: usize,
+    deadline: Option<Deadline>,
 }
 
 /// The outbound calls in flight, and the connection pool that they use.
@@ -130,6 +137,7 @@ pub struct Outbound<P> {
     pool: Pool<Ticket>,
     calls: BTreeMap<Ticket, Call<P>>,
     by_stream: BTreeMap<(ConnId, StreamId), Ticket>,
+    deadlines: Timers<Ticket>,
     last: Ticket,
     outputs: VecDeque<Output<P>>,
 }
@@ -141,6 +149,7 @@ impl<P: Clone> Outbound<P> {
             pool: Pool::new(idle_timeout),
             calls: BTreeMap::new(),
             by_stream: BTreeMap::new(),
+            deadlines: Timers::default(),
             last: Ticket(0),
             outputs: VecDeque::new(),
         }
@@ -151,9 +160,9 @@ impl<P: Clone> Outbound<P> {
         self.outputs.pop_front()
     }
 
-    /// Returns the time at which to call [`Outbound::on_due`].
+    /// Returns the time at which to call [`Outbound::on_due`], and to look for overdue calls.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.pool.next()
+        self.pool.next().into_iter().chain(self.deadlines.next()).min()
     }
 
     // Sending.
@@ -179,7 +188,7 @@ impl<P: Clone> Outbound<P> {
             now,
             conns,
             ticket,
-            Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request), answer_bytes: 0 },
+            Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request), answer_bytes: 0, deadline: None },
         );
         ticket
     }
@@ -196,8 +205,10 @@ impl<P: Clone> Outbound<P> {
         let stream = conns.work(conn, |c| c.call(now, method, body))?.ok()?;
         self.last.0 += 1;
         self.by_stream.insert((conn, stream), self.last);
-        self.calls
-            .insert(self.last, Call { purpose, to: "".into(), stage: Stage::Sent((conn, stream)), answer_bytes: 0 });
+        self.calls.insert(
+            self.last,
+            Call { purpose, to: "".into(), stage: Stage::Sent((conn, stream)), answer_bytes: 0, deadline: None },
+        );
         Some(self.last)
     }
 
@@ -244,6 +255,36 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
+    /// Sets the deadline of a call that has just been made, unless it has ended already.
+    pub(crate) fn set_deadline(&mut self, ticket: Ticket, deadline: Option<Deadline>) {
+        if let Some((call, deadline)) = self.calls.get_mut(&ticket).zip(deadline) {
+            debug_assert!(call.deadline.is_none());
+            call.deadline = Some(deadline);
+            self.deadlines.set(deadline.at, ticket);
+        }
+    }
+
+    /// Returns a call whose deadline has passed, which must be ended with [`Outbound::time_out`]. `received_at` gives
+    /// the time of the last byte from an address.
+    pub(crate) fn pop_overdue(&mut self, now: Instant, received_at: impl Fn(&str) -> Instant) -> Option<Ticket> {
+        loop {
+            let (_, ticket) = self.deadlines.pop_due(now)?;
+            let Some(Call { to, deadline: Some(deadline), .. }) = self.calls.get_mut(&ticket) else { continue };
+            if deadline.has_passed(now, || received_at(to)) {
+                return Some(ticket);
+            }
+            self.deadlines.set(deadline.at, ticket);
+        }
+    }
+
+    /// Ends a call with [`OutboundResult::TimedOut`] and resets its stream, if open.
+    pub(crate) fn time_out<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
+        let Some(call) = self.calls.get(&ticket) else { return };
+        let (purpose, to) = (call.purpose.clone(), Arc::clone(&call.to));
+        self.give_up(now, conns, ticket);
+        self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::TimedOut });
+    }
+
     /// Cancels a call and resets its stream, if open. The call produces no further output.
     pub fn give_up<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
         if let Some(Stage::Sent((conn, stream))) = self.take(now, ticket).map(|call| call.stage) {
@@ -254,6 +295,9 @@ impl<P: Clone> Outbound<P> {
     /// Removes a call and releases its use of the pooled connection.
     fn take(&mut self, now: Instant, ticket: Ticket) -> Option<Call<P>> {
         let call = self.calls.remove(&ticket)?;
+        if let Some(deadline) = call.deadline {
+            self.deadlines.cancel(deadline.at, ticket);
+        }
         if let Stage::Sent(at) = call.stage {
             self.by_stream.remove(&at);
             self.pool.ended(now, &call.to, at.0);
@@ -316,8 +360,10 @@ impl<P: Clone> Outbound<P> {
     pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         for ticket in self.pool.ready(now, address, conn) {
             // It may have been given up while it waited.
-            if let Some(call) = self.calls.remove(&ticket) {
+            if let Some(mut call) = self.take(now, ticket) {
+                let deadline = call.deadline.take();
                 self.send(now, conns, ticket, call);
+                self.set_deadline(ticket, deadline);
             }
         }
     }

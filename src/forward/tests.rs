@@ -13,6 +13,7 @@ use crate::conn::table::{Output as Act, Table};
 use crate::conn::{Answer, Conn, Event, Limits, RpcCall, Security};
 use crate::mux::session;
 
+use super::deadline::Deadline;
 use super::outbound::{Outbound, OutboundRequest, OutboundResult, Output, Ticket};
 
 const FAR: &str = "far:4647";
@@ -168,6 +169,7 @@ impl Relay {
                     }
                     OutboundResult::Answered(Err(refusal)) => ("refused", Some(refusal.text)),
                     OutboundResult::Lost | OutboundResult::Opened(..) => ("lost", Some("lost".to_owned())),
+                    OutboundResult::TimedOut => ("timed out", Some("timed out".to_owned())),
                     OutboundResult::Unsent { error, .. } => ("unsent", Some(error.to_string())),
                 };
                 if let Some(error) = error {
@@ -273,5 +275,38 @@ proptest! {
             relay.run();
         }
         prop_assert!(relay.ends.values().all(|ends| ends.len() == 1), "{:?}", relay.ends);
+    }
+}
+
+#[test]
+fn a_deadline_ends_a_call_that_is_unsent_or_unanswered_and_no_other() {
+    for (is_dialled, is_answered, word) in
+        [(false, false, "timed out"), (true, false, "timed out"), (true, true, "answered")]
+    {
+        let mut relay = Relay::new();
+        relay.run();
+        relay.client.call(relay.now, "A.B", &[0x80]).unwrap();
+        relay.run();
+        let (ticket, at) = (*relay.ends.keys().next().unwrap(), relay.now + Duration::from_secs(1));
+        relay.outbound.set_deadline(ticket, Some(Deadline::at(at)));
+        if is_dialled {
+            relay.dial(true);
+            relay.run();
+        }
+        if is_answered {
+            relay.answer();
+            relay.run();
+        }
+        assert_eq!(relay.outbound.poll_timeout() == Some(at), !is_answered);
+        assert_eq!(relay.outbound.pop_overdue(relay.now, |_| Instant::ZERO), None);
+        relay.now = at;
+        while let Some(ticket) = relay.outbound.pop_overdue(at, |_| at) {
+            relay.outbound.time_out(at, &mut relay.conns, ticket);
+        }
+        // Neither a late connection nor a late answer ends the call again.
+        relay.dial(true);
+        relay.answer();
+        relay.run();
+        assert_eq!((relay.words(), relay.held.len()), (vec![word], 0));
     }
 }

@@ -13,7 +13,6 @@ use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
-use crate::server::relay::role::RelayRole;
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
@@ -30,12 +29,12 @@ impl Server {
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
         self.forwarding.servers.forget_failures(now);
         self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
+        while let Some(ticket) = self.forwarding.outbound.pop_overdue(now, |to| self.conns.received_at(to)) {
+            self.with_outbound(now, |calls, conns| calls.time_out(now, conns, ticket));
+        }
         self.forwarding.ask_regions(context!(self, now));
         self.process_outbound(now);
-        while self.with_relay(now, RelayRole::discover) == Some(true) {}
-        while let Some(verdict) = self.forwarding.asks.pop_due(now) {
-            self.on_node_located(now, verdict);
-        }
+        while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, sources| forwarding.on_stream_due(cx, sources, key));
         }
@@ -115,8 +114,7 @@ impl Server {
             }
             (Purpose::Stream(_) | Purpose::MovePing, _) => {}
             (Purpose::NodeSearch(ask), how) => {
-                let result = how.answer().map_err(|refusal| refusal.text);
-                if let Some(verdict) = self.forwarding.asks.on_answer(now, ask, to, result) {
+                if let Some(verdict) = self.forwarding.asks.on_answer(ask, to, how) {
                     self.on_node_located(now, verdict);
                 }
             }

@@ -182,6 +182,9 @@ impl Forwarding {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "lost");
                 self.on_forward_failed(cx, id, ForwardFailure::Lost, ErrorKind::Other)
             }
+            outbound::OutboundResult::TimedOut => {
+                self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut)
+            }
             outbound::OutboundResult::Unsent { error, had_connection } => {
                 if had_connection && let Some(active) = cx.calls.active(id) {
                     active.retries.lose(cx.now);

@@ -24,6 +24,7 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{Outbound, OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
@@ -113,8 +114,7 @@ impl Forwarding {
 
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
-        let times =
-            [self.outbound.poll_timeout(), self.refresh_at, self.asks.next(), self.streams.next(), self.stamps.next()];
+        let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
         times.into_iter().flatten().chain(self.queries.next()).min()
     }
 
@@ -128,15 +128,18 @@ impl Forwarding {
         self.stamps.leader_changed();
     }
 
-    /// Makes a call to another server.
+    /// Makes a call of this process to another server. Without a deadline, it lasts as long as its connection at most.
     pub(super) fn call(
         &mut self,
         cx: &mut ServerContext<'_>,
         to: &Arc<str>,
         purpose: Purpose,
         outgoing: OutboundRequest,
+        deadline: Option<Deadline>,
     ) -> Ticket {
-        self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, outgoing)
+        let ticket = self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, outgoing);
+        self.outbound.set_deadline(ticket, deadline);
+        ticket
     }
 
     /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.
@@ -189,7 +192,7 @@ impl Forwarding {
             let Some(address) = self.servers.drawn(&region, cx.rng).pop() else { continue };
             let patch = Patch { forwarded: true, region: Some(&region), ..Patch::default() };
             let outgoing = OutboundRequest::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
-            self.call(cx, &address, Purpose::Peers(region), outgoing);
+            self.call(cx, &address, Purpose::Peers(region), outgoing, None);
         }
     }
 

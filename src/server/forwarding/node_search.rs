@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::api::outcome::ToNode;
 use crate::base::id::CallId;
 use crate::base::slab::Key;
-use crate::base::time::Instant;
-use crate::forward::outbound::OutboundRequest;
+use crate::forward::deadline::Deadline;
+use crate::forward::outbound::{OutboundRequest, OutboundResult};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Destination, Step};
 use crate::wire::body::node::go_time_unix_nanos;
@@ -40,7 +40,6 @@ struct NodeSearch {
     /// The newest connection reported so far: when it was established, in Unix nanoseconds, and its server.
     newest: Option<(i64, Arc<str>)>,
     errors: Vec<String>,
-    deadline: Instant,
 }
 
 /// The call or stream that waits for a search.
@@ -63,16 +62,10 @@ pub(in crate::server) struct SearchResult {
 }
 
 impl NodeSearches {
-    /// Returns the earliest deadline. All searches have the same time limit, so it is that of the oldest.
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.by_id.values().next().map(|asked| asked.deadline)
-    }
-
     /// Registers a search that expects `left` replies, and returns its ID.
-    fn begin(&mut self, now: Instant, who: SearchOwner, no_path: &str, left: usize) -> u64 {
+    fn begin(&mut self, who: SearchOwner, no_path: &str, left: usize) -> u64 {
         self.last += 1;
-        let deadline = now + ASK_LIMIT;
-        let asked = NodeSearch { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new(), deadline };
+        let asked = NodeSearch { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new() };
         self.by_id.insert(self.last, asked);
         self.last
     }
@@ -80,13 +73,16 @@ impl NodeSearches {
     /// Records a server's reply or failure. Returns the result if that completes the search.
     pub(in crate::server) fn on_answer(
         &mut self,
-        now: Instant,
         ask: u64,
         address: &Arc<str>,
-        result: Result<Box<[u8]>, String>,
+        how: OutboundResult,
     ) -> Option<SearchResult> {
         let asked = self.by_id.get_mut(&ask)?;
         asked.left = asked.left.saturating_sub(1);
+        if how == OutboundResult::TimedOut {
+            return self.end(ask);
+        }
+        let result = how.answer().map_err(|refusal| refusal.text);
         match result.and_then(|body| NodeConnQueryResponse::from_bytes(&body).map_err(|error| error.to_string())) {
             Ok(reply) if reply.connected => {
                 let since = go_time_unix_nanos(&reply.established.0).unwrap_or(0);
@@ -97,18 +93,12 @@ impl NodeSearches {
             Ok(_) => {}
             Err(error) => asked.errors.push(format!("failed querying server {:?}: {error}", &**address)),
         }
-        self.end(now, ask)
+        self.end(ask)
     }
 
-    /// Ends the oldest search if it has timed out, and returns its result.
-    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<SearchResult> {
-        let ask = *self.by_id.first_key_value().filter(|(_, asked)| asked.deadline <= now)?.0;
-        self.end(now, ask)
-    }
-
-    /// Ends a search and returns its result, if all servers have answered or it has timed out.
-    fn end(&mut self, now: Instant, ask: u64) -> Option<SearchResult> {
-        self.by_id.get(&ask).filter(|asked| asked.left == 0 || now >= asked.deadline)?;
+    /// Ends a search and returns its result, if all servers have answered, failed or timed out.
+    fn end(&mut self, ask: u64) -> Option<SearchResult> {
+        self.by_id.get(&ask).filter(|asked| asked.left == 0)?;
         let NodeSearch { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
         let error = if errors.is_empty() { no_path.clone() } else { errors.join("; ") };
         Some(SearchResult { ask, who, to: newest.map(|(_, to)| to), no_path, error })
@@ -125,7 +115,7 @@ impl Forwarding {
         to_node: &ToNode,
     ) -> Option<SearchResult> {
         let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
-        let ask = self.asks.begin(cx.now, who, &to_node.no_path, others.len());
+        let ask = self.asks.begin(who, &to_node.no_path, others.len());
         if let SearchOwner::Call(id) = who {
             cx.calls.enter(id, Step::LocatingNode { ask });
         }
@@ -134,9 +124,9 @@ impl Forwarding {
         let body: Arc<[u8]> = request.to_shared();
         for address in &others {
             let outgoing = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
-            self.call(cx, address, Purpose::NodeSearch(ask), outgoing);
+            self.call(cx, address, Purpose::NodeSearch(ask), outgoing, Some(Deadline::at(cx.now + ASK_LIMIT)));
         }
-        self.asks.end(cx.now, ask)
+        self.asks.end(ask)
     }
 
     /// Forwards a call to the server that the search found, or fails it if there is none.

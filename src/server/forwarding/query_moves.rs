@@ -81,7 +81,8 @@ impl Forwarding {
                 self.confirm_queries(cx, to);
             }
             OutboundResult::Lost | OutboundResult::Unsent { .. } => self.servers.note_failure(cx.now, to),
-            OutboundResult::Opened(..) => {}
+            // A working server may be slow to answer, as when it waits for a leader or a node.
+            OutboundResult::Opened(..) | OutboundResult::TimedOut => {}
         }
     }
 
@@ -129,7 +130,7 @@ impl Forwarding {
         }
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let ping = OutboundRequest::call("Status.Ping", GenericRequest { query }.to_shared());
-        let ping = self.call(cx, &to, Purpose::MovePing, ping);
+        let ping = self.call(cx, &to, Purpose::MovePing, ping, None);
         let server = Unconfirmed { ping, deadline: cx.now + attempt_limit(cx.settings), calls: BTreeSet::from([id]) };
         if let Some(earlier) = self.queries.unconfirmed.insert(to, server) {
             self.outbound.give_up(cx.now, &mut cx.conns.table, earlier.ping);

@@ -26,6 +26,7 @@ use crate::base::backoff::Backoff;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::conn::report::Cause;
+use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::has_field;
 use crate::forward::servers::{Neighbour, Servers};
@@ -68,8 +69,6 @@ const NAME_BYTES_MAX: usize = 128;
 struct ServerWatch {
     /// The server being asked and the ID of the outbound call, while a query is in flight.
     asked: Option<(Arc<str>, Option<Ticket>)>,
-    /// Time by which the query in flight must be answered. `None` if it waits for a change, however long that takes.
-    deadline: Option<Instant>,
     /// The server that was asked last.
     server: Arc<str>,
     /// The mark of that server's last table; 0 if it has sent none, or if the watch is to move on.
@@ -98,6 +97,11 @@ impl ServerWatch {
             (_, None) => Some(LEADER_WAIT),
             (_, Some(_)) => None,
         }
+    }
+
+    /// Returns the time allowed for the query; `None` if it waits for a change, however long that takes.
+    fn limit(&self) -> Option<Duration> {
+        self.wait().map(|wait| wait + REPLY_LIMIT)
     }
 }
 
@@ -166,9 +170,9 @@ impl Discovery {
         Some(method)
     }
 
-    /// Returns the time at which the next query is due, or one in flight is overdue.
+    /// Returns the time at which the next query or probe is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        let due = |watch: &ServerWatch| if watch.asked.is_some() { watch.deadline } else { Some(watch.next_at) };
+        let due = |watch: &ServerWatch| watch.asked.is_none().then_some(watch.next_at);
         self.watches.iter().filter_map(due).chain(self.probes.next()).chain(self.check_at).min()
     }
 
@@ -219,17 +223,7 @@ impl Discovery {
             watch.server = Arc::clone(next);
         }
         watch.asked = Some((Arc::clone(&watch.server), None));
-        watch.deadline = watch.wait().map(|wait| now + wait + REPLY_LIMIT);
         Some((nth, Arc::clone(&watch.server), watch.mark))
-    }
-
-    /// Fails a query whose reply is overdue, and returns its outbound call.
-    fn pop_overdue(&mut self, now: Instant, outputs: &mut Outputs, known: &mut Servers) -> Option<Ticket> {
-        let is_overdue = |watch: &ServerWatch| watch.asked.is_some() && watch.deadline.is_some_and(|at| at <= now);
-        let nth = self.watches.iter().position(is_overdue)?;
-        let (to, ticket) = self.watches[nth].asked.take()?;
-        self.on_table(now, outputs, known, (nth, &to), Err("no answer in time".into()));
-        ticket
     }
 
     /// Ends a watch's query and schedules the next: after the given delay, or with backoff if `after` is `None`.
@@ -272,7 +266,7 @@ impl Discovery {
 
 impl Discovery {
     /// Handles a server's reply to a table query, or its failure. Returns the servers if the table is current.
-    fn on_table(
+    pub(super) fn on_table(
         &mut self,
         now: Instant,
         outputs: &mut Outputs,
@@ -352,13 +346,11 @@ fn nomad_peers(body: &[u8]) -> Option<Vec<Neighbour>> {
 }
 
 impl Discovery {
-    /// Gives up overdue queries and sends the next one. Returns `false` if nothing was due.
-    pub(in crate::server) fn ask_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
-        if let Some(ticket) = self.pop_overdue(cx.now, cx.outputs, &mut forwarding.servers) {
-            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
-            return true;
-        }
-        let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else { return false };
+    /// Sends the next query or probe. Returns `false` if none was due.
+    pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
+            return self.probe_next(cx, forwarding);
+        };
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
         let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
@@ -367,7 +359,8 @@ impl Discovery {
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
         };
-        let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing);
+        let deadline = self.watches[nth].limit().map(|limit| Deadline::at(cx.now + limit));
+        let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing, deadline);
         self.watches[nth].asked = Some((to, Some(ticket)));
         true
     }

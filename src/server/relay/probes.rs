@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::backoff::Backoff;
 use crate::base::time::Instant;
-use crate::forward::outbound::Ticket;
+use crate::forward::deadline::Deadline;
 use crate::forward::servers::Neighbour;
 
 /// Time after which an answer is late, and the minimum interval between probes of a server that answers them.
@@ -37,19 +37,12 @@ pub(super) enum ProbeResult<'a> {
     TimedOut,
 }
 
-/// A probe in flight.
-#[derive(Clone, Copy, Debug)]
-struct Probe {
-    ticket: Ticket,
-    sent_at: Instant,
-    deadline: Instant,
-}
-
 /// The results of the probes of one server.
 #[derive(Debug, Default)]
 struct Target {
-    probe: Option<Probe>,
-    /// Time of the next probe, if one is wanted.
+    /// Time at which the probe in flight was sent.
+    probe: Option<Instant>,
+    /// Time of the next probe, if one is wanted and none is in flight.
     due: Option<Instant>,
     /// Earliest time for a probe that a call asks for.
     not_before: Instant,
@@ -103,34 +96,16 @@ impl Probes {
         }
     }
 
-    /// Returns the time at which a probe is due or overdue.
+    /// Returns the time at which a probe is due.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.targets.values().filter_map(|target| target.probe.map(|probe| probe.deadline).or(target.due)).min()
+        self.targets.values().filter_map(|target| target.due).min()
     }
 
-    /// Returns a server whose probe is due. The caller must report the probe with [`Probes::on_sent`].
-    pub(super) fn due(&self, now: Instant) -> Option<Arc<str>> {
-        let is_due = |target: &Target| target.probe.is_none() && target.due.is_some_and(|at| at <= now);
-        self.targets.iter().find(|(_, target)| is_due(target)).map(|(address, _)| Arc::clone(address))
-    }
-
-    pub(super) fn on_sent(&mut self, now: Instant, address: &str, ticket: Ticket) {
-        if let Some(target) = self.targets.get_mut(address) {
-            (target.probe, target.due) = (Some(Probe { ticket, sent_at: now, deadline: now + SILENCE }), None);
-        }
-    }
-
-    /// Returns a probe that has timed out. `received_at` gives the time of the last byte from a server.
-    pub(super) fn overdue(
-        &mut self,
-        now: Instant,
-        received_at: impl Fn(&str) -> Instant,
-    ) -> Option<(Arc<str>, Ticket)> {
-        self.targets.iter_mut().find_map(|(address, target)| {
-            let probe = target.probe.as_mut().filter(|probe| probe.deadline <= now)?;
-            probe.deadline = (received_at(address) + SILENCE).min(probe.sent_at + PROBE_LIMIT);
-            (probe.deadline <= now).then(|| (Arc::clone(address), probe.ticket))
-        })
+    /// Begins a probe that is due, and returns the server to call and the deadline of the call.
+    pub(super) fn begin_probe(&mut self, now: Instant) -> Option<(Arc<str>, Deadline)> {
+        let (address, target) = self.targets.iter_mut().find(|(_, target)| target.due.is_some_and(|at| at <= now))?;
+        (target.probe, target.due) = (Some(now), None);
+        Some((Arc::clone(address), Deadline::after_silence(now, SILENCE, PROBE_LIMIT)))
     }
 
     /// Ends a probe and schedules the next. Returns whether the server is silent, if that has changed.
@@ -142,7 +117,7 @@ impl Probes {
         polls: bool,
     ) -> Option<bool> {
         let target = self.targets.get_mut(address)?;
-        let (probe, was_silent) = (target.probe.take()?, target.is_silent);
+        let (sent_at, was_silent) = (target.probe.take()?, target.is_silent);
         if target.is_unlisted {
             self.targets.remove(address);
             return None;
@@ -150,7 +125,7 @@ impl Probes {
         let mut is_news = false;
         if let ProbeResult::Answered(leader) = result {
             (target.backoff, target.is_silent) = (Backoff::default(), false);
-            (target.alive_at, target.not_before) = (probe.sent_at, now + LATE);
+            (target.alive_at, target.not_before) = (sent_at, now + LATE);
             if let Some(leader) = leader {
                 is_news = *target.leader != *leader && *self.leader != *leader;
                 target.leader = leader.into();
@@ -217,9 +192,9 @@ mod tests {
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         for (last_byte, expected) in [(0, 2), (40, 42), (100, 60)] {
             let mut probes = Probes::default();
-            probes.targets.insert("a:1".into(), Target::default());
-            probes.on_sent(at(0), "a:1", Ticket::default());
-            let overdue = (0..100).find(|now| probes.overdue(at(*now), |_| at(last_byte.min(*now))).is_some());
+            probes.targets.insert("a:1".into(), Target { due: Some(at(0)), ..Target::default() });
+            let (_, mut deadline) = probes.begin_probe(at(0)).unwrap();
+            let overdue = (0..100).find(|now| deadline.has_passed(at(*now), || at(last_byte.min(*now))));
             assert_eq!(overdue, Some(expected));
         }
     }

@@ -66,22 +66,10 @@ impl RelayRole {
         ]
     }
 
-    /// Takes the next step of discovery that is due. Returns `false` if there was none.
-    pub(in crate::server) fn discover(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
-        if self.discovery.ask_next(cx, forwarding) {
-            return true;
-        }
-        let Some(has_changed) = self.discovery.probe_next(cx, forwarding) else { return false };
-        self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
-        true
-    }
-
     /// Does the work that is due, apart from discovery.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
         self.node_sessions.on_due(cx, &mut forwarding.servers, &mut forwarding.outbound);
-        if self.server_rules.on_due(cx, forwarding) {
-            self.events.push_back(RelayEvent::RulesChecked);
-        }
+        self.server_rules.on_due(cx, forwarding);
         if self.agent.next(forwarding).is_some_and(|at| at <= cx.now) {
             self.agent.on_due(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
         }
@@ -96,6 +84,10 @@ impl RelayRole {
         how: OutboundResult,
     ) {
         match purpose {
+            // One stalled server says nothing about the leader or the rules.
+            Purpose::Table(nth) if how == OutboundResult::TimedOut => {
+                self.discovery.on_table(cx.now, cx.outputs, &mut forwarding.servers, (nth, to), how.answer());
+            }
             Purpose::Table(nth) => {
                 let result = how.answer();
                 if result.is_err() || !self.discovery.reaches_a_server() {

@@ -16,7 +16,8 @@ use crate::base::health::Condition;
 use crate::base::host::TrustedOrigin;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::forward::outbound::{OutboundRequest, Ticket};
+use crate::forward::deadline::Deadline;
+use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
@@ -56,8 +57,8 @@ pub(in crate::server) struct ServerRules {
     is_wrong_region: bool,
     /// Whether an inquiry has ended, with or without success.
     has_asked: bool,
-    /// The call in flight and the time by which it must be answered.
-    asked: Option<(Ticket, Instant)>,
+    /// Whether a call is in flight.
+    is_asking: bool,
     /// Whether the call in flight, or else the next one, asks for the origins.
     wants_origins: bool,
     /// Time of the next inquiry, and the earliest to which a change may advance it.
@@ -70,12 +71,9 @@ pub(in crate::server) struct ServerRules {
 }
 
 impl ServerRules {
-    /// Returns the time at which the next call is due, or the one in flight is overdue.
-    pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
-        match self.asked {
-            Some((_, deadline)) => Some(deadline),
-            None => forwarding.servers.alive().next().map(|_| self.due),
-        }
+    /// Returns the time at which the next call is due.
+    pub(super) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
+        (!self.is_asking && forwarding.servers.alive().next().is_some()).then_some(self.due)
     }
 
     /// Advances the next inquiry, because the servers or the relay's token may have changed.
@@ -107,18 +105,13 @@ impl ServerRules {
         Arc::new(OriginPolicy { acl_enabled: self.has_acls(), names: settings.http_names.clone(), trusted })
     }
 
-    /// Sends the call that is due, or gives up one that is overdue. Returns `true` in the latter case.
-    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+    /// Sends the call that is due.
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
         if self.next(forwarding).is_none_or(|at| at > cx.now) {
-            return false;
-        }
-        if let Some((ticket, _)) = self.asked.take() {
-            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
-            self.on_failure(cx.now);
-            return true;
+            return;
         }
         let alive: Vec<Arc<str>> = forwarding.servers.alive().cloned().collect();
-        let Some(to) = alive.get(self.turn % alive.len().max(1)) else { return false };
+        let Some(to) = alive.get(self.turn % alive.len().max(1)) else { return };
         self.turn = self.turn.wrapping_add(1);
         let auth_token = cx.settings.relay.as_ref().map(|relay| relay.token.0.clone()).unwrap_or_default();
         let region = cx.settings.region.clone();
@@ -127,9 +120,9 @@ impl ServerRules {
         let body = patched(&GenericRequest { query }.to_bytes(), &Patch { forwarded: true, ..Patch::default() });
         let method = if self.wants_origins { "Holdfast.AgentSelf" } else { WHO_AM_I };
         let outgoing = OutboundRequest::call(method, body.unwrap_or_default().into());
-        self.asked = Some((forwarding.call(cx, to, Purpose::Rules, outgoing), cx.now + REPLY_LIMIT));
+        forwarding.call(cx, to, Purpose::Rules, outgoing, Some(Deadline::at(cx.now + REPLY_LIMIT)));
+        self.is_asking = true;
         (self.due, self.not_before) = (cx.now + INTERVAL, cx.now + INTERVAL_MIN);
-        false
     }
 
     /// Handles a server's answer, or the failure of the call.
@@ -139,7 +132,7 @@ impl ServerRules {
         forwarding: &Forwarding,
         result: Result<Box<[u8]>, Refusal>,
     ) {
-        self.asked = None;
+        self.is_asking = false;
         let acls = match result {
             Ok(body) if self.wants_origins => {
                 self.origins = origins_in(&body).unwrap_or_default();

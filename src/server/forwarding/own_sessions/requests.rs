@@ -74,7 +74,7 @@ impl Forwarding {
         match leader.or_else(|| relay.and_then(|_| self.servers.alive_drawn(cx.rng).pop())) {
             Some(to) => {
                 let outgoing = OutboundRequest::call(method, body.into());
-                self.call(cx, &to, purpose, outgoing);
+                self.call(cx, &to, purpose, outgoing, None);
             }
             None => self.stamps.opening = None,
         }

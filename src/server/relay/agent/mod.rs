@@ -24,6 +24,7 @@ use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::conn::{Refusal, RpcCall};
+use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
@@ -53,14 +54,6 @@ pub(in crate::server) struct Links<'a> {
 struct InFlight {
     ticket: Ticket,
     to: Arc<str>,
-    deadline: Instant,
-}
-
-impl InFlight {
-    /// Returns the time at which to give the call up, which is at once if its server has fallen silent.
-    fn due(&self, forwarding: &Forwarding) -> Instant {
-        if forwarding.servers.is_alive(&self.to) { self.deadline } else { Instant::ZERO }
-    }
 }
 
 /// The agent with its calls. Idle on a relay without a node.
@@ -89,7 +82,8 @@ impl NodeAgent {
     /// Returns the time at which to call [`NodeAgent::on_due`].
     pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
-        self.calls.values().map(|call| call.due(forwarding)).chain(own).chain(self.stats.due()).min()
+        let is_stranded = self.calls.values().any(|call| !forwarding.servers.is_alive(&call.to));
+        [is_stranded.then_some(Instant::ZERO), own, self.stats.due()].into_iter().flatten().min()
     }
 
     /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
@@ -119,8 +113,9 @@ impl NodeAgent {
                 // Another server may still reach a leader that this relay cannot.
                 let other = if servers.leader_has_failed() { servers.alive_drawn(cx.rng).pop() } else { None };
                 let Some(to) = other.or_else(|| servers.leader().cloned()) else { return };
-                let ticket = links.forwarding.call(cx, &to, Purpose::Agent, OutboundRequest::call(method, body));
-                self.calls.insert(lane, InFlight { ticket, to, deadline: cx.now + limit });
+                let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
+                let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
+                self.calls.insert(lane, InFlight { ticket, to });
             }
             Action::FindAddress => match server_address(cx, links.forwarding) {
                 Some(towards) => cx.outputs.output(Output::Node(NodeOutput::FindAddress { towards })),
@@ -144,15 +139,11 @@ impl NodeAgent {
         }
     }
 
-    /// Gives up the calls that are overdue, and starts the work that is due.
+    /// Ends the calls whose server has fallen silent, and starts the work that is due.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.stats.on_due(cx);
-        for lane in [Lane::Node, Lane::Services] {
-            if self.calls.get(&lane).is_some_and(|call| call.due(links.forwarding) <= cx.now) {
-                self.give_up(cx, links, lane);
-                let error = Refusal::own(Class::Broken, "no answer in time");
-                self.step(cx, links, |agent, step| agent.on_answer(step, lane, Err(&error)));
-            }
+        for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
+            links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
         }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));

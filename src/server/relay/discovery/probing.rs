@@ -50,28 +50,18 @@ impl Discovery {
         }
     }
 
-    /// Sends a probe that is due, or ends one that is overdue. Returns `None` if there was nothing to do, and otherwise
-    /// whether the routing table changed.
-    pub(in crate::server) fn probe_next(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        forwarding: &mut Forwarding,
-    ) -> Option<bool> {
+    /// Sends a probe that is due. Returns `false` if there is none.
+    pub(super) fn probe_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let now = cx.now;
         if self.check_at.is_some_and(|at| at <= now) {
             self.check_calls(cx, forwarding);
         }
-        if let Some((to, ticket)) = self.probes.overdue(now, |address| cx.conns.received_at(address)) {
-            forwarding.outbound.give_up(now, &mut cx.conns.table, ticket);
-            return Some(self.end_probe(cx, forwarding, &to, ProbeResult::TimedOut, "no answer in time"));
-        }
-        let to = self.probes.due(now)?;
+        let Some((to, deadline)) = self.probes.begin_probe(now) else { return false };
         let method = if forwarding.fronts_nomad() { "Status.Leader" } else { "Status.Ping" };
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let request = OutboundRequest::call(method, GenericRequest { query }.to_shared());
-        let ticket = forwarding.call(cx, &to, Purpose::Liveness, request);
-        self.probes.on_sent(now, &to, ticket);
-        Some(false)
+        forwarding.call(cx, &to, Purpose::Liveness, request, Some(deadline));
+        true
     }
 
     /// Handles the reply to a probe, or its failure. Returns whether the routing table changed.
@@ -82,24 +72,18 @@ impl Discovery {
         to: &str,
         how: OutboundResult,
     ) -> bool {
-        let OutboundResult::Answered(answer) = how else {
-            let error = how.answer().err().map(|refusal| refusal.text).unwrap_or_default();
-            return self.end_probe(cx, forwarding, to, ProbeResult::Failed, &error);
+        let leader = match &how {
+            OutboundResult::Answered(Ok(body)) if forwarding.fronts_nomad() => String::from_bytes(body).ok(),
+            _ => None,
         };
-        let leader = answer.ok().filter(|_| forwarding.fronts_nomad()).and_then(|body| String::from_bytes(&body).ok());
-        self.end_probe(cx, forwarding, to, ProbeResult::Answered(leader.as_deref()), "")
-    }
-
-    fn end_probe(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        forwarding: &mut Forwarding,
-        to: &str,
-        result: ProbeResult<'_>,
-        error: &str,
-    ) -> bool {
+        let result = match how {
+            OutboundResult::Answered(_) => ProbeResult::Answered(leader.as_deref()),
+            OutboundResult::TimedOut => ProbeResult::TimedOut,
+            _ => ProbeResult::Failed,
+        };
         match self.probes.on_result(cx.now, to, result, forwarding.fronts_nomad()) {
             Some(true) => {
+                let error = how.answer().err().map(|refusal| refusal.text).unwrap_or_default();
                 cx.outputs.log(Level::Warn, format!("server does not answer: server={to} error={error:?}"));
                 // The server may have been replaced.
                 self.watches.iter_mut().for_each(|watch| watch.next_at = watch.next_at.min(cx.now + AFTER_NEWS));

@@ -17,7 +17,8 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
     let one = scout.pop_due(now, &[]);
     let other = scout.pop_due(now, &[]);
     assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
-    assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, Some(now + REPLY_LIMIT)));
+    assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, None));
+    assert!(scout.watches.iter().all(|watch| watch.limit() == Some(REPLY_LIMIT)));
     scout.end(now, 0, None);
     assert!(scout.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
     let again = scout.pop_due(now + RETRY_MIN, &[]);
@@ -99,6 +100,8 @@ struct Rig {
     now: Instant,
     /// For each watch, the time at which its server stops holding the query.
     held_until: [Option<Instant>; WATCHES],
+    /// For each watch, the deadline of its outbound call.
+    deadlines: [Option<Instant>; WATCHES],
     queries: usize,
 }
 
@@ -106,7 +109,8 @@ impl Rig {
     /// Returns a relay that has adopted the table of these servers.
     fn knowing(servers: &[Server]) -> Rig {
         let (table, held_until) = (Vec::new(), [None; WATCHES]);
-        let mut rig = Rig { discovery: scout(), table, now: Instant::ZERO, held_until, queries: 0 };
+        let mut rig =
+            Rig { discovery: scout(), table, now: Instant::ZERO, held_until, deadlines: [None; WATCHES], queries: 0 };
         rig.run(1, servers);
         assert!(!rig.table.is_empty());
         rig
@@ -117,9 +121,9 @@ impl Rig {
         let mut outputs = Outputs::new(Metrics::default());
         for _ in 0..seconds * 100 {
             self.now += Duration::from_millis(10);
-            self.discovery.pop_overdue(self.now, &mut outputs, &mut Servers::default());
             while let Some((nth, ..)) = self.discovery.pop_due(self.now, &self.table) {
                 self.held_until[nth] = self.discovery.watches[nth].wait().map(|wait| self.now + wait);
+                self.deadlines[nth] = self.discovery.watches[nth].limit().map(|limit| self.now + limit);
                 self.queries += 1;
             }
             for nth in 0..WATCHES {
@@ -127,6 +131,7 @@ impl Rig {
                 let Some((to, _)) = watch.asked.clone() else { continue };
                 let is_held = self.held_until[nth].is_none_or(|until| self.now < until);
                 let result = match servers.get(usize::from(to.as_bytes()[0] - b'a')) {
+                    _ if self.deadlines[nth].is_some_and(|at| at <= self.now) => Err("no answer in time".into()),
                     None | Some(Server::Dead) => Err("connection refused".into()),
                     Some(Server::Stalled) => continue,
                     Some(Server::Answers(table)) if table.mark == watch.mark && is_held => continue,

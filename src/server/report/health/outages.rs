@@ -256,7 +256,8 @@ impl Outages {
         let patch = Patch { region: Some(&cx.settings.region), ..Patch::default() };
         let request = OutboundRequest::call("Status.Leader", patched(&[], &patch).unwrap_or_default().into());
         self.probed_at = Some(cx.now);
-        self.probe = Some(forwarding.call(cx, &to, Purpose::Probe, request));
+        // The checks time the probe, because they wait for the input that arrived during a pause of this process.
+        self.probe = Some(forwarding.call(cx, &to, Purpose::Probe, request, None));
     }
 
     /// Handles the result of a probe.

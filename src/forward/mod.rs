@@ -8,6 +8,7 @@ pub(crate) mod deadline;
 pub mod outbound;
 pub mod pool;
 pub(crate) mod preview;
+pub(crate) mod reachability;
 pub(crate) mod resumable;
 pub mod retry;
 pub(crate) mod retry_budget;

@@ -36,7 +36,7 @@ use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::Msg;
 
 use self::replacement::Replacement;
-use super::probes::Probes;
+use crate::forward::reachability::Reachability;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::outputs::Outputs;
@@ -117,7 +117,7 @@ pub(in crate::server) struct Discovery {
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
     replacement: Replacement,
-    probes: Probes,
+    probes: Reachability,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
     /// Methods that only the servers know, by name and by whether the call is a read.

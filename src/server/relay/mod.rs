@@ -7,6 +7,5 @@ pub(super) mod calls;
 mod discovery;
 mod node_methods;
 pub(super) mod node_sessions;
-mod probes;
 pub(super) mod role;
 mod server_rules;

@@ -7,9 +7,9 @@ use log::Level;
 use super::{AFTER_NEWS, Discovery};
 use crate::base::time::Instant;
 use crate::forward::outbound::{OutboundRequest, OutboundResult};
+use crate::forward::reachability::{LATE, ProbeResult};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::relay::probes::{LATE, ProbeResult};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Msg;
 

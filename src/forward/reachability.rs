@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use crate::base::backoff::Backoff;
 use crate::base::time::Instant;
-use crate::forward::deadline::Deadline;
-use crate::forward::servers::Neighbour;
+
+use super::deadline::Deadline;
+use super::servers::Neighbour;
 
 /// Time after which an answer is late, and the minimum interval between probes of a server that answers them.
-pub(super) const LATE: Duration = Duration::from_millis(500);
+pub(crate) const LATE: Duration = Duration::from_millis(500);
 /// Time without a byte from a probed server after which it counts as silent.
 const SILENCE: Duration = Duration::from_secs(2);
 /// Time limit of a probe while other data keeps arriving. A server's largest backlog of replies takes 40 s at 10 Mbit/s.
@@ -28,7 +29,7 @@ const POLL_LEADERLESS: Duration = Duration::from_secs(2);
 
 /// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProbeResult<'a> {
+pub(crate) enum ProbeResult<'a> {
     /// The server answered, and perhaps named the leader. An empty name means that it knows none.
     Answered(Option<&'a str>),
     /// The connection failed. One such failure may be that of an old connection.
@@ -68,16 +69,16 @@ impl Target {
 
 /// The probes of all servers that the table of servers calls alive.
 #[derive(Debug, Default)]
-pub(super) struct Probes {
+pub(crate) struct Reachability {
     targets: BTreeMap<Arc<str>, Target>,
     /// The leader that was named last; empty if no server that answers knows one.
     leader: Arc<str>,
 }
 
-impl Probes {
+impl Reachability {
     /// Adopts the table of servers. A server that it calls dead is forgotten, and so is trusted when it returns.
     /// `polls` is true for servers that are probed periodically and name the leader.
-    pub(super) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
+    pub(crate) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
         let alive = || listed.iter().filter(|server| server.is_alive).map(|server| &server.address);
         self.targets.retain(|address, target| {
             target.is_unlisted = !alive().any(|other| other == address);
@@ -90,26 +91,26 @@ impl Probes {
     }
 
     /// Asks for a probe of a server, unless it has answered one that was sent after `since`.
-    pub(super) fn suspect(&mut self, now: Instant, address: &str, since: Instant) {
+    pub(crate) fn suspect(&mut self, now: Instant, address: &str, since: Instant) {
         if let Some(target) = self.targets.get_mut(address).filter(|target| target.alive_at <= since) {
             target.want_probe(now);
         }
     }
 
     /// Returns the time at which a probe is due.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(crate) fn next(&self) -> Option<Instant> {
         self.targets.values().filter_map(|target| target.due).min()
     }
 
     /// Begins a probe that is due, and returns the server to call and the deadline of the call.
-    pub(super) fn begin_probe(&mut self, now: Instant) -> Option<(Arc<str>, Deadline)> {
+    pub(crate) fn begin_probe(&mut self, now: Instant) -> Option<(Arc<str>, Deadline)> {
         let (address, target) = self.targets.iter_mut().find(|(_, target)| target.due.is_some_and(|at| at <= now))?;
         (target.probe, target.due) = (Some(now), None);
         Some((Arc::clone(address), Deadline::after_silence(now, SILENCE, PROBE_LIMIT)))
     }
 
     /// Ends a probe and schedules the next. Returns whether the server is silent, if that has changed.
-    pub(super) fn on_result(
+    pub(crate) fn on_result(
         &mut self,
         now: Instant,
         address: &str,
@@ -156,23 +157,23 @@ impl Probes {
         }
     }
 
-    pub(super) fn is_silent(&self, address: &str) -> bool {
+    pub(crate) fn is_silent(&self, address: &str) -> bool {
         self.targets.get(address).is_some_and(|target| target.is_silent)
     }
 
     /// Whether there are servers and none of them answers.
-    pub(super) fn are_all_silent(&self) -> bool {
+    pub(crate) fn are_all_silent(&self) -> bool {
         let listed = || self.targets.values().filter(|target| !target.is_unlisted);
         listed().next().is_some() && listed().all(|target| target.is_silent)
     }
 
     /// Returns the leader that the probed servers name; empty if they name none.
-    pub(super) fn leader(&self) -> &Arc<str> {
+    pub(crate) fn leader(&self) -> &Arc<str> {
         &self.leader
     }
 
     /// Returns the table to route by. If no server answers, none is avoided: calls had better wait than fail.
-    pub(super) fn routable(&self, listed: &[Neighbour], leader: &str) -> Vec<Neighbour> {
+    pub(crate) fn routable(&self, listed: &[Neighbour], leader: &str) -> Vec<Neighbour> {
         let avoids = !self.are_all_silent();
         let row = |server: &Neighbour| {
             let is_avoided = avoids && self.is_silent(&server.address);
@@ -191,7 +192,7 @@ mod tests {
     fn a_probe_waits_behind_a_backlog_for_as_long_as_bytes_arrive() {
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         for (last_byte, expected) in [(0, 2), (40, 42), (100, 60)] {
-            let mut probes = Probes::default();
+            let mut probes = Reachability::default();
             probes.targets.insert("a:1".into(), Target { due: Some(at(0)), ..Target::default() });
             let (_, mut deadline) = probes.begin_probe(at(0)).unwrap();
             let overdue = (0..100).find(|now| deadline.has_passed(at(*now), || at(last_byte.min(*now))));

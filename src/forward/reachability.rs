@@ -1,4 +1,7 @@
-//! A relay's own check of whether its servers answer.
+//! The table of which servers of this region can be reached, by the experience of this process.
+//!
+//! A server has *failed* if a call to it was lost or could not be sent, and is then tried last for a while. It is
+//! *silent* if it does not answer probes, and is then not used. Only relays send probes.
 //!
 //! A hung server keeps its connections open, and only holdfast's servers report each other's silence. So the relay
 //! probes a server whose answer is late or whose connection fails, and avoids it until it answers again. Nomad's
@@ -14,6 +17,8 @@ use crate::base::time::Instant;
 use super::deadline::Deadline;
 use super::servers::Neighbour;
 
+/// Time for which a server that has failed is tried last, unless it answers again.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 /// Time after which an answer is late, and the minimum interval between probes of a server that answers them.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
 /// Time without a byte from a probed server after which it counts as silent.
@@ -38,9 +43,11 @@ pub(crate) enum ProbeResult<'a> {
     TimedOut,
 }
 
-/// The results of the probes of one server.
-#[derive(Debug, Default)]
+/// The results of the calls and probes of one server.
+#[derive(Clone, Debug, Default)]
 struct Target {
+    /// Time of the last failure, if that is recent and the server has not answered since.
+    failed_at: Option<Instant>,
     /// Time at which the probe in flight was sent.
     probe: Option<Instant>,
     /// Time of the next probe, if one is wanted and none is in flight.
@@ -52,23 +59,27 @@ struct Target {
     /// Probes in a row that failed.
     backoff: Backoff,
     is_silent: bool,
-    /// Whether the table no longer calls the server alive, so that it is kept only until its probe has ended.
-    is_unlisted: bool,
+    /// Whether a relay's table of servers calls the server alive. Only such servers get new probes.
+    is_listed: bool,
     /// The leader that the server named last.
     leader: Arc<str>,
 }
 
 impl Target {
+    fn forget_probes(&mut self) {
+        *self = Target { failed_at: self.failed_at, ..Target::default() };
+    }
+
     fn want_probe(&mut self, now: Instant) {
-        if self.probe.is_none() {
+        if self.is_listed && self.probe.is_none() {
             let at = now.max(self.not_before);
             self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
     }
 }
 
-/// The probes of all servers that the table of servers calls alive.
-#[derive(Debug, Default)]
+/// The servers that have failed recently or are probed, by address.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Reachability {
     targets: BTreeMap<Arc<str>, Target>,
     /// The leader that was named last; empty if no server that answers knows one.
@@ -76,17 +87,45 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// Adopts the table of servers. A server that it calls dead is forgotten, and so is trusted when it returns.
+    pub(super) fn note_failure(&mut self, now: Instant, address: &Arc<str>) {
+        self.targets.entry(Arc::clone(address)).or_default().failed_at = Some(now);
+    }
+
+    /// Records that a server has answered a call.
+    pub(crate) fn note_success(&mut self, address: &str) {
+        if let Some(target) = self.targets.get_mut(address) {
+            target.failed_at = None;
+        }
+    }
+
+    /// Forgets the failures that are no longer recent, and the servers of which nothing else is known.
+    pub(crate) fn forget_failures(&mut self, now: Instant) {
+        self.targets.retain(|_, target| {
+            target.failed_at.take_if(|at| now.since(*at) >= FAILURE_MEMORY);
+            target.failed_at.is_some() || target.is_listed || target.probe.is_some()
+        });
+    }
+
+    /// Returns the time of a server's last failure, if that is recent.
+    pub(super) fn failed_at(&self, address: &str) -> Option<Instant> {
+        self.targets.get(address)?.failed_at
+    }
+
+    /// Adopts a relay's table of servers. A server that it calls dead is no longer silent when it returns.
     /// `polls` is true for servers that are probed periodically and name the leader.
     pub(crate) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
         let alive = || listed.iter().filter(|server| server.is_alive).map(|server| &server.address);
-        self.targets.retain(|address, target| {
-            target.is_unlisted = !alive().any(|other| other == address);
-            !target.is_unlisted || target.probe.is_some()
-        });
+        for (address, target) in &mut self.targets {
+            target.is_listed &= alive().any(|other| other == address);
+            if !target.is_listed && target.probe.is_none() {
+                target.forget_probes();
+            }
+        }
         for address in alive() {
-            let due = polls.then_some(now);
-            self.targets.entry(Arc::clone(address)).or_insert_with(|| Target { due, ..Target::default() });
+            let target = self.targets.entry(Arc::clone(address)).or_default();
+            if !std::mem::replace(&mut target.is_listed, true) && polls {
+                target.want_probe(now);
+            }
         }
     }
 
@@ -119,8 +158,8 @@ impl Reachability {
     ) -> Option<bool> {
         let target = self.targets.get_mut(address)?;
         let (sent_at, was_silent) = (target.probe.take()?, target.is_silent);
-        if target.is_unlisted {
-            self.targets.remove(address);
+        if !target.is_listed {
+            target.forget_probes();
             return None;
         }
         let mut is_news = false;
@@ -157,13 +196,14 @@ impl Reachability {
         }
     }
 
+    /// Whether a server has not answered its probes.
     pub(crate) fn is_silent(&self, address: &str) -> bool {
         self.targets.get(address).is_some_and(|target| target.is_silent)
     }
 
     /// Whether there are servers and none of them answers.
     pub(crate) fn are_all_silent(&self) -> bool {
-        let listed = || self.targets.values().filter(|target| !target.is_unlisted);
+        let listed = || self.targets.values().filter(|target| target.is_listed);
         listed().next().is_some() && listed().all(|target| target.is_silent)
     }
 
@@ -187,6 +227,25 @@ impl Reachability {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unlisted_server_keeps_its_failure_for_a_while_and_gets_no_probe() {
+        let (mut table, address, now) = (Reachability::default(), Arc::from("a:1"), Instant::ZERO);
+        table.set_servers(
+            now,
+            &[Neighbour { address: Arc::clone(&address), is_alive: true, ..Neighbour::default() }],
+            true,
+        );
+        table.note_failure(now, &address);
+        table.begin_probe(now).unwrap();
+        assert_eq!(table.on_result(now, &address, ProbeResult::TimedOut, true), Some(true));
+        table.set_servers(now, &[], true);
+        table.suspect(now, &address, now);
+        table.forget_failures(now);
+        assert_eq!((table.failed_at(&address), table.is_silent(&address), table.next()), (Some(now), false, None));
+        table.forget_failures(now + FAILURE_MEMORY);
+        assert!(table.targets.is_empty());
+    }
 
     #[test]
     fn a_probe_waits_behind_a_backlog_for_as_long_as_bytes_arrive() {

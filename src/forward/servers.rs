@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
+
+use super::reachability::Reachability;
 
 /// Maximum number of regions learned from other servers.
 pub(crate) const MAX_REGIONS: usize = 256;
@@ -17,8 +18,6 @@ pub(crate) const MAX_REGIONS: usize = 256;
 const MAX_SERVERS: usize = 32;
 /// Maximum length in bytes of a region's name and of an address.
 const MAX_NAME: usize = 128;
-/// Time for which a server that has failed is tried last, unless it answers again.
-const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
 /// Another server of this region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,8 +48,8 @@ pub struct Servers {
     /// Whether this region's servers are Nomad's, which forward any call to their leader but never take one back. They
     /// neither support sessions nor report each other's silence.
     pub(crate) are_nomad: bool,
-    /// The servers of this region that have failed recently, with the time of the last failure.
-    failed: BTreeMap<Arc<str>, Instant>,
+    /// The servers of this region that have failed or are silent.
+    pub(crate) reachability: Reachability,
 }
 
 impl Servers {
@@ -66,7 +65,7 @@ impl Servers {
             avoided: None,
             preferred: None,
             are_nomad: false,
-            failed: BTreeMap::new(),
+            reachability: Reachability::default(),
         }
     }
 
@@ -116,7 +115,7 @@ impl Servers {
             _ if self.preferred.as_ref() == Some(address) => 2,
             _ => 1,
         });
-        drawn.sort_by_key(|address| std::cmp::Reverse(self.failed.get(address)));
+        drawn.sort_by_key(|address| std::cmp::Reverse(self.reachability.failed_at(address)));
         self.preferred = drawn.last().cloned();
         drawn
     }
@@ -124,23 +123,19 @@ impl Servers {
     /// Records that a server could not be reached, closed a connection or stayed silent.
     pub(crate) fn note_failure(&mut self, now: Instant, address: &str) {
         if let Some(server) = self.neighbours.iter().find(|server| *server.address == *address) {
-            self.failed.insert(Arc::clone(&server.address), now);
+            self.reachability.note_failure(now, &server.address);
         }
-    }
-
-    /// Records that a server has answered.
-    pub(crate) fn note_success(&mut self, address: &str) {
-        self.failed.remove(address);
-    }
-
-    /// Forgets the failures that are no longer recent.
-    pub(crate) fn forget_failures(&mut self, now: Instant) {
-        self.failed.retain(|_, at| now.since(*at) < FAILURE_MEMORY);
     }
 
     /// Returns whether the leader has failed recently.
     pub(crate) fn leader_has_failed(&self) -> bool {
-        self.leader().is_some_and(|leader| self.failed.contains_key(leader))
+        self.leader().is_some_and(|leader| self.reachability.failed_at(leader).is_some())
+    }
+
+    /// Returns the server through which a relay calls the leader: the leader itself, unless it is unknown or has failed
+    /// recently. Another server may still reach it.
+    pub(crate) fn toward_leader(&mut self, rng: &mut Rng) -> Option<Arc<str>> {
+        self.leader().filter(|_| !self.leader_has_failed()).cloned().or_else(|| self.alive_drawn(rng).pop())
     }
 
     /// Makes a server the last choice until the table changes.

@@ -27,7 +27,7 @@ impl Server {
     }
 
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
-        self.forwarding.servers.forget_failures(now);
+        self.forwarding.servers.reachability.forget_failures(now);
         self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
         while let Some(ticket) = self.forwarding.outbound.pop_overdue(now, |to| self.conns.received_at(to)) {
             self.with_outbound(now, |calls, conns| calls.time_out(now, conns, ticket));
@@ -88,12 +88,6 @@ impl Server {
 
     /// Dispatches the result of an outbound call according to its purpose.
     fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: OutboundResult) {
-        if let Some(relay) = &mut self.relay
-            && purpose != Purpose::Liveness
-            && matches!(how, OutboundResult::Lost | OutboundResult::Unsent { .. })
-        {
-            relay.discovery.suspect(now, to);
-        }
         self.forwarding.note_result(context!(self, now), to, &how);
         match (purpose, how) {
             (Purpose::Call(id), how) => {

@@ -25,7 +25,7 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
-use crate::forward::outbound::{Outbound, OutboundRequest, Ticket};
+use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket};
 use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
@@ -140,6 +140,22 @@ impl Forwarding {
         let ticket = self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, outgoing);
         self.outbound.set_deadline(ticket, deadline);
         ticket
+    }
+
+    /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.
+    pub(super) fn note_result(&mut self, cx: &mut ServerContext<'_>, to: &str, how: &OutboundResult) {
+        match how {
+            OutboundResult::Answered(_) => {
+                self.servers.reachability.note_success(to);
+                self.confirm_queries(cx, to);
+            }
+            OutboundResult::Lost | OutboundResult::Unsent { .. } => {
+                self.servers.note_failure(cx.now, to);
+                self.servers.reachability.suspect(cx.now, to, cx.now);
+            }
+            // A working server may be slow to answer, as when it waits for a leader or a node.
+            OutboundResult::Opened(..) | OutboundResult::TimedOut => {}
+        }
     }
 
     /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
-use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
+use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::server::context::{Next, ServerContext};
 use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
 use crate::server::tables::calls::Destination;
@@ -73,19 +73,6 @@ fn report(cx: &mut ServerContext<'_>, id: CallId, record: &Move, result: MoveRes
 }
 
 impl Forwarding {
-    /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.
-    pub(in crate::server) fn note_result(&mut self, cx: &mut ServerContext<'_>, to: &str, how: &OutboundResult) {
-        match how {
-            OutboundResult::Answered(_) => {
-                self.servers.note_success(to);
-                self.confirm_queries(cx, to);
-            }
-            OutboundResult::Lost | OutboundResult::Unsent { .. } => self.servers.note_failure(cx.now, to),
-            // A working server may be slow to answer, as when it waits for a leader or a node.
-            OutboundResult::Opened(..) | OutboundResult::TimedOut => {}
-        }
-    }
-
     /// Notes that a call has left the server at `from`: because of `error`, or voluntarily if there is none. For a
     /// relay's blocking query, this begins a move or fails its current attempt.
     pub(super) fn on_query_left(
@@ -138,7 +125,7 @@ impl Forwarding {
     }
 
     /// Completes the moves of the queries that were sent to a server that has answered a call.
-    fn confirm_queries(&mut self, cx: &mut ServerContext<'_>, to: &str) {
+    pub(super) fn confirm_queries(&mut self, cx: &mut ServerContext<'_>, to: &str) {
         let Some(server) = self.queries.unconfirmed.remove(to) else { return };
         self.outbound.give_up(cx.now, &mut cx.conns.table, server.ping);
         for id in server.calls {

@@ -138,7 +138,7 @@ pub(in crate::server) fn table(
     let row = |server: &Neighbour| RelayServer {
         address: server.address.to_string(),
         name: server.name.clone(),
-        alive: server.is_alive && !relay.discovery.is_silent(&server.address),
+        alive: server.is_alive && !forwarding.servers.reachability.is_silent(&server.address),
         leader: server.leads,
         calls: forwarding.outbound.under_way().filter(|(_, to, _)| **to == server.address).count() as u64,
         streams: streams.iter().filter(|stream| *stream.server == *server.address).count() as u64,

@@ -36,7 +36,6 @@ use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::Msg;
 
 use self::replacement::Replacement;
-use crate::forward::reachability::Reachability;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::outputs::Outputs;
@@ -117,7 +116,6 @@ pub(in crate::server) struct Discovery {
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
     replacement: Replacement,
-    probes: Reachability,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
     /// Methods that only the servers know, by name and by whether the call is a read.
@@ -133,8 +131,8 @@ impl Discovery {
     }
 
     /// Whether the last query of at least one watch was answered, and not all servers have fallen silent since.
-    pub(in crate::server) fn reaches_a_server(&self) -> bool {
-        self.watches.iter().any(|watch| watch.is_answered) && !self.probes.are_all_silent()
+    pub(in crate::server) fn reaches_a_server(&self, servers: &Servers) -> bool {
+        self.watches.iter().any(|watch| watch.is_answered) && !servers.reachability.are_all_silent()
     }
 
     /// Whether the servers report that they have no leader.
@@ -170,10 +168,10 @@ impl Discovery {
         Some(method)
     }
 
-    /// Returns the time at which the next query or probe is due.
+    /// Returns the time at which the next query or search for late answers is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| watch.asked.is_none().then_some(watch.next_at);
-        self.watches.iter().filter_map(due).chain(self.probes.next()).chain(self.check_at).min()
+        self.watches.iter().filter_map(due).chain(self.check_at).min()
     }
 
     /// Returns whether a watched server names a leader for the term of the adopted table.
@@ -381,7 +379,7 @@ impl Discovery {
         // The adopted table keeps its leader until another is elected. Nomad's tables name none.
         forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
-        self.probes.set_servers(cx.now, &listed, forwarding.fronts_nomad());
+        forwarding.servers.reachability.set_servers(cx.now, &listed, forwarding.servers.are_nomad);
         self.listed = listed;
         self.publish(cx, forwarding)
     }
@@ -389,7 +387,7 @@ impl Discovery {
     /// Updates the routing table from the adopted table and the probes. Returns whether it changed.
     fn publish(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let now = cx.now;
-        if !forwarding.servers.set_neighbours(self.probes.routable(&self.listed, &self.leader)) {
+        if !forwarding.servers.set_neighbours(forwarding.servers.reachability.routable(&self.listed, &self.leader)) {
             return false;
         }
         for nth in 0..WATCHES {

@@ -59,7 +59,7 @@ impl RelayRole {
     /// Returns the deadlines of discovery, the nodes' sessions, the inquiry about the rules, and the agent.
     pub(in crate::server) fn deadlines(&self, forwarding: &Forwarding) -> [Option<Instant>; 4] {
         [
-            self.discovery.next(),
+            self.discovery.next().into_iter().chain(forwarding.servers.reachability.next()).min(),
             self.node_sessions.next(),
             self.server_rules.next(forwarding),
             self.agent.next(forwarding),
@@ -90,7 +90,7 @@ impl RelayRole {
             }
             Purpose::Table(nth) => {
                 let result = how.answer();
-                if result.is_err() || !self.discovery.reaches_a_server() {
+                if result.is_err() || !self.discovery.reaches_a_server(&forwarding.servers) {
                     // The server may come back with other rules.
                     self.server_rules.ask_soon();
                 }
@@ -118,7 +118,7 @@ impl RelayRole {
 
     /// Adopts the reloaded settings.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
-        self.discovery.set_configured(cx.settings.relay_servers());
+        self.discovery.set_configured(cx.settings.relay_servers(), &forwarding.servers);
         self.server_rules.ask_soon();
         self.agent.reload(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
     }

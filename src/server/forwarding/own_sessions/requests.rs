@@ -70,8 +70,8 @@ impl Forwarding {
                 (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
             }
         };
-        let leader = self.servers.leader().filter(|_| relay.is_none() || !self.servers.leader_has_failed()).cloned();
-        match leader.or_else(|| relay.and_then(|_| self.servers.alive_drawn(cx.rng).pop())) {
+        let to = if relay.is_some() { self.servers.toward_leader(cx.rng) } else { self.servers.leader().cloned() };
+        match to {
             Some(to) => {
                 let outgoing = OutboundRequest::call(method, body.into());
                 self.call(cx, &to, purpose, outgoing, None);

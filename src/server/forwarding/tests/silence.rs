@@ -156,7 +156,8 @@ fn a_call_waits_for_its_server_if_no_other_answers() {
     cluster.frozen = SERVERS.to_vec();
     cluster.run(Duration::from_secs(18));
     assert_eq!(cluster.shown().0, SERVERS);
-    assert!(!cluster.rig.server.relay.as_ref().unwrap().discovery.reaches_a_server());
+    let server = &cluster.rig.server;
+    assert!(!server.relay.as_ref().unwrap().discovery.reaches_a_server(&server.forwarding.servers));
     let conn = write(&mut cluster.rig);
     cluster.run(Duration::from_secs(7));
     cluster.frozen.clear();

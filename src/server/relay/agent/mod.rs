@@ -110,9 +110,8 @@ impl NodeAgent {
         match action {
             Action::Call { lane, method, body, limit } => {
                 let servers = &mut links.forwarding.servers;
-                // Another server may still reach a leader that this relay cannot.
-                let other = if servers.leader_has_failed() { servers.alive_drawn(cx.rng).pop() } else { None };
-                let Some(to) = other.or_else(|| servers.leader().cloned()) else { return };
+                let Some(leader) = servers.leader().cloned() else { return };
+                let to = servers.toward_leader(cx.rng).unwrap_or(leader);
                 let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
                 self.calls.insert(lane, InFlight { ticket, to });

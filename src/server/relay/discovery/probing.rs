@@ -14,24 +14,14 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Msg;
 
 impl Discovery {
-    /// Whether a server has not answered the relay's probes.
-    pub(in crate::server) fn is_silent(&self, address: &str) -> bool {
-        self.probes.is_silent(address)
-    }
-
     /// Notes that a call was forwarded or waits for a connection, so that its answer may become late.
     pub(in crate::server) fn expect_answer(&mut self, now: Instant) {
         self.check_at.get_or_insert(now + LATE);
     }
 
-    /// Notes that a connection to a server has failed, or could not be made.
-    pub(in crate::server) fn suspect(&mut self, now: Instant, address: &str) {
-        self.probes.suspect(now, address, now);
-    }
-
     /// Asks for probes of the servers whose answers are late. A call that may wait needs one sign of life; any other
     /// needs them until it is answered.
-    fn check_calls(&mut self, cx: &mut ServerContext<'_>, forwarding: &Forwarding) {
+    fn check_calls(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
         let now = cx.now;
         self.check_at = None;
         for (purpose, to, _) in forwarding.outbound.under_way() {
@@ -41,7 +31,7 @@ impl Discovery {
             let Some(since) = active.forwarded_mut().map(|forwarded| forwarded.since) else { continue };
             let is_late = since + LATE <= now;
             if is_late {
-                self.probes.suspect(now, to, if may_wait { since } else { now });
+                forwarding.servers.reachability.suspect(now, to, if may_wait { since } else { now });
             }
             if !is_late || !may_wait {
                 // Not at each call's own time, since a check reads all calls.
@@ -56,7 +46,7 @@ impl Discovery {
         if self.check_at.is_some_and(|at| at <= now) {
             self.check_calls(cx, forwarding);
         }
-        let Some((to, deadline)) = self.probes.begin_probe(now) else { return false };
+        let Some((to, deadline)) = forwarding.servers.reachability.begin_probe(now) else { return false };
         let method = if forwarding.fronts_nomad() { "Status.Leader" } else { "Status.Ping" };
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let request = OutboundRequest::call(method, GenericRequest { query }.to_shared());
@@ -81,7 +71,8 @@ impl Discovery {
             OutboundResult::TimedOut => ProbeResult::TimedOut,
             _ => ProbeResult::Failed,
         };
-        match self.probes.on_result(cx.now, to, result, forwarding.fronts_nomad()) {
+        let polls = forwarding.fronts_nomad();
+        match forwarding.servers.reachability.on_result(cx.now, to, result, polls) {
             Some(true) => {
                 let error = how.answer().err().map(|refusal| refusal.text).unwrap_or_default();
                 cx.outputs.log(Level::Warn, format!("server does not answer: server={to} error={error:?}"));
@@ -91,8 +82,8 @@ impl Discovery {
             Some(false) => cx.outputs.log(Level::Info, format!("server answers again: server={to}")),
             None => {}
         }
-        if forwarding.fronts_nomad() && self.leader != *self.probes.leader() {
-            self.leader = Arc::clone(self.probes.leader());
+        if forwarding.fronts_nomad() && self.leader != *forwarding.servers.reachability.leader() {
+            self.leader = Arc::clone(forwarding.servers.reachability.leader());
             cx.outputs.log(Level::Info, format!("leader of the servers: leader={:?}", self.leader));
             forwarding.leader_changed();
         }

@@ -34,12 +34,12 @@ pub(super) struct Replacement {
 
 impl Discovery {
     /// Replaces the configured addresses after a reload.
-    pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
+    pub(in crate::server) fn set_configured(&mut self, addresses: &[String], servers: &Servers) {
         let addresses: Vec<Arc<str>> = addresses.iter().map(|address| address.as_str().into()).collect();
         if BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&self.configured) {
             self.configured = addresses;
             self.replacement.reached_at.retain(|address| self.configured.contains(address));
-            self.replacement.is_reconfigured = !self.reaches_a_server() || !self.is_known_cluster_configured();
+            self.replacement.is_reconfigured = !self.reaches_a_server(servers) || !self.is_known_cluster_configured();
         }
     }
 
@@ -58,7 +58,7 @@ impl Discovery {
 
     /// Notes that the known cluster is still there, if a watch or a probe shows that.
     pub(super) fn note_contact(&mut self, now: Instant, servers: &Servers) {
-        if self.is_confirmed() || (servers.are_nomad && !self.probes.are_all_silent()) {
+        if self.is_confirmed() || (servers.are_nomad && !servers.reachability.are_all_silent()) {
             self.replacement.contact_at = now;
         }
     }

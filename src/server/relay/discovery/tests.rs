@@ -226,7 +226,8 @@ fn beside_another_cluster() -> (Rig, Vec<Server>) {
 }
 
 fn configure(rig: &mut Rig, servers: &str) {
-    rig.discovery.set_configured(&servers.chars().map(|name| format!("{name}:1")).collect::<Vec<_>>());
+    let addresses: Vec<String> = servers.chars().map(|name| format!("{name}:1")).collect();
+    rig.discovery.set_configured(&addresses, &Servers::default());
 }
 
 #[test]

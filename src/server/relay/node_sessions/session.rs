@@ -87,7 +87,8 @@ pub(super) struct NodeSession {
     due: Option<Instant>,
     /// Set from when a link is lost or is to be left until another takes its place.
     moving: Option<Move>,
-    /// The servers that have failed this session, the most recent last.
+    /// The servers that have failed this session, the most recent last. This is not their reachability: a server
+    /// may refuse one node and serve all other calls.
     failed: Vec<Arc<str>>,
     /// Failures since the session last had a stable link.
     backoff: Backoff,

@@ -366,7 +366,7 @@ impl Observations {
 }
 
 fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding) -> Option<Condition> {
-    if forwarding.servers.alive().next().is_none() || !relay.discovery.reaches_a_server() {
+    if forwarding.servers.alive().next().is_none() || !relay.discovery.reaches_a_server(&forwarding.servers) {
         if relay.discovery.refuses_another_cluster() {
             let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
             let remedy = "start the servers; if the other cluster replaces them, list only its servers in \

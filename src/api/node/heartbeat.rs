@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::node_agent::{AgentHeartbeat, AgentHeartbeatReply};
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
-use crate::wire::class::HEARTBEAT_NOT_RESET;
+use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
 use crate::wire::entry::Command;
 
 use super::holder::require_holder;
@@ -24,7 +24,7 @@ use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
 
 /// Error text that makes an agent register again.
-pub(in crate::api) const NODE_NOT_FOUND: &str = "node not found";
+pub(in crate::api) const NODE_NOT_FOUND: HandlerError = HandlerError::fixed(ErrorKind::NodeNotFound, "node not found");
 
 /// Node.UpdateStatus.
 pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -40,14 +40,14 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         // is restarted. An unknown token proves nothing and the answer reveals nothing, so send the error that makes
         // the agent register again with its secret.
         let gone = could_belong_to_node(&args.node_id, token, state, ctx);
-        return Err(if gone { NODE_NOT_FOUND.into() } else { DENIED });
+        return Err(if gone { NODE_NOT_FOUND } else { DENIED });
     };
     let shown = PresentedToken::new(token);
     match prove(node, &shown, request.caller, state, ctx) {
         Proof::Proven => {}
         // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
         // registering again.
-        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
+        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND),
         Proof::Wrong => return Err(DENIED),
     }
     require_holder(node, &agent)?;

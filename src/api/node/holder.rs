@@ -7,6 +7,7 @@
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::node_agent::{AgentFields, BOOT_ID, NODE_HELD, NodeHolderRequest};
+use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
@@ -23,7 +24,7 @@ pub(in crate::api) fn require_holder(node: &Node, agent: &AgentFields) -> Result
         return Ok(());
     }
     match node.field("Attributes").and_then(|attributes| text_at(attributes, &[BOOT_ID])) {
-        Some(held_by) if held_by != agent.boot_id => Err(NODE_HELD.into()),
+        Some(held_by) if held_by != agent.boot_id => Err(HandlerError::fixed(ErrorKind::NodeHeld, NODE_HELD)),
         _ => Ok(()),
     }
 }
@@ -45,7 +46,7 @@ pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
         Proof::Proven => Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned()))),
-        Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND.into()),
+        Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND),
         Proof::Wrong => Err(DENIED),
     }
 }

@@ -16,12 +16,10 @@ use crate::wire::body::node_call::{
 };
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
+use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::msgpack::{Decoder, Encoder, Raw, shared};
 
-use super::heartbeat::NODE_NOT_FOUND;
-use crate::api::answer::{
-    HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, malformed, query_meta,
-};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, query_meta};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -57,7 +55,7 @@ pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.node_read())?;
     if state.node(&args.node_id).is_none() {
-        return Err(coded(404, NODE_NOT_FOUND));
+        return Err(HandlerError::new(ErrorKind::NodeNotFound, with_status(404, "node not found")));
     }
     let at = ctx.node_heard.map_or(0, |ago| ctx.wall.unix_nanos() - i64::try_from(ago.as_nanos()).unwrap_or(i64::MAX));
     Ok(body(&NodeHeardResponse { last_heartbeat: at, meta: query_meta(ctx, state.nodes_index().0) }))

@@ -16,7 +16,7 @@ use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
-use super::heartbeat::{identity_for, pool_of, registers_for_identity, reset_heartbeat, servers_reply};
+use super::heartbeat::{NODE_NOT_FOUND, identity_for, pool_of, registers_for_identity, reset_heartbeat, servers_reply};
 use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
@@ -67,7 +67,7 @@ pub(in crate::api) fn finish(
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
-    let node = state.node(node_id).ok_or("node not found")?;
+    let node = state.node(node_id).ok_or(NODE_NOT_FOUND)?;
     let mut effects = Vec::with_capacity(3);
     if direct {
         effects.push(Effect::ProveNode(ProvenNode::of(node)));

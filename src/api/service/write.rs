@@ -44,7 +44,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     match prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) {
         Proof::Proven => {}
         // As for a heartbeat, the agent proves itself by registering again.
-        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
+        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND),
         Proof::Wrong => return Err(DENIED),
     }
     require_holder(node, &agent)?;

@@ -31,6 +31,7 @@ use std::time::Duration;
 use super::outcome::{Effect, Finish, Outcome, Park, ReplyResult, Resolved, ToNode};
 use super::*;
 use crate::base::id::{Index, Term};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::{Command, Entry};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
 
@@ -189,7 +190,13 @@ impl World {
                 }
                 match reply.result {
                     ReplyResult::Body(bytes) => CallResult::Body(bytes.to_vec()),
-                    ReplyResult::Error(text) => CallResult::Error(text),
+                    ReplyResult::Error(text) => {
+                        // Agents decide by these kinds, and do not read the text of a server that sends one.
+                        if let kind @ (ErrorKind::NodeNotFound | ErrorKind::NodeHeld) = ErrorKind::of_own(&text) {
+                            assert_eq!(reply.kind, kind, "{text}");
+                        }
+                        CallResult::Error(text)
+                    }
                     ReplyResult::BadArguments(text) => CallResult::BadArguments(text),
                 }
             }

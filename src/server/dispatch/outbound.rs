@@ -174,14 +174,14 @@ impl Server {
         let mut level = Level::Debug;
         match (&opening, &mut self.relay) {
             (SessionOpenResult::Opened(..), Some(relay)) => relay.server_rules.on_session_opened(),
-            (SessionOpenResult::Refused(text), Some(relay)) if self.forwarding.stamps.note_denial(text) => {
+            (SessionOpenResult::Refused(refusal), Some(relay)) if self.forwarding.stamps.note_denial(refusal) => {
                 relay.server_rules.ask_soon();
                 level = Level::Warn;
             }
             _ => {}
         }
-        if let SessionOpenResult::Refused(text) = &opening {
-            self.outputs.log(level, format!("no session for forwarded writes: error={text:?}"));
+        if let SessionOpenResult::Refused(refusal) = &opening {
+            self.outputs.log(level, format!("no session for forwarded writes: error={:?}", refusal.text));
         }
         if self.forwarding.stamps.on_open_result(now, opening) {
             self.retry_held(now);

@@ -22,6 +22,7 @@ use crate::server::tasks::{self, TaskContext, WritePurpose};
 use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
+use crate::wire::class::with_status;
 use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
@@ -92,7 +93,7 @@ impl Server {
             return self.answer_error(now, id, &text);
         }
         if !self.keys.make(now, id, finish) {
-            return self.answer_error(now, id, "RPC Error:: 429,a new key is being made already");
+            return self.answer_error(now, id, &with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);
         self.with_keyring(now, |_, _| ());

@@ -69,7 +69,7 @@ pub(in crate::server) enum SessionOpenResult {
     /// The session was opened, with this ID and key.
     Opened(u64, SessionKey),
     /// The leader refused, with this error.
-    Refused(String),
+    Refused(Refusal),
     /// The request was not sent, or its recipient no longer leads. The next write that needs a session requests one
     /// again.
     Unsent,
@@ -81,9 +81,9 @@ impl SessionOpenResult {
         match result {
             Ok(body) => match SessionReply::from_bytes(&body) {
                 Ok(reply) => SessionOpenResult::Opened(reply.id, reply.key),
-                Err(error) => SessionOpenResult::Refused(error.to_string()),
+                Err(error) => SessionOpenResult::Refused(Refusal::own(Class::Refused, error)),
             },
-            Err(Refusal { class: Class::Refused, text, .. }) => SessionOpenResult::Refused(text),
+            Err(refusal) if refusal.class == Class::Refused => SessionOpenResult::Refused(refusal),
             Err(_) => SessionOpenResult::Unsent,
         }
     }
@@ -92,7 +92,7 @@ impl SessionOpenResult {
     pub(in crate::server) fn settled(key: SessionKey, resolution: Resolution) -> SessionOpenResult {
         match resolution {
             Resolution::Applied { index: Index(id), .. } => SessionOpenResult::Opened(id, key),
-            Resolution::Rejected(text) => SessionOpenResult::Refused(text),
+            Resolution::Rejected(text) => SessionOpenResult::Refused(Refusal::own(Class::Refused, text)),
             Resolution::NotLeader | Resolution::Unknown => SessionOpenResult::Unsent,
         }
     }
@@ -237,11 +237,10 @@ impl OwnSessions {
                 }
                 true
             }
-            SessionOpenResult::Refused(text) => {
+            SessionOpenResult::Refused(refusal) => {
                 self.opening = Some(now + ASK_AGAIN);
                 self.refusals += 1;
-                let is_unknown = ErrorKind::of_own(&text) == ErrorKind::UnknownMethod;
-                if !is_unknown && self.refusals < REFUSALS {
+                if refusal.kind != ErrorKind::UnknownMethod && self.refusals < REFUSALS {
                     return false;
                 }
                 (self.opening, self.refusals) = (None, 0);
@@ -257,8 +256,8 @@ impl OwnSessions {
 
     /// Records a refusal to open a session if it concerns the token: its validity, or the limit on its sessions. Returns
     /// `true` for the first such refusal.
-    pub(in crate::server) fn note_denial(&mut self, error: &str) -> bool {
-        let is_denial = ErrorKind::of_foreign(error).is_denial() || matches!(split_status(error), Some((429, _)));
+    pub(in crate::server) fn note_denial(&mut self, refusal: &Refusal) -> bool {
+        let is_denial = refusal.kind.is_denial() || matches!(split_status(&refusal.text), Some((429, _)));
         is_denial && !std::mem::replace(&mut self.is_denied, true)
     }
 

@@ -14,7 +14,7 @@ use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, regi
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
-use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
+use crate::wire::class::{Class, ErrorCode, ErrorKind};
 
 use super::Forwarding;
 use super::errors::no_path_to_region;
@@ -37,7 +37,7 @@ impl ActiveCall {
     fn fallback_for(
         &mut self,
         now: Instant,
-        (error, kind): (&str, ErrorKind),
+        ErrorCode { class, kind }: ErrorCode,
         known: RouteStatus,
         patience: Duration,
     ) -> Option<Fallback> {
@@ -54,9 +54,10 @@ impl ActiveCall {
             Access::AnyServer if kind == ErrorKind::UnknownNode && known.elsewhere && !self.caught_up => {
                 Some(Fallback::CaughtUp)
             }
+            // Of all handlers, only those of heartbeats fail in this class.
             // The current leader has to reset the heartbeat timer. If the call wrote an entry, only its session
             // sequence number prevents a second write. A forwarder retries with the same number itself.
-            _ if error == HEARTBEAT_NOT_RESET => {
+            _ if class == Class::LeadershipLost => {
                 let was_written = self.written.is_some();
                 let is_ours = self.stamp.is_some() && !self.fields.hop;
                 self.maybe_applied |= was_written && is_ours;
@@ -157,7 +158,7 @@ impl Forwarding {
 
     /// Turns a handler's reply into the call's answer, unless it is an error that calls for forwarding or a retry.
     pub(in crate::server) fn on_reply(&mut self, cx: &mut ServerContext<'_>, id: CallId, reply: Reply) -> Next {
-        let ReplyResult::Error(error) = &reply.result else { return Next::Answer(reply) };
+        let ReplyResult::Error(_) = &reply.result else { return Next::Answer(reply) };
         let patience = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
         let known = self.known_leader(cx);
         // A token that has just been created may not have reached this replica.
@@ -168,7 +169,7 @@ impl Forwarding {
         {
             return holding::catch_up(cx, id);
         }
-        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, (error, reply.kind), known, patience)) {
+        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, reply.code(), known, patience)) {
             None => Next::Answer(reply),
             Some(Fallback::AtLeader) => self.forward_to_leader(cx, id),
             Some(Fallback::Later) => Next::Hold,

@@ -18,7 +18,7 @@ use crate::server::tables::calls::{ActiveCall, Origin, PendingCommand};
 use crate::server::tables::parked::Query;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
-use crate::wire::class::{ErrorKind, with_status, without_prefixes};
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status, without_prefixes};
 use crate::wire::msgpack::Msg;
 use crate::wire_structs;
 
@@ -33,8 +33,7 @@ pub(super) const ANONYMOUS: &str = "anonymous";
 /// The accessor of a token that was not identified.
 const UNKNOWN: &str = "unknown";
 
-const DENIED: &str = "Permission denied";
-const NOT_LOCAL: &str = "RPC Error:: 403,Permission denied: a relay accepts this command only from its own machine";
+const NOT_LOCAL: &str = "Permission denied: a relay accepts this command only from its own machine";
 
 wire_structs! {
     /// Arguments of every question to the servers.
@@ -80,7 +79,7 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
     }
     let accessor = if token_of(&active.query).is_empty() { ANONYMOUS } else { UNKNOWN };
     if request.is_local_only() && !active.query.caller.peer.ip().to_canonical().is_loopback() {
-        return decided(accessor, Err(NOT_LOCAL.to_owned()));
+        return decided(accessor, Err(with_status(403, NOT_LOCAL)));
     }
     let command = PendingCommand { query: active.query.clone(), accessor: accessor.to_owned() };
     ask(active, command, WHO_AM_I, &cx.settings.region)
@@ -106,10 +105,10 @@ pub(in crate::server) fn on_answer(
                 Ok(())
             }
             // The caller is a node or a workload.
-            None => Err(DENIED.to_owned()),
+            None => Err(PERMISSION_DENIED.to_owned()),
         },
         ReplyResult::Body(_) => Ok(()),
-        _ if kind.rejects_token() => Err(DENIED.to_owned()),
+        _ if kind.rejects_token() => Err(PERMISSION_DENIED.to_owned()),
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => Err(with_status(
             503,
             format_args!(

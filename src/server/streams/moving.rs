@@ -19,7 +19,7 @@ use crate::forward::preview::{Defect, Preview};
 use crate::forward::resumable::ResumableStream;
 use crate::server::conns::StreamUse;
 use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{ErrorKind, NO_LEADER};
 
 use super::bridge::Bridge;
 use super::context::StreamContext;
@@ -395,7 +395,7 @@ impl ServedStreams {
     pub(super) fn give_up_move(&mut self, cx: &mut StreamContext<'_>, key: Key, error: &str) -> bool {
         let Some(source) = self.by_key.get_mut(key) else { return false };
         let Some(moving) = source.take_move(cx) else { return false };
-        let error = if error == NO_LEADER { moving.last_error.as_str() } else { error };
+        let error = if ErrorKind::of_own(error) == ErrorKind::NoLeader { moving.last_error.as_str() } else { error };
         let stays = moving.reason == MoveReason::Voluntary;
         if stays {
             let error = format!("given up, the stream stays: {error}");

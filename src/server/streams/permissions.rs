@@ -8,12 +8,10 @@ use crate::base::id::ConnId;
 use crate::base::slab::Key;
 use crate::state::State;
 use crate::wire::caller::CallerNote;
+use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamKind};
-
-/// Error that ends a stream whose caller has lost the permission for it.
-const DENIED: &str = "RPC Error:: 403,Permission denied";
 
 impl ServedStreams {
     /// Rechecks the permission that each stream was granted with. Streams that another server serves are checked there.
@@ -62,7 +60,7 @@ impl ServedStreams {
         }
         source.kind = StreamKind::AwaitsArgument;
         self.update_monitor_level(cx);
-        self.refuse(cx, key, DENIED);
+        self.refuse(cx, key, &with_status(403, PERMISSION_DENIED));
     }
 
     /// Ends the bridges over a connection that is no longer bound to its node.

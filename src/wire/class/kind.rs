@@ -75,6 +75,15 @@ kinds! {
     JobsDisabled = "jobs-disabled",
     /// Nomad accepts no filter beside the other parameters.
     FilterConflict = "filter-conflict",
+    /// The node that a call is about is not registered, or not with the caller's credential. Unlike
+    /// [`ErrorKind::UnknownNode`], the call was not to be passed on to the node.
+    NodeNotFound = "node-not-found",
+    /// Another machine, or another boot of the caller's, holds the node.
+    NodeHeld = "node-held",
+    /// Some members of the cluster do not support the write yet.
+    NeedsUpgrade = "needs-upgrade",
+    /// The write does not fit into a log entry.
+    EntryTooLarge = "entry-too-large",
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";
@@ -110,6 +119,10 @@ const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("svPreApply: unexpected VarOp received: ", ErrorKind::Malformed),
     ("fence is too high", ErrorKind::Malformed),
     ("a namespace and a path have no NUL", ErrorKind::Malformed),
+    ("node not found", ErrorKind::NodeNotFound),
+    ("the node is held by ", ErrorKind::NodeHeld),
+    ("all servers must run this version first", ErrorKind::NeedsUpgrade),
+    ("entry of ", ErrorKind::EntryTooLarge),
 ];
 
 /// Texts that Nomad and released servers may wrap in others.

@@ -13,7 +13,7 @@ use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Health, Instance, describe};
@@ -27,8 +27,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Bounds of the intervals at which the set is repeated after a publication whose outcome is unknown.
 const REPEAT_MIN: Duration = Duration::from_secs(1);
 const REPEAT_MAX: Duration = Duration::from_secs(64);
-/// Parts of the errors of a server that lacks the method, and of a leader some of whose members lack the command.
-const NEEDS_UPGRADE: [&str; 2] = ["can't find ", "all servers must run this version first"];
 
 const UNPUBLISHED: &str = "services_unpublished";
 
@@ -171,7 +169,7 @@ impl Publisher {
 
     /// Returns the condition that will last until an operator acts, if any.
     pub(super) fn fault(&self) -> Option<Condition> {
-        if self.error.as_ref().is_some_and(|error| NEEDS_UPGRADE.iter().any(|part| error.text.contains(part))) {
+        if matches!(self.error, Some(Refusal { kind: ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade, .. })) {
             let cause = "the services wait for the upgrade of the servers";
             return Some(Condition::degraded(UNPUBLISHED, cause, "upgrade all servers to the version of this relay"));
         }

@@ -12,14 +12,13 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::auth::identity::introduction_has_expired;
-use crate::api::node::to_node::NO_PATH;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::node_agent::{Claimant, NODE_HELD};
 use crate::wire::body::node_call::NodeUpdateResponse;
-use crate::wire::class::{Class, PERMISSION_DENIED};
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
 use super::requests::Facts;
@@ -48,7 +47,6 @@ const CLONE_POLL_MAX: Duration = Duration::from_secs(30);
 const CLONE_LINGER: Duration = Duration::from_secs(90);
 
 const NOT_REGISTERED: &str = "node_not_registered";
-const NODE_NOT_FOUND: &str = "node not found";
 
 /// The relation of this machine to its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +94,7 @@ pub(super) struct Registration {
     backoff: Backoff,
     refusals: Backoff,
     /// The servers' reason for refusing the last registration.
-    refusal: Option<String>,
+    refusal: Option<Refusal>,
     /// The error of the last call, if it failed otherwise.
     failure: Option<String>,
     /// Time at which a clone of this machine last asked for the holder.
@@ -134,7 +132,7 @@ impl Registration {
             _ if !self.is_holder() => {}
             Ok(()) if self.register_at.is_none() => self.register_at = Some(step.within(REFRESH_MAX)),
             // A heartbeat confirms this in the lane in which the standing changes.
-            Err(Refusal { text, .. }) if text.contains(NODE_HELD) || text.contains(NODE_NOT_FOUND) => {
+            Err(Refusal { kind: ErrorKind::NodeHeld | ErrorKind::NodeNotFound, .. }) => {
                 self.next_call = Some((Request::Heartbeat, step.now));
             }
             _ => {}
@@ -263,7 +261,7 @@ impl Registration {
     fn on_error(&mut self, step: &mut Step<'_>, request: Request, error: &Refusal) {
         let text = &error.text;
         let is_heartbeat = request == Request::Heartbeat;
-        if text.contains(NODE_HELD) {
+        if error.kind == ErrorKind::NodeHeld {
             if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
                 step.log(Level::Info, format!("{NODE_HELD}: asking the holder"));
                 step.actions.push(Action::CloseSession);
@@ -271,11 +269,11 @@ impl Registration {
             }
             (self.register_at, self.refusal, self.failure, self.awaits_publication) = (None, None, None, false);
             self.next_call = Some((Request::AskHolder, step.now));
-        } else if is_heartbeat && (text.contains(NODE_NOT_FOUND) || text.ends_with(PERMISSION_DENIED)) {
+        } else if is_heartbeat && matches!(error.kind, ErrorKind::NodeNotFound | ErrorKind::Denied) {
             step.log(Level::Warn, format!("the servers have lost the node, registering it again: error={text:?}"));
             self.start_over(step);
         } else if !is_heartbeat && error.class == Class::Refused {
-            if self.refusal.replace(text.clone()).as_ref() != Some(text) {
+            if self.refusal.replace(error.clone()).as_ref() != Some(error) {
                 step.log(Level::Error, format!("the servers refuse to register the node: error={text:?}"));
             }
             // A holder goes on sending heartbeats for its previous registration.
@@ -311,7 +309,7 @@ impl Registration {
         // Only the time of questions counts, so that an outage of the servers is not taken for the holder's silence.
         let pause = self.patience() / 10;
         let silence = match result {
-            Err(error) if error.text.contains(NO_PATH) => silence + pause,
+            Err(error) if error.kind == ErrorKind::NoPathToNode => silence + pause,
             // The call may have been given up before its limit.
             Err(error) if error.class == Class::Broken => silence + pause + ASK_LIMIT / 2,
             _ => Duration::ZERO,
@@ -340,9 +338,11 @@ impl Registration {
             return Some(Condition::degraded("node_cloned", cause, remedy));
         }
         if let Some(refusal) = &self.refusal {
-            let remedy = match refusal.ends_with(PERMISSION_DENIED) {
-                true => "check that the relay's certificate is for client.REGION.nomad, and node.intro_token_file",
-                false => "see the log for their reason",
+            let remedy = match refusal.kind {
+                ErrorKind::Denied => {
+                    "check that the relay's certificate is for client.REGION.nomad, and node.intro_token_file"
+                }
+                _ => "see the log for their reason",
             };
             return Some(Condition::degraded(NOT_REGISTERED, "the servers refuse to register the node", remedy));
         }

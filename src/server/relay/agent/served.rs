@@ -72,11 +72,7 @@ impl StatsCalls {
 
     pub(super) fn on_call(&mut self, cx: &mut ServerContext<'_>, to: ReplyTo) {
         if self.waiting.len() >= WAITING_MAX {
-            return to.send(
-                cx,
-                STATS,
-                &Err("RPC Error:: 429,too many calls wait for the host's statistics".to_owned()),
-            );
+            return to.send(cx, STATS, &Err(with_status(429, "too many calls wait for the host's statistics")));
         }
         self.waiting.push(to);
         if self.deadline.is_none() {

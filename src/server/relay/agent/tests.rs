@@ -420,3 +420,12 @@ fn only_a_process_without_a_successor_says_that_it_leaves() {
         assert_eq!(step.actions.iter().map(is_leaving).collect::<Vec<_>>(), vec![true; usize::from(leaves)]);
     }
 }
+
+#[test]
+fn a_refusal_that_quotes_another_error_does_not_stop_the_heartbeats() {
+    let mut rig = Rig::settled();
+    rig.fail(REGISTER, format!("invalid node pool {NODE_HELD:?}").leak());
+    rig.agent.configure(rig.now, Arc::new(NodeSetup { pool: NODE_HELD.into(), ..setup() }));
+    rig.run(seconds(100));
+    assert_eq!((rig.heartbeats().len(), rig.agent.is_holder()), (10, true));
+}

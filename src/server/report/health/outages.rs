@@ -181,7 +181,7 @@ impl Outages {
 
     /// Notes that the log rejected a call's entry. Only an entry that is too large is the caller's fault.
     pub(in crate::server) fn on_rejected(&mut self, now: Instant, call: &ActiveCall, text: &str) {
-        if !text.starts_with("entry of ") {
+        if ErrorKind::of_own(text) != ErrorKind::EntryTooLarge {
             self.on_refusal(now, call);
         }
     }

@@ -254,7 +254,8 @@ impl RpcClient {
         if *malformed != Malformed::TooLarge || self.scan.take().is_none_or(|(head, _)| head.seq != self.seq) {
             return self.broken(cx);
         }
-        let refusal = Refusal::own(Class::OutcomeUnknown, REPLY_TOO_LARGE);
+        let refusal =
+            Refusal { kind: ErrorKind::ReplyTooLarge, ..Refusal::own(Class::OutcomeUnknown, REPLY_TOO_LARGE) };
         cx.event(Event::Answer { stream: cx.stream, result: Err(refusal) });
         Disposition::Reset
     }

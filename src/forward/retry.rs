@@ -22,6 +22,8 @@ pub enum ForwardFailure<'a> {
     TimedOut,
     /// The other server answered with this error, of this class.
     Error(&'a str, Class),
+    /// The reply was too large to receive, as that of a retry would be.
+    ReplyTooLarge,
 }
 
 impl ForwardFailure<'_> {
@@ -29,7 +31,7 @@ impl ForwardFailure<'_> {
     pub fn leaves_unsure(self) -> bool {
         match self {
             ForwardFailure::NotSent => false,
-            ForwardFailure::Lost | ForwardFailure::TimedOut => true,
+            ForwardFailure::Lost | ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge => true,
             ForwardFailure::Error(_, class) => !class.surely_not_applied(),
         }
     }
@@ -63,8 +65,8 @@ pub fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
     match ended {
         ForwardFailure::NotSent => RetryDecision::Again,
         ForwardFailure::Lost if repeatable => RetryDecision::Again,
-        ForwardFailure::TimedOut if kind == Idempotency::Read => RetryDecision::Tell,
-        ForwardFailure::Lost | ForwardFailure::TimedOut => RetryDecision::Unknown,
+        ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge if kind == Idempotency::Read => RetryDecision::Tell,
+        ForwardFailure::Lost | ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge => RetryDecision::Unknown,
         ForwardFailure::Error(_, class) if class.may_try_again(repeatable) => RetryDecision::Again,
         ForwardFailure::Error(_, Class::Broken) => RetryDecision::Unknown,
         ForwardFailure::Error(..) => RetryDecision::Tell,
@@ -96,6 +98,7 @@ mod tests {
             (NotSent, Again, Again, Again),
             (Lost, Again, Again, Unknown),
             (TimedOut, Tell, Unknown, Unknown),
+            (ReplyTooLarge, Tell, Unknown, Unknown),
             (error("No cluster leader"), Again, Again, Again),
             (error("rpc error: No cluster leader"), Again, Again, Again),
             (error("Not ready to serve consistent reads"), Again, Again, Again),

@@ -98,6 +98,13 @@ pub fn encode_request_head(e: &mut Encoder, seq: u64, service_method: &str) {
     e.str(service_method);
 }
 
+/// Returns the most bytes that [`encode_request_head`] appends for a method whose name is below 64 KiB.
+#[cfg(feature = "server")]
+pub(crate) fn request_head_bytes_max(service_method: &str) -> usize {
+    // A number takes up to 9 bytes, and the length of the name up to 3.
+    b"\x82\xa3Seq".len() + 9 + SERVICE_METHOD.len() + 3 + service_method.len()
+}
+
 /// Appends a reply header.
 pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method: &str) {
     e.map(3);
@@ -191,6 +198,15 @@ mod tests {
     }
 
     // R1.45, R1.105: what a Go peer takes for a head.
+    #[test]
+    fn a_request_head_stays_within_its_bound() {
+        for name in [3, 128, 300].map(|bytes| "m".repeat(bytes)) {
+            let mut e = Encoder::new();
+            encode_request_head(&mut e, u64::MAX, &name);
+            assert!((e.out.len()..e.out.len() + 3).contains(&request_head_bytes_max(&name)), "{name}");
+        }
+    }
+
     #[test]
     fn request_heads_are_read_leniently() {
         for (bytes, head) in [

@@ -9,7 +9,6 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::{self, OutboundRequest, Ticket};
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
@@ -97,7 +96,6 @@ impl Forwarding {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
             return if cx.settings.is_relay() { Next::fail(NOT_A_MAP) } else { Next::Run };
         };
-        let bytes = body.len();
         let deadline = match toward {
             Destination::Leader => active.retries.wait(now) + timeout_of(active, cx.settings),
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
@@ -106,7 +104,7 @@ impl Forwarding {
             newer_than: active.retries.newer_than(),
             ..OutboundRequest::call(active.query.method.name, body)
         };
-        if let Some(failure) = request_too_large(cx, bytes) {
+        if let Some(failure) = request_too_large(cx, &outgoing) {
             return failure;
         }
         let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
@@ -172,11 +170,11 @@ impl Forwarding {
             }
             outbound::OutboundResult::Answered(Err(refusal)) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "error");
-                if refusal.text == REPLY_TOO_LARGE {
-                    self.cancel_forward(cx, id);
-                    return reply_too_large(cx, id);
-                }
-                self.on_forward_failed(cx, id, ForwardFailure::Error(&refusal.text, refusal.class), refusal.kind)
+                let failure = match refusal.kind {
+                    ErrorKind::ReplyTooLarge => ForwardFailure::ReplyTooLarge,
+                    _ => ForwardFailure::Error(&refusal.text, refusal.class),
+                };
+                self.on_forward_failed(cx, id, failure, refusal.kind)
             }
             outbound::OutboundResult::Lost | outbound::OutboundResult::Opened(..) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "lost");
@@ -263,6 +261,9 @@ impl Forwarding {
                 || leader.is_some_and(|leader| *leader != elsewhere.to));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let kind = kind_of(active, cx.settings, &self.servers);
+        if ended == ForwardFailure::ReplyTooLarge {
+            return reply_too_large(retry::after(ended, kind));
+        }
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();
         if let ForwardFailure::Error(text, class) = ended
             && (class == Class::SessionExpired || (active.fields.stamp.is_none() && says_session_is_full(text)))

@@ -3,10 +3,11 @@
 use crate::base::id::CallId;
 use crate::conn::report::Cause;
 use crate::conn::rpc_client::REPLY_TOO_LARGE;
+use crate::forward::outbound::OutboundRequest;
+use crate::forward::retry::RetryDecision;
 use crate::server::context::{Next, ServerContext};
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
-
-use super::calls::is_repeatable;
+use crate::wire::rpc::request_head_bytes_max;
 
 /// Logs and fails a call for a region of which no server is known.
 pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {
@@ -17,12 +18,10 @@ pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next 
     Next::fail("No path to region")
 }
 
-/// Returns the error for a call with an argument of this size, if the next server would refuse to receive it.
-pub(super) fn request_too_large(cx: &ServerContext<'_>, bytes: usize) -> Option<Next> {
-    /// Upper bound of the size of a request's head.
-    const HEAD_BYTES: usize = 96;
+/// Returns the error for a request that the next server would refuse to receive because of its size.
+pub(super) fn request_too_large(cx: &ServerContext<'_>, request: &OutboundRequest) -> Option<Next> {
     let limit = cx.settings.conn.max_message_bytes;
-    (bytes + HEAD_BYTES > limit).then(|| {
+    (request_head_bytes_max(&request.method) + request.body.len() > limit).then(|| {
         Next::fail(with_status(
             413,
             format_args!("the request is too large to forward: rpc.max_message is {limit} bytes"),
@@ -31,8 +30,8 @@ pub(super) fn request_too_large(cx: &ServerContext<'_>, bytes: usize) -> Option<
 }
 
 /// Fails a call whose reply was too large to receive. A write may have been applied.
-pub(super) fn reply_too_large(cx: &mut ServerContext<'_>, id: CallId) -> Next {
-    if cx.calls.active(id).is_some_and(|active| is_repeatable(active.query.method)) {
+pub(super) fn reply_too_large(decision: RetryDecision) -> Next {
+    if decision == RetryDecision::Tell {
         return Next::fail(format!("{REPLY_TOO_LARGE}; ask for less, as with per_page, or raise the limit"));
     }
     Next::fail(format!("{OUTCOME_UNKNOWN}: {REPLY_TOO_LARGE}"))

@@ -84,6 +84,8 @@ kinds! {
     NeedsUpgrade = "needs-upgrade",
     /// The write does not fit into a log entry.
     EntryTooLarge = "entry-too-large",
+    /// The reply exceeds the largest message that its receiver accepts.
+    ReplyTooLarge = "reply-too-large",
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";

@@ -90,15 +90,20 @@ pub(crate) fn region_refusal(method: &Method, region: &str, own_region: &str) ->
     })
 }
 
+/// Returns whether a request cannot be served while its region has no leader.
+pub(crate) fn needs_leader(access: Access, fields: &RouteFields) -> bool {
+    match access {
+        Access::Write => true,
+        Access::Read | Access::LocalRegion => !fields.allow_stale,
+        Access::Local | Access::AnyServer => false,
+    }
+}
+
 /// Routes a request by its method's access class and its routing fields.
 pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
     if known.is_relay {
         // Spare the leader the requests that do not need it. The server that serves a request also validates it.
-        let is_of_leader = match access {
-            Access::Write => true,
-            Access::Read | Access::LocalRegion => !fields.allow_stale && !fields.consistent,
-            Access::Local | Access::AnyServer => false,
-        };
+        let is_of_leader = needs_leader(access, fields) && (access == Access::Write || !fields.consistent);
         let is_own = fields.region == own_region || fields.region.is_empty();
         return if known.elsewhere && is_own && is_of_leader { Decision::Leader } else { Decision::AnyServer };
     }
@@ -118,8 +123,7 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Rout
     if reads && (fields.consistent || is_behind) && !known.is_barred {
         return Decision::HereOnceCaughtUp;
     }
-    let anywhere = access == Access::AnyServer || (reads && fields.allow_stale);
-    if (anywhere && !known.is_barred) || known.here {
+    if (!needs_leader(access, fields) && !known.is_barred) || known.here {
         return Decision::Here;
     }
     match (known.elsewhere, fields.hop) {

@@ -161,6 +161,10 @@ impl CertificatePolicy {
         }
         let least = if self.servers_check_names { Role::User } else { Role::Node };
         let role = Role::of(caller, region).max(least);
+        if role >= self.dials_as {
+            // The caller gains nothing by the relay's certificate, whatever the method.
+            return None;
+        }
         let required = Role::required_by(method).max(if as_at_nomad_rpc { Role::Node } else { Role::User });
         match required.min(self.dials_as) {
             required if role >= required => None,

@@ -104,8 +104,9 @@ impl Server {
     /// Returns whether a call may be parked or queued at another server, and did not arrive together with its EOF.
     fn waits_elsewhere(&mut self, now: Instant, id: CallId) -> bool {
         self.calls.active(id).is_some_and(|active| {
-            let may_wait = active.fields.wait_time > 0 || active.fields.min_query_index > 0;
-            may_wait && matches!(active.step(), Step::Forwarded(_)) && now.since(active.since) >= HALF_CLOSE_DELAY
+            active.may_wait()
+                && matches!(active.step(), Step::Forwarded(_))
+                && now.since(active.since) >= HALF_CLOSE_DELAY
         })
     }
 

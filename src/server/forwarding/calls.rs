@@ -12,6 +12,7 @@ use crate::conn::report::Cause;
 use crate::forward::outbound::{self, OutboundRequest, Ticket};
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
+use crate::forward::route::needs_leader;
 use crate::forward::servers::Servers;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
@@ -437,12 +438,7 @@ impl Forwarding {
 impl ActiveCall {
     /// Returns whether the call cannot be served without a leader in this server's region.
     pub(super) fn needs_own_leader(&self, settings: &Settings) -> bool {
-        let needs_leader = match self.query.method.access {
-            Access::Write => true,
-            Access::Read | Access::LocalRegion => !self.fields.allow_stale,
-            Access::Local | Access::AnyServer => false,
-        };
-        needs_leader && self.is_for_own_region(settings)
+        needs_leader(self.query.method.access, &self.fields) && self.is_for_own_region(settings)
     }
 
     pub(super) fn is_for_own_region(&self, settings: &Settings) -> bool {

@@ -127,6 +127,7 @@ impl Forwarding {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
             return Next::fail(DENIED);
         }
+        // Each retry is checked, since a certificate may be revoked or the servers turn out to be Nomad's meanwhile.
         if self.denies(cx, method, &caller, is_rpc) {
             return Next::fail(DENIED);
         }

@@ -110,6 +110,11 @@ impl ActiveCall {
         self.stamp.is_some() && (self.maybe_applied || self.fields.resent)
     }
 
+    /// Returns whether the call asks to wait for a change or for a lock.
+    pub(in crate::server) fn may_wait(&self) -> bool {
+        self.fields.min_query_index > 0 || self.fields.wait_time > 0
+    }
+
     /// Returns the call's current step.
     pub(in crate::server) fn step(&self) -> &Step {
         &self.step

@@ -27,7 +27,7 @@ impl Discovery {
         for (purpose, to, _) in forwarding.outbound.under_way() {
             let Purpose::Call(id) = purpose else { continue };
             let Some(active) = cx.calls.active(*id) else { continue };
-            let may_wait = active.fields.min_query_index > 0 || active.fields.wait_time > 0;
+            let may_wait = active.may_wait();
             let Some(since) = active.forwarded_mut().map(|forwarded| forwarded.since) else { continue };
             let is_late = since + LATE <= now;
             if is_late {

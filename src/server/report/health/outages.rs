@@ -59,7 +59,7 @@ impl Kind {
 fn is_quick(call: &ActiveCall) -> bool {
     let name = call.query.method.name;
     let changes_cluster = name.starts_with("Operator.") || name.starts_with("Keyring.");
-    call.fields.min_query_index == 0 && call.fields.wait_time == 0 && !changes_cluster
+    !call.may_wait() && !changes_cluster
 }
 
 /// Whether a call's duration alone can show that it hangs. A heavy one may just have much to do.

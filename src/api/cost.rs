@@ -46,37 +46,52 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
     if body.len() > SMALL_BODY_BYTES {
         return false;
     }
-    match method.weight {
-        // Agents read their own node often, so the size of that node decides rather than the size of the state.
-        Weight::Light if method.name == "Node.GetNode" => {
-            let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
-            node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
-        }
-        // The job brings the reset file as it is at the time of the call.
-        Weight::Light if method.name == "ACL.Bootstrap" => state.acl_bootstrap_index().0 == 0,
-        // Checking the permissions to delete a prefix visits its keys. A value with this word only costs time.
-        Weight::Light if matches!(method.name, "Holdfast.KVApply" | "Holdfast.KVTxn") => {
-            !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
-        }
-        // Patroni lists its few keys all the time, however many others there are.
-        Weight::Heavy if method.name == "Holdfast.KVList" => {
-            let mut rows = state.kv_under(text_at(body, &["Prefix"]).unwrap_or_default(), "");
-            let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
-            rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
-        }
-        // A lookup reads one service, however many others there are.
-        Weight::Heavy if method.name == "ServiceRegistration.GetService" => {
-            let namespace = namespace_or_default(text_at(body, &["Namespace"]).unwrap_or_default());
-            let service = text_at(body, &["ServiceName"]).map(|name| state.service(namespace, name));
-            let is_small = service.is_some_and(|found| found.is_none_or(|it| it.counts.all() <= SMALL_STATE_ROWS));
-            is_small && namespace != "*" && !has_filter(body)
-        }
-        Weight::Heavy if method.name == "Variables.List" && is_short_list(body, state) => true,
-        Weight::Light => true,
-        Weight::Heavy => {
-            state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)
-        }
+    match method.row().small {
+        Some(is_small) => is_small(body, state),
+        None => method.weight == Weight::Light || is_small_scan(body, state),
     }
+}
+
+/// Whether a call that may read the whole state is small.
+fn is_small_scan(body: &[u8], state: &State) -> bool {
+    state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)
+}
+
+/// Whether the read of a node is small. Agents read their own node often, so its size decides, not that of the state.
+pub(super) fn one_node(body: &[u8], state: &State) -> bool {
+    let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
+    node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
+}
+
+/// Whether a bootstrap of ACLs is small. Any but the first needs the reset file, which only a job brings.
+pub(super) fn bootstrap(_: &[u8], state: &State) -> bool {
+    state.acl_bootstrap_index().0 == 0
+}
+
+/// Whether a write of Consul's keys is small. Checking the permissions to delete a prefix visits its keys. A value
+/// that contains the verb only costs time.
+pub(super) fn kv_write(body: &[u8], _: &State) -> bool {
+    !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
+}
+
+/// Whether a list of Consul's keys is small. Patroni lists its few keys all the time, however many others there are.
+pub(super) fn kv_list(body: &[u8], state: &State) -> bool {
+    let mut rows = state.kv_under(text_at(body, &["Prefix"]).unwrap_or_default(), "");
+    let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
+    rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
+}
+
+/// Whether the lookup of a service is small. It reads one service, however many others there are.
+pub(super) fn one_service(body: &[u8], state: &State) -> bool {
+    let namespace = namespace_or_default(text_at(body, &["Namespace"]).unwrap_or_default());
+    let service = text_at(body, &["ServiceName"]).map(|name| state.service(namespace, name));
+    let is_small = service.is_some_and(|found| found.is_none_or(|it| it.counts.all() <= SMALL_STATE_ROWS));
+    is_small && namespace != "*" && !has_filter(body)
+}
+
+/// Whether a list of variables is small.
+pub(super) fn var_list(body: &[u8], state: &State) -> bool {
+    is_short_list(body, state) || is_small_scan(body, state)
 }
 
 /// Whether a call of Variables.List visits few variables, however many others there are. A blocking list never counts

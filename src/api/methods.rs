@@ -1,4 +1,4 @@
-//! The server's method table: the handler, permission and audit fields of every method.
+//! The server's method table: the handler, permission, audit fields and other properties of every method.
 //!
 //! To add a method, add a row here and one in [`crate::wire::methods`], which has the facts that the client needs too.
 //! A row that is missing from either table, incomplete or out of order fails to compile. Handlers check permissions
@@ -16,8 +16,8 @@ use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, event, kv, namespace, search, service,
-    session, stubs, var,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, cost, event, kv, namespace, search,
+    service, session, stubs, var,
 };
 use crate::state::State;
 use crate::wire::methods as protocol;
@@ -39,46 +39,107 @@ pub(crate) struct Row {
     pub(super) of_node: bool,
     /// Flag for an `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
     pub(super) without_acls: bool,
+    /// Flag for a write that may be sent twice without a session. A duplicate session, for one, expires unused.
+    pub(crate) repeatable: bool,
+    /// Flag for a write that only prolongs a session.
+    pub(crate) keepalive: bool,
+    /// Flag for a method that is about a client session, and is authorized by that session's key.
+    pub(crate) of_session: bool,
+    /// Flag for a method that may add a node, and sets the node's secret.
+    pub(crate) registers: bool,
+    /// Flag for a method that gives a management token to a caller without a token.
+    pub(crate) bootstraps: bool,
+    /// Flag for a local method that is answered here whichever region it names.
+    pub(crate) any_region: bool,
+    /// Flag for a local method that any server of the region that it names can answer.
+    pub(crate) regional: bool,
+    /// Flag for a stream of events, which starts at an index and can be resumed at another server.
+    pub(crate) events: bool,
+    /// Flag for a stream that sends its caller a snapshot.
+    pub(crate) downloads: bool,
+    /// Flag for a stream that receives a snapshot.
+    pub(crate) uploads: bool,
+    /// Decides from a request's body, in place of the weight, whether the handler may run on the event loop.
+    pub(super) small: Option<fn(&[u8], &State) -> bool>,
 }
 
 impl Row {
     /// Creates a row with no flag set.
     const fn new(name: &'static str, permission: &'static str, nomad: &'static str, audit: Audit) -> Row {
-        Row { name, permission, nomad, audit, heartbeat: false, of_node: false, without_acls: false }
+        Row {
+            name,
+            permission,
+            nomad,
+            audit,
+            heartbeat: false,
+            of_node: false,
+            without_acls: false,
+            repeatable: false,
+            keepalive: false,
+            of_session: false,
+            registers: false,
+            bootstraps: false,
+            any_region: false,
+            regional: false,
+            events: false,
+            downloads: false,
+            uploads: false,
+            small: None,
+        }
+    }
+
+    /// Returns the row of a method, or one without flags for a method that only other programs have.
+    pub(crate) fn of(name: &str) -> &'static Row {
+        static FOREIGN: Row = Row::new("", "", "", COMMON);
+        row(name).unwrap_or(&FOREIGN)
+    }
+
+    /// Whether the method saves or restores a snapshot, and so replies once rather than indefinitely.
+    pub(crate) fn is_of_snapshots(&self) -> bool {
+        self.downloads || self.uploads
     }
 
     /// Whether the handler refuses a token that is not valid. The others need none, or take other credentials.
     pub(super) fn checks_token(&self) -> bool {
-        // A client session is proven by its key.
-        self.permission != "none" && !(self.permission == "own session" && self.name.starts_with("Session."))
+        self.permission != "none" && !self.of_session
     }
 }
 
-/// Defines [`METHODS`] and [`ROWS`]. The flags, which are the booleans of [`Row`], and Nomad's permission are optional:
+/// Returns the value of a field of [`Row`] that a table writes as `name` or `name(value)`.
+macro_rules! flag {
+    () => {
+        true
+    };
+    ($value:expr) => {
+        Some($value)
+    };
+}
+
+/// Defines [`METHODS`] and [`ROWS`]. The flags, which are fields of [`Row`], and Nomad's permission are optional:
 ///
 /// ```text
 /// "Service.Method" weight flags => handler, "permission" (nomad "permission"), audit;
 /// ```
 macro_rules! methods {
-    ($($name:literal $weight:ident $($flag:ident)* => $run:expr, $permission:literal $((nomad $nomad:literal))?,
-        $audit:expr;)*) => {
+    ($($name:literal $weight:ident $($flag:ident $(($value:expr))?)* => $run:expr,
+        $permission:literal $((nomad $nomad:literal))?, $audit:expr;)*) => {
         /// All methods, sorted by name.
         pub(super) static METHODS: &[Method] = &[$(Method {
             name: $name,
             access: protocol::find($name).expect(concat!($name, " has no row in src/wire/methods.rs")).access,
             weight: $weight,
-            heartbeat: Row { $($flag: true,)* ..Row::new($name, "", "", COMMON) }.heartbeat,
+            heartbeat: Row { $($flag: flag!($($value)?),)* ..Row::new($name, "", "", COMMON) }.heartbeat,
             run: |request, state, ctx| into_outcome($run(request, state, ctx)),
         },)*];
 
         /// The rows of [`METHODS`], in the same order.
         static ROWS: &[Row] =
-            &[$(Row { $($flag: true,)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
+            &[$(Row { $($flag: flag!($($value)?),)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
     };
 }
 
 methods! {
-    "ACL.Bootstrap" Light => acl::bootstrap, "none", COMMON;
+    "ACL.Bootstrap" Light bootstraps small(cost::bootstrap) => acl::bootstrap, "none", COMMON;
     "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", ALWAYS;
     "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
@@ -141,16 +202,18 @@ methods! {
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
     "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
-    "Holdfast.KVApply" Light => kv::write::apply, "variables:write" (nomad "no such call"), COMMON;
-    "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"),
+    "Holdfast.KVApply" Light small(cost::kv_write) => kv::write::apply,
+        "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
         Audit::with(&[Name("Prefix")]).records(WithValues);
     "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionRenew" Light => kv::session::renew, "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVTxn" Light => kv::write::txn, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
+        "own session" (nomad "no such call"), COMMON;
+    "Holdfast.KVTxn" Light small(cost::kv_write) => kv::write::txn, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
@@ -161,16 +224,18 @@ methods! {
     "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
-    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
+    "Holdfast.RelayMove" Light => agent::no_relay,
+        "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
     "Holdfast.Reload" Light => agent::reload, "agent:write", ALWAYS;
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
-    "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
+    "Holdfast.ServerConditions" Light regional => operator::health::of_servers,
+        "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.Servers" Light any_region => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.ServicePublish" Light of_node => service::write::publish,
+    "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
         "own secret" (nomad "no such call"), Audit::with(&[Secret("ServiceToken"), Objects("Services", &["Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
@@ -192,9 +257,9 @@ methods! {
     "Node.Evaluate" Light => node::admin::evaluate, "node:write", COMMON;
     "Node.GetAllocs" Light => node::client::get_allocs, "node:read", COMMON;
     "Node.GetClientAllocs" Light of_node => node::client::get_client_allocs, "own secret", COMMON;
-    "Node.GetNode" Light => node::read::get_node, "node:read, or own pool", COMMON;
+    "Node.GetNode" Light small(cost::one_node) => node::read::get_node, "node:read, or own pool", COMMON;
     "Node.List" Heavy => node::read::list, "node:read", COMMON;
-    "Node.Register" Light heartbeat of_node => registration::register, "own secret", COMMON;
+    "Node.Register" Light heartbeat of_node registers => registration::register, "own secret", COMMON;
     "Node.UpdateAlloc" Light of_node => node::client::update_alloc, "own secret", COMMON;
     "Node.UpdateDrain" Light => node::admin::update_drain, "node:write, or own", COMMON;
     "Node.UpdateEligibility" Light => node::admin::update_eligibility, "node:write", COMMON;
@@ -220,45 +285,48 @@ methods! {
     "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
     "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
         "management", Audit::with(&[Name("Address")]).records(Always);
-    "Region.List" Light => status::regions, "none", COMMON;
+    "Region.List" Light any_region => status::regions, "none", COMMON;
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
     "ServiceRegistration.DeleteByID" Light => service::write::delete, "namespace:submit-job, or own", NAMESPACED;
-    "ServiceRegistration.GetService" Heavy => service::read::get, "namespace:read-job", NAMESPACED;
+    "ServiceRegistration.GetService" Heavy small(cost::one_service) => service::read::get,
+        "namespace:read-job", NAMESPACED;
     "ServiceRegistration.List" Heavy => service::read::list, "namespace:read-job", NAMESPACED;
-    "Session.Close" Light => session::close, "own session" (nomad "no such call"), SESSION;
-    "Session.KeepAlive" Light => session::keep_alive, "own session" (nomad "no such call"), SESSION;
+    "Session.Close" Light of_session => session::close, "own session" (nomad "no such call"), SESSION;
+    "Session.KeepAlive" Light repeatable keepalive of_session => session::keep_alive,
+        "own session" (nomad "no such call"), SESSION;
     "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;
-    "Session.Open" Light => session::open, "a token" (nomad "no such call"), SESSION;
-    "Session.Outcome" Light => session::outcome, "own session" (nomad "no such call"), SESSION;
+    "Session.Open" Light repeatable => session::open, "a token" (nomad "no such call"), SESSION;
+    "Session.Outcome" Light of_session => session::outcome, "own session" (nomad "no such call"), SESSION;
     "Status.HasNodeConn" Light => status::has_node_conn, "none", COMMON;
     "Status.Leader" Light => status::leader, "none", COMMON;
-    "Status.Members" Light => status::members, "node:read", COMMON;
+    "Status.Members" Light regional => status::members, "node:read", COMMON;
     "Status.Peers" Light => status::peers, "none", COMMON;
-    "Status.Ping" Light => status::ping, "none", COMMON;
-    "Status.RaftStats" Light => status::raft_stats, "none", COMMON;
+    "Status.Ping" Light any_region => status::ping, "none", COMMON;
+    "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
     "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
-    "Variables.List" Heavy => var::read::list, "filtered", NAMESPACED.records(WithLockIds);
+    "Variables.List" Heavy small(cost::var_list) => var::read::list, "filtered", NAMESPACED.records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
     "Variables.RenewLock" Light => var::lock::renew_lock, "variables:write", NAMESPACED;
 }
 
-/// Defines [`STREAMING`] and [`STREAMING_ROWS`]. Nomad's permission is optional:
+/// Defines [`STREAMING`] and [`STREAMING_ROWS`]. The flags and Nomad's permission are optional:
 ///
 /// ```text
-/// "Service.Method" access => handler, may_go_on, "permission" (nomad "permission"), audit;
+/// "Service.Method" access flags => handler, may_go_on, "permission" (nomad "permission"), audit;
 /// ```
 macro_rules! streaming_methods {
-    ($($name:literal $access:ident => $run:expr, $may_go_on:expr, $permission:literal $((nomad $nomad:literal))?,
-        $audit:expr;)*) => {
+    ($($name:literal $access:ident $($flag:ident)* => $run:expr, $may_go_on:expr,
+        $permission:literal $((nomad $nomad:literal))?, $audit:expr;)*) => {
         /// All streaming methods, sorted by name.
         pub(super) static STREAMING: &[StreamingMethod] =
             &[$(StreamingMethod { name: $name, access: $access, run: $run, may_go_on: $may_go_on },)*];
 
         /// The rows of [`STREAMING`], in the same order.
-        static STREAMING_ROWS: &[Row] = &[$(Row::new($name, $permission, concat!($($nomad)?), $audit),)*];
+        static STREAMING_ROWS: &[Row] =
+            &[$(Row { $($flag: true,)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
     };
 }
 
@@ -266,11 +334,11 @@ streaming_methods! {
     "Agent.Monitor" AnyServer => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
     "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
     // An open subscription is authorized by `event::still_allowed` instead.
-    "Event.Stream" AnyServer => event::stream, |_, _, _| true, "node:read and others", COMMON;
+    "Event.Stream" AnyServer events => event::stream, |_, _, _| true, "node:read and others", COMMON;
     "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
     "FileSystem.Stream" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
-    "Operator.SnapshotRestore" Write => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
-    "Operator.SnapshotSave" Read => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
+    "Operator.SnapshotRestore" Write uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
+    "Operator.SnapshotSave" Read downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
 }
 
 // Every row of `METHODS` has found its protocol row. If the rows are distinct and as many, none is left over.
@@ -295,7 +363,7 @@ fn never_open(_: &Request<'_>, _: &State, _: &Ctx) -> bool {
 
 /// Finds the row of a method or a streaming method.
 pub(crate) fn row(name: &str) -> Option<&'static Row> {
-    [ROWS, STREAMING_ROWS].into_iter().find_map(|rows| rows.get(rows.binary_search_by(|row| row.name.cmp(name)).ok()?))
+    position(name).map(|at| &ROWS[at]).or_else(|| STREAMING_ROWS.iter().find(|row| row.name == name))
 }
 
 /// Returns the rows of all methods and streaming methods, sorted by name.
@@ -309,10 +377,10 @@ pub(crate) fn rows() -> Vec<&'static Row> {
 /// Number of [`BUCKETS`].
 const BUCKET_COUNT: usize = 256;
 
-/// The methods by [`bucket_of`] their names. Every call looks one up, and a binary search compares eight names.
-static BUCKETS: LazyLock<Vec<Vec<&Method>>> = LazyLock::new(|| {
+/// The methods' positions by [`bucket_of`] their names. Every call needs one, and a binary search compares eight names.
+static BUCKETS: LazyLock<Vec<Vec<usize>>> = LazyLock::new(|| {
     let mut buckets = vec![Vec::new(); BUCKET_COUNT];
-    METHODS.iter().for_each(|method| buckets[bucket_of(method.name)].push(method));
+    METHODS.iter().enumerate().for_each(|(at, method)| buckets[bucket_of(method.name)].push(at));
     buckets
 });
 
@@ -321,10 +389,15 @@ fn bucket_of(name: &str) -> usize {
     (name.len() * 31 + first * 7 + last) % BUCKET_COUNT
 }
 
+/// Returns a method's position in [`METHODS`] and [`ROWS`].
+fn position(name: &str) -> Option<usize> {
+    BUCKETS[bucket_of(name)].iter().copied().find(|at| METHODS[*at].name == name)
+}
+
 /// See [`super::method`].
 pub(super) fn find(name: &str) -> Result<&'static Method, UnknownMethod> {
-    if let Some(method) = BUCKETS[bucket_of(name)].iter().find(|method| method.name == name) {
-        return Ok(method);
+    if let Some(at) = position(name) {
+        return Ok(&METHODS[at]);
     }
     let Some((service, _)) = name.rsplit_once('.') else {
         return Err(UnknownMethod(format!("rpc: service/method request ill-formed: {name}")));

@@ -84,17 +84,25 @@ pub struct Method {
 }
 
 impl Method {
+    /// Returns the method's row in the method table.
+    pub(crate) fn row(&self) -> &'static methods::Row {
+        methods::Row::of(self.name)
+    }
+
     /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The
     /// other writes change the cluster rather than the state, manage sessions, or need more than a log entry.
     pub fn takes_stamp(&self) -> bool {
         self.access == Access::Write && crate::wire::methods::takes_stamp(self.name)
     }
 
+    /// Whether the method belongs to the service `ACL`, as some that only Nomad has do too.
+    pub(crate) fn is_of_acls(&self) -> bool {
+        self.name.starts_with("ACL.")
+    }
+
     /// Returns the effective access class. With ACLs off, methods that need them are refused by the receiving server.
     pub fn served(&self, acl_enabled: bool) -> Access {
-        let refused = !acl_enabled
-            && self.name.starts_with("ACL.")
-            && !methods::row(self.name).is_some_and(|row| row.without_acls);
+        let refused = !acl_enabled && self.is_of_acls() && !self.row().without_acls;
         if refused { Access::Local } else { self.access }
     }
 }
@@ -116,6 +124,13 @@ pub struct StreamingMethod {
     pub run: fn(&Request<'_>, &State, &Ctx) -> outcome::StreamOutcome,
     /// Whether the caller still has the permission that `run` required. Checked again while the stream is open.
     pub may_go_on: fn(&Request<'_>, &State, &Ctx) -> bool,
+}
+
+impl StreamingMethod {
+    /// Returns the method's row in the method table.
+    pub(crate) fn row(&self) -> &'static methods::Row {
+        methods::Row::of(self.name)
+    }
 }
 
 /// Error for an unknown method name, with the text that Go's net/rpc uses (R1.47).

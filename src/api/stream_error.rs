@@ -7,6 +7,7 @@ use crate::wire::class::split_status;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
+use super::methods::Row;
 use super::outcome::StreamOutcome;
 
 /// The message that ends a stream of `method` with an error, in the wrapper of that method. A text that begins with
@@ -22,11 +23,12 @@ pub(super) fn refuse(method: &str, code: u16, text: &str) -> StreamOutcome {
 }
 
 fn message(method: &str, code: u16, text: &str) -> Vec<u8> {
-    if matches!(method, "Operator.SnapshotSave" | "Operator.SnapshotRestore") {
+    let row = Row::of(method);
+    if row.is_of_snapshots() {
         return response(code, text);
     }
     let error = Some(StreamError { message: text.to_owned(), code: Some(i64::from(code)) });
-    if method == "Event.Stream" {
+    if row.events {
         EventStreamWrapper { error, event: None }.to_bytes()
     } else {
         StreamErrWrapper { error, payload: None }.to_bytes()

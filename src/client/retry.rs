@@ -21,6 +21,7 @@ use crate::client::error::{Class, Error};
 use crate::client::pauses::Pauses;
 use crate::wire::class::client::says_first_hop_has_no_leader;
 use crate::wire::class::{ErrorKind, NO_LEADER};
+use crate::wire::methods::renews_lock;
 use crate::wire::msgpack::Msg;
 
 /// Number of connections that a call is tried on (R3.11). The last is newly dialled.
@@ -132,7 +133,7 @@ impl RetryState<'_> {
         let (core, now) = (self.core, Instant::now());
         let left = self.deadline.saturating_duration_since(now);
         // A renewal has no time to spare, and its sender repeats it whatever the outcome was.
-        let is_at_risk = self.kind == CallKind::Write && method != "Variables.RenewLock";
+        let is_at_risk = self.kind == CallKind::Write && !renews_lock(method);
         let Some(interactive) = core.interactive.as_ref().filter(|_| is_at_risk) else { return Ok(()) };
         if left >= HELD_MAX && self.leaderless == 0 {
             return Ok(());

@@ -65,11 +65,11 @@ pub(crate) enum OtherRegion {
 
 impl OtherRegion {
     /// Returns the treatment for a method of the class [`Access::Local`].
-    pub(crate) fn of(method: &str) -> OtherRegion {
-        match method {
-            "Status.Ping" | "Region.List" | "Holdfast.Servers" => OtherRegion::Ignored,
-            "Status.Members" | "Status.RaftStats" | "Holdfast.ServerConditions" => OtherRegion::Forwarded,
-            _ if method.starts_with("ACL.") => OtherRegion::Forwarded,
+    pub(crate) fn of(method: &Method) -> OtherRegion {
+        match method.row() {
+            row if row.any_region => OtherRegion::Ignored,
+            // Any server of a region can refuse a method of ACLs, which is all that makes one local.
+            row if row.regional || method.is_of_acls() => OtherRegion::Forwarded,
             _ => OtherRegion::Refused,
         }
     }
@@ -78,7 +78,7 @@ impl OtherRegion {
 /// Returns the error for a call that concerns the receiving process and names another region.
 pub(crate) fn region_refusal(method: &Method, region: &str, own_region: &str) -> Option<String> {
     let is_other = method.access == Access::Local && !region.is_empty() && region != own_region;
-    (is_other && OtherRegion::of(method.name) == OtherRegion::Refused).then(|| {
+    (is_other && OtherRegion::of(method) == OtherRegion::Refused).then(|| {
         with_status(
             400,
             format_args!(

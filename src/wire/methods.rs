@@ -5,6 +5,8 @@
 
 use std::cmp::Ordering;
 
+use super::body::query::RouteFields;
+
 /// The access class of a method, which decides the server that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), allow(unreachable_pub))] // Public as `api::Access`.
@@ -30,6 +32,10 @@ pub(crate) struct MethodSpec {
     pub(crate) access: Access,
     /// Whether a call may carry a session ID and sequence number, which make it exactly-once.
     takes_stamp: bool,
+    /// Whether a call with a wait time may wait for a lock.
+    acquires_lock: bool,
+    /// Whether a call prolongs the hold on a lock.
+    renews_lock: bool,
 }
 
 /// All methods, sorted by name.
@@ -187,10 +193,10 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     local("Status.Ping"),
     local("Status.RaftStats"),
     write("System.GarbageCollect"),
-    write("Variables.Apply"),
+    MethodSpec { acquires_lock: true, ..write("Variables.Apply") },
     read("Variables.List"),
     read("Variables.Read"),
-    write("Variables.RenewLock"),
+    MethodSpec { renews_lock: true, ..write("Variables.RenewLock") },
 ];
 
 const _: () = {
@@ -202,30 +208,30 @@ const _: () = {
 };
 
 const fn local(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::Local, takes_stamp: false }
+    MethodSpec { name, access: Access::Local, takes_stamp: false, acquires_lock: false, renews_lock: false }
 }
 
 const fn local_region(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::LocalRegion, takes_stamp: false }
+    MethodSpec { access: Access::LocalRegion, ..local(name) }
 }
 
 const fn any_server(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::AnyServer, takes_stamp: false }
+    MethodSpec { access: Access::AnyServer, ..local(name) }
 }
 
 const fn read(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::Read, takes_stamp: false }
+    MethodSpec { access: Access::Read, ..local(name) }
 }
 
 /// Defines a write of a single log entry, which a session can make exactly-once.
 const fn write(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::Write, takes_stamp: true }
+    MethodSpec { access: Access::Write, takes_stamp: true, ..local(name) }
 }
 
 /// Defines a write that changes the cluster rather than the state, manages sessions, needs more than a log entry, or
 /// may be repeated freely.
 const fn unstamped_write(name: &'static str) -> MethodSpec {
-    MethodSpec { name, access: Access::Write, takes_stamp: false }
+    MethodSpec { access: Access::Write, ..local(name) }
 }
 
 /// Whether a client may send a call again that got no reply. An unknown method is assumed to be a write.
@@ -243,6 +249,17 @@ pub(crate) fn takes_stamp(name: &str) -> bool {
         Some(method) => method.takes_stamp,
         None => !UNSTAMPED_FAMILIES.iter().any(|prefix| name.starts_with(prefix)),
     }
+}
+
+/// Whether a call may wait for a lock. Such a write must not share a session with others, whose results it would keep
+/// from being acknowledged.
+pub(crate) fn may_wait_for_lock(name: &str, fields: &RouteFields) -> bool {
+    fields.wait_time > 0 && find(name).is_some_and(|method| method.acquires_lock)
+}
+
+/// Whether a call prolongs the hold on a lock.
+pub(crate) fn renews_lock(name: &str) -> bool {
+    find(name).is_some_and(|method| method.renews_lock)
 }
 
 /// Finds a method by binary search. It is `const` so that the server can build its table from this one.

@@ -83,7 +83,7 @@ pub(super) fn may_have_token(request: &HttpRequest, facts: &HttpInfo) -> bool {
 
 /// Whether a request bootstraps the ACLs, which no token exempts from the policy.
 pub(super) fn is_bootstrap(plan: &Plan) -> bool {
-    matches!(plan, Plan::Call { method, .. } if method.name == "ACL.Bootstrap")
+    matches!(plan, Plan::Call { method, .. } if method.row().bootstraps)
 }
 
 /// Returns the response for a bootstrap that [`OriginPolicy::admit`] has refused.

@@ -72,9 +72,7 @@ impl SessionHeaders {
             Access::Local | Access::AnyServer => None,
         };
         if !method.takes_stamp() {
-            // These are about the session itself.
-            let owned = matches!(method.name, "Session.Close" | "Session.KeepAlive" | "Session.Outcome");
-            self.refuse_stamp(method.name, owned)?;
+            self.refuse_stamp(method.name, method.row().of_session)?;
             return Ok(SessionFields { stamp: None, seen });
         }
         let stamp = match (self.owner, self.sequence) {

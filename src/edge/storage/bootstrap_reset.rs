@@ -34,7 +34,7 @@ impl BootstrapReset {
 
     /// Gives a job of ACL.Bootstrap the current content of the file, or the reason why it cannot be used.
     pub(crate) fn attach(&self, job: &mut Job) {
-        if !matches!(&job.work, Work::Call { method, .. } if method.name == "ACL.Bootstrap") {
+        if !matches!(&job.work, Work::Call { method, .. } if method.row().bootstraps) {
             return;
         }
         let ctx = Arc::make_mut(&mut job.ctx);

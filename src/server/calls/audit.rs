@@ -61,7 +61,7 @@ impl<'a> AuditRecord<'a> {
             Phase::Parked { .. } => (parked?, None, None),
         };
         // A keepalive does not count as a write.
-        let is_sign = matches!(query.method.name, "Session.KeepAlive" | "Holdfast.KVSessionRenew");
+        let is_sign = query.method.row().keepalive;
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
         let extract = extract.cloned().map_or_else(OnceCell::new, OnceCell::from);
         let request = || extract.get_or_init(|| Extract::of(query.method.name, &query.body));

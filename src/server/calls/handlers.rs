@@ -130,7 +130,7 @@ pub(super) fn read_fields(method: &Method, body: &[u8], base: u64) -> ReadFields
         caller,
         ..RouteFields::default()
     };
-    (OtherRegion::of(method.name) != OtherRegion::Ignored).then(|| route_fields(body, base).map(local))
+    (OtherRegion::of(method) != OtherRegion::Ignored).then(|| route_fields(body, base).map(local))
 }
 
 /// Returns the original caller and the routing fields of a request. `noted` holds its forwarder's note, if any.

@@ -70,7 +70,7 @@ impl Server {
 
     /// Routes a new call, unless it exceeds its address's quota.
     pub(super) fn admit_call(&mut self, now: Instant, id: CallId) {
-        if self.calls.active(id).is_some_and(|active| active.query.method.name == "Node.Register")
+        if self.calls.active(id).is_some_and(|active| active.query.method.row().registers)
             && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
         {
             return self.answer_error(now, id, &why);
@@ -371,10 +371,10 @@ impl Server {
     }
 
     pub(super) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
-        let Some(call) = self.calls.get(id) else { return };
+        let Some(call) = self.calls.get(id).filter(|_| !effects.is_empty()) else { return };
         let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
         let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
-        let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.name == "Node.Register");
+        let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.row().registers);
         for effect in effects {
             let effect = match effect {
                 Effect::ProveNode(node) if node.lacks_secret() => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
-use crate::api::{Caller, ProvenNode};
+use crate::api::{Caller, Method, ProvenNode};
 use crate::base::ascii::push_decimal;
 use crate::forward::patch::{Patch, patched, text_at};
 use crate::server::io::Settings;
@@ -166,8 +166,8 @@ pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -
 
 /// Rewrites a server's reply for a client of this relay. Agents connect to the servers that a reply lists, so the list
 /// is replaced with the relay's own address.
-pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> Box<[u8]> {
-    if !settings.is_relay() || !matches!(method, "Node.Register" | "Node.UpdateStatus") {
+pub(super) fn for_client(settings: &Settings, method: &Method, body: Box<[u8]>) -> Box<[u8]> {
+    if !settings.is_relay() || !method.heartbeat {
         return body;
     }
     let servers = NodeUpdateResponse::from_bytes(&body).ok().and_then(|told| told.servers);

@@ -165,8 +165,7 @@ impl Forwarding {
                 if node_proof::is_wanted(active, cx.settings, &state) {
                     return node_proof::on_proven(active, effects);
                 }
-                let method = active.query.method.name;
-                let body = for_client(cx.settings, method, body);
+                let body = for_client(cx.settings, active.query.method, body);
                 Next::Answer(Reply { effects, ..Reply::of(ReplyResult::Body(body.into())) })
             }
             outbound::OutboundResult::Answered(Err(refusal)) => {
@@ -469,12 +468,7 @@ fn kind_of(active: &ActiveCall, settings: &Settings, servers: &Servers) -> Idemp
     }
 }
 
-/// Returns whether calls of this method are safe to repeat. A duplicate session expires unused, and a repeated
-/// keepalive is harmless.
+/// Returns whether calls of this method are safe to repeat.
 pub(in crate::server) fn is_repeatable(method: &Method) -> bool {
-    matches!(method.access, Access::Read | Access::LocalRegion | Access::Local)
-        || matches!(
-            method.name,
-            "Session.Open" | "Session.KeepAlive" | "Holdfast.KVSessionRenew" | "Holdfast.ServicePublish"
-        )
+    matches!(method.access, Access::Read | Access::LocalRegion | Access::Local) || method.row().repeatable
 }

@@ -25,6 +25,7 @@ use crate::server::tables::calls::{ActiveCall, Call, Phase};
 use crate::state::session::MAX_ANSWER_BYTES;
 use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
 use crate::wire::class::{Class, ErrorKind, says_session_is_full, says_session_is_outdated, split_status};
+use crate::wire::methods::may_wait_for_lock;
 use crate::wire::msgpack::Msg;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
@@ -332,11 +333,6 @@ impl ActiveCall {
     fn can_be_stamped(&self) -> bool {
         self.stamp.is_none() && !self.fields.hop && self.query.method.takes_stamp()
     }
-
-    /// Returns whether the call is a write that may wait for a lock.
-    fn may_wait_for_lock(&self) -> bool {
-        self.fields.wait_time > 0 && self.query.method.name == "Variables.Apply"
-    }
 }
 
 // The calls that are stamped.
@@ -352,7 +348,8 @@ impl OwnSessions {
         let Some(active) = cx.calls.active(id).filter(|active| active.can_be_stamped()) else {
             return SequenceGrant::Without;
         };
-        let kind = if active.may_wait_for_lock() { WriteKind::Waiting } else { WriteKind::Ordinary };
+        let is_waiting = may_wait_for_lock(active.query.method.name, &active.fields);
+        let kind = if is_waiting { WriteKind::Waiting } else { WriteKind::Ordinary };
         let is_filling = |own: &OwnSession| match own.answered() {
             0 => false,
             answered if cx.settings.is_relay() => kind == WriteKind::Waiting && answered >= RELAY_ANSWERED_MAX,

@@ -138,7 +138,7 @@ impl Forwarding {
         let known = self.known_leader(cx);
         let known = RouteStatus { is_barred: known.is_barred && !is_monitor, ..known };
         // Only the leader can tell whether this replica lags or the subscriber's index is in the future.
-        let needs_leader = method.name == "Event.Stream"
+        let needs_leader = method.row().events
             && known.elsewhere
             && !(known.is_relay || fields.hop)
             && is_far_ahead(&body, known.applied);
@@ -271,7 +271,7 @@ impl Forwarding {
         let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
         // A stream that this server may serve itself later is not moved: its client resubscribes.
         let may_serve = in_region && !cx.settings.is_relay() && !cx.leader.is_barred;
-        let resumes = method.name == "Event.Stream" && cx.settings.migrates() && !may_serve;
+        let resumes = method.row().events && cx.settings.migrates() && !may_serve;
         let note = Note { settings: cx.settings, caller: &caller, node: None, resumes };
         // A server that a relay has picked must still forward a stream for another region.
         let is_abroad = || route_fields(&body, 0).is_ok_and(|told| !["", &cx.settings.region].contains(&&*told.region));

@@ -191,14 +191,14 @@ impl ServedStreams {
     ) {
         let mut bridge = Bridge::new(to, argument, true);
         let Some(source) = self.by_key.get_mut(key).filter(|source| !source.ending) else { return cx.release(to) };
-        if source.method.name == "Event.Stream" && route_fields(&bridge.argument, 0).is_ok_and(|it| resumes(&it)) {
+        if source.method.row().events && route_fields(&bridge.argument, 0).is_ok_and(|it| resumes(&it)) {
             return self.try_candidate(cx, key, bridge, is_nomad);
         }
         let StreamKind::Starting { early, finished, .. } = &mut source.kind else { return cx.release(to) };
         let (early, finished) = (std::mem::take(early), *finished);
         let conn = source.conn;
         // An upload by HTTP is the bare archive; between servers it comes in frames.
-        let uploads = source.http.is_some() && source.method.name == "Operator.SnapshotRestore";
+        let uploads = source.http.is_some() && source.method.row().uploads;
         bridge.framed = uploads.then(VecDeque::new);
         bridge.take(early);
         if finished {
@@ -318,7 +318,7 @@ impl ServedStreams {
         if !bridge.to_server || bridge.received || bridge.to != ended || source.ending {
             return false;
         }
-        let restores = source.method.name == "Operator.SnapshotRestore";
+        let restores = source.method.row().uploads;
         let text = if restores { LOST_AFTER_SENT.to_owned() } else { told("stream closed") };
         self.refuse(cx, key, &text);
         true

@@ -1,6 +1,5 @@
 //! Ends served streams: when the caller or the upstream closes or resets, or when the server shuts down.
 
-use crate::api::StreamingMethod;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::slab::Key;
 
@@ -40,14 +39,14 @@ impl ServedStreams {
         }
         match &mut source.kind {
             // A snapshot call has a single reply, which a caller that half-closes still waits for.
-            StreamKind::Starting { finished, .. } if is_of_snapshots(source.method) => {
+            StreamKind::Starting { finished, .. } if source.method.row().is_of_snapshots() => {
                 *finished = true;
                 return;
             }
             StreamKind::Restore(_) => {
                 return self.upload(cx, key, |restores, upload| restores.on_finished(key, upload));
             }
-            StreamKind::Bridge(bridge) if is_of_snapshots(source.method) && bridge.to != (conn, stream) => {
+            StreamKind::Bridge(bridge) if source.method.row().is_of_snapshots() && bridge.to != (conn, stream) => {
                 return self.on_bridged_upload(cx, key);
             }
             // A node behind a relay gets all that the server has sent, and decides itself when the call ends.
@@ -130,12 +129,7 @@ impl ServedStreams {
     }
 }
 
-/// Returns whether the method saves or restores a snapshot, and so replies once rather than indefinitely.
-fn is_of_snapshots(method: &StreamingMethod) -> bool {
-    matches!(method.name, "Operator.SnapshotSave" | "Operator.SnapshotRestore")
-}
-
 /// Returns whether a snapshot download has begun. Its first part is useless without the rest.
 fn is_half_saved(source: &ServedStream) -> bool {
-    source.method.name == "Operator.SnapshotSave" && !matches!(source.kind, StreamKind::Starting { .. })
+    source.method.row().downloads && !matches!(source.kind, StreamKind::Starting { .. })
 }

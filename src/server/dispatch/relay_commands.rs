@@ -76,7 +76,9 @@ impl Server {
                 calls::agent_self(&self.settings, &self.forwarding, relay.server_rules.has_acls()).to_shared()
             }
             RelayRequest::Connections => self.conns.list_conns().to_shared(),
-            RelayRequest::Table => calls::table(&self.forwarding, relay, &self.sources, &self.conns).to_shared(),
+            RelayRequest::Table => {
+                calls::table(&self.forwarding, &relay.node_sessions, &self.sources, &self.conns).to_shared()
+            }
             RelayRequest::Leave => {
                 let server = calls::server_to_leave(&query.body, &self.forwarding.servers)?;
                 self.leave(now, &server);

@@ -8,7 +8,7 @@ use crate::wire::body::relay::RelayInfo;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
-use super::role::RelayRole;
+use super::node_sessions::NodeSessions;
 use crate::server::conns::Connections;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::Settings;
@@ -130,7 +130,7 @@ pub(in crate::server) fn agent_self(settings: &Settings, forwarding: &Forwarding
 /// Returns the relay's status: its servers with their load, and its streams.
 pub(in crate::server) fn table(
     forwarding: &Forwarding,
-    relay: &RelayRole,
+    node_sessions: &NodeSessions,
     sources: &ServedStreams,
     conns: &Connections,
 ) -> RelayResponse {
@@ -142,7 +142,7 @@ pub(in crate::server) fn table(
         leader: server.leads,
         calls: forwarding.outbound.under_way().filter(|(_, to, _)| **to == server.address).count() as u64,
         streams: streams.iter().filter(|stream| *stream.server == *server.address).count() as u64,
-        nodes: relay.node_sessions.at(&server.address) as u64,
+        nodes: node_sessions.at(&server.address) as u64,
     };
     let mut servers: Vec<RelayServer> = forwarding.servers.neighbours().iter().map(row).collect();
     servers.sort_by(|one, other| one.address.cmp(&other.address));

@@ -98,7 +98,8 @@ impl Cluster {
     /// Returns the servers that `operator relay` shows as dead, and those that it shows as leading.
     fn shown(&self) -> (Vec<String>, Vec<String>) {
         let server = &self.rig.server;
-        let rows = table(&server.forwarding, server.relay.as_ref().unwrap(), &server.sources, &server.conns);
+        let rows =
+            table(&server.forwarding, &server.relay.as_ref().unwrap().node_sessions, &server.sources, &server.conns);
         let dead = rows.servers.iter().filter(|row| !row.alive).map(|row| row.address.clone()).collect();
         (dead, rows.servers.iter().filter(|row| row.leader).map(|row| row.address.clone()).collect())
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod applier;
 mod compat;
+pub(crate) mod driver;
 pub mod engine;
 pub mod lease;
 #[doc(hidden)]

@@ -1,11 +1,9 @@
 //! The consensus thread: owns the replica and its log, and performs the replica's outputs.
 //!
-//! It batches waiting proposals so that they share a sync, but checks the channel of Raft messages first and between
-//! batches (R8.23). It publishes the new state before it reports what changed, sleeps without a timer when idle, and
-//! never touches a socket. The replica decides what a failed append means. After any other disk error the thread stops:
-//! a failed sync is never repeated.
+//! `consensus::driver` decides the order of its inputs and the batches of proposals. The thread publishes the new state
+//! before it reports what changed, sleeps without a timer when idle, and never touches a socket. The replica decides
+//! what a failed append means. After any other disk error the thread stops: a failed sync is never repeated.
 
-mod batching;
 pub(crate) mod channel;
 mod disk_thread;
 pub(super) mod local_snapshots;
@@ -18,38 +16,22 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use rustix::process::setpriority_process;
 
-use crate::base::time::{Clock, Instant};
+use crate::base::time::Clock;
+pub use crate::consensus::driver::intake::ConsensusCommand;
+use crate::consensus::driver::intake::Intake;
 use crate::consensus::lease::io as lease;
-use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
-use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
-use crate::edge::consensus::batching::{BatchSize, Batching};
+use crate::consensus::{Append, Input, Membership, Notice, Output, Replica, SnapshotMeta};
 use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
 use crate::edge::storage::log_store::panic_text;
 use crate::state::State;
-
-/// Maximum number of input batches handled before proposals are checked.
-const MAX_INPUTS: usize = 256;
-
-/// Proposals that waited longer than this for the thread are rejected, because the caller has given up (R8.23).
-const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(30);
-
-/// A command for the consensus thread.
-#[derive(Debug)]
-pub enum ConsensusCommand {
-    /// A batch of proposals, and the time at which the event loop accepted it.
-    Propose(Instant, Vec<Proposal>),
-    /// Resolves the proposals that can still be resolved, then ends the thread.
-    Stop,
-}
 
 /// A function that writes and syncs a snapshot. Its error names the path.
 pub type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
@@ -131,10 +113,9 @@ pub(super) fn spawn_on(
             members: Membership::default(),
             snapshot: None,
             snapshot_syncs: 0,
-            batching: Batching::default(),
+            intake: Intake::default(),
             pace: SyncPace::default(),
             emptied_inputs: false,
-            stopping: false,
             failed: false,
         });
     })
@@ -167,11 +148,10 @@ struct ConsensusThread {
     snapshot: Option<PendingSnapshot>,
     /// Number of snapshot syncs that the replica has been told of.
     snapshot_syncs: u64,
-    batching: Batching,
+    intake: Intake,
     pace: SyncPace,
     /// Whether the last step drained `inputs`.
     emptied_inputs: bool,
-    stopping: bool,
     failed: bool,
 }
 
@@ -189,7 +169,6 @@ enum Woken {
     Lease(lease::Input),
     Written(Result<Input, String>),
     Deadline,
-    Alone,
     Again,
 }
 
@@ -198,20 +177,22 @@ impl ConsensusThread {
     fn step(&mut self) -> Result<(), ExitReason> {
         self.emptied_inputs = !self.emptied_inputs;
         if self.emptied_inputs {
-            return self.empty_inputs();
+            self.intake.on_inputs(self.inputs.try_iter());
+            return self.drain_intake();
         }
         match self.wait() {
-            Woken::Inputs(inputs) => self.take_inputs(inputs),
+            Woken::Inputs(inputs) => {
+                self.intake.on_inputs([inputs]);
+                self.drain_intake()
+            }
             Woken::Command(command) => {
-                // Inputs that were sent before the proposals may decide how they are dated, so they go first.
-                let drained = self.empty_inputs();
-                drained.and(self.gather(command))
+                self.intake.on_command(command, self.inputs.try_iter());
+                self.drain_intake()
             }
             Woken::Stored(done) => self.stored(done),
             Woken::Lease(input) => self.input(Input::Lease(input)),
             Woken::Written(written) => self.snapshot_written(written),
             Woken::Deadline => self.timeout(),
-            Woken::Alone => self.stop(),
             Woken::Again => Ok(()),
         }
     }
@@ -226,7 +207,7 @@ impl ConsensusThread {
     }
 
     fn has_stopped(&self) -> bool {
-        self.stopping && self.replica.poll_timeout().is_none()
+        self.intake.is_stopping() && self.replica.poll_timeout().is_none()
     }
 
     /// Waits for a snapshot in progress, answers the remaining commands and finishes pending log writes.
@@ -236,7 +217,8 @@ impl ConsensusThread {
             self.snapshot_written(written)?;
         }
         while let Ok(command) = self.commands.try_recv() {
-            self.gather(command)?;
+            self.intake.on_command(command, []);
+            self.drain_intake()?;
         }
         self.disk.end().map_err(ExitReason::Failed)
     }
@@ -247,7 +229,7 @@ impl ConsensusThread {
         if deadline.is_some_and(|at| at <= now) {
             return Woken::Deadline;
         }
-        let gathers = self.batching.gathers_until(now);
+        let gathers = self.intake.gathers_until(now);
         let timer = deadline.into_iter().chain(gathers).min().map_or_else(never, |at| after(at.since(now)));
         let (no_snapshot, no_store, no_lease) = (never(), never(), never());
         let told = self.lease.as_ref().map_or(&no_lease, |lease| &lease.answers);
@@ -255,8 +237,11 @@ impl ConsensusThread {
         let stored = self.disk.done().unwrap_or(&no_store);
         // While stopping, a channel that nobody fills would wake the thread for ever.
         let quiet = never();
-        let commands =
-            if gathers.is_some() || (self.stopping && self.commands.is_empty()) { &quiet } else { &self.commands };
+        let commands = if gathers.is_some() || (self.intake.is_stopping() && self.commands.is_empty()) {
+            &quiet
+        } else {
+            &self.commands
+        };
         select! {
             recv(self.inputs) -> inputs => match inputs {
                 Ok(inputs) => Woken::Inputs(inputs),
@@ -265,7 +250,7 @@ impl ConsensusThread {
                     Woken::Again
                 }
             },
-            recv(commands) -> command => command.map_or(Woken::Alone, Woken::Command),
+            recv(commands) -> command => Woken::Command(command.unwrap_or(ConsensusCommand::Stop)),
             recv(stored) -> done => {
                 let ended = |_| WriteResult::broken("the thread that writes the log has ended".to_owned());
                 Woken::Stored(done.unwrap_or_else(ended))
@@ -278,75 +263,20 @@ impl ConsensusThread {
                 Woken::Written(written.unwrap_or_else(|_| Err("the snapshot writer ended".to_owned())))
             }
             recv(timer) -> _ => {
-                self.batching.stop_gathering();
+                self.intake.on_timeout();
                 Woken::Deadline
             }
         }
     }
 
-    /// Handles the inputs waiting in the channel, up to `MAX_INPUTS` batches.
-    fn empty_inputs(&mut self) -> Result<(), ExitReason> {
-        let inputs: Vec<Input> = self.inputs.try_iter().take(MAX_INPUTS).flatten().collect();
-        if inputs.is_empty() { Ok(()) } else { self.take_inputs(inputs) }
-    }
-
-    /// Passes inputs to the replica, merging consecutive Raft messages into one input.
-    fn take_inputs(&mut self, inputs: Vec<Input>) -> Result<(), ExitReason> {
-        let mut messages = Vec::new();
-        for input in inputs {
-            match input {
-                Input::Raft(raft::Input::Messages(mut more)) => messages.append(&mut more),
-                other => {
-                    if !messages.is_empty() {
-                        self.input(Input::Raft(raft::Input::Messages(std::mem::take(&mut messages))))?;
-                    }
-                    self.input(other)?;
-                }
-            }
+    /// Passes the work that was taken from the channels to the replica.
+    fn drain_intake(&mut self) -> Result<(), ExitReason> {
+        while let Some(input) =
+            self.intake.poll_input(|| self.clock.now(), self.commands.try_iter(), &mut self.unsent_notices)
+        {
+            self.input(input)?;
         }
-        if messages.is_empty() { Ok(()) } else { self.input(Input::Raft(raft::Input::Messages(messages))) }
-    }
-
-    /// Passes the waiting proposals to the replica, in order and as one batch.
-    fn gather(&mut self, first: ConsensusCommand) -> Result<(), ExitReason> {
-        let mut batches = Vec::new();
-        let mut size = BatchSize::default();
-        let mut next = Some(first);
-        let mut stop = false;
-        let now = self.clock.now();
-        while let Some(command) = next {
-            match command {
-                ConsensusCommand::Propose(since, more) if now.since(since) > PROPOSAL_AGE_MAX => self.reject(&more),
-                ConsensusCommand::Propose(since, more) => {
-                    size.add(&more);
-                    batches.push((since, more));
-                }
-                ConsensusCommand::Stop => {
-                    stop = true;
-                    break;
-                }
-            }
-            if size.is_full() {
-                break;
-            }
-            next = self.commands.try_recv().ok();
-        }
-        if !batches.is_empty() {
-            self.batching.on_batch(now, size.proposals);
-            self.input(Input::ProposeSince(batches))?;
-        }
-        if stop { self.stop() } else { self.send_notices() }
-    }
-
-    fn reject(&mut self, proposals: &[Proposal]) {
-        let why = format!("the write waited longer than {} s for the log", PROPOSAL_AGE_MAX.as_secs());
-        let late = proposals.iter().map(|one| resolved(one.id, Resolution::Rejected(why.clone())));
-        self.unsent_notices.extend(late);
-    }
-
-    fn stop(&mut self) -> Result<(), ExitReason> {
-        self.stopping = true;
-        self.input(Input::Stop)
+        self.send_notices()
     }
 
     fn input(&mut self, input: Input) -> Result<(), ExitReason> {
@@ -415,7 +345,7 @@ impl ConsensusThread {
             // A database may keep its writer waiting for longer than a lease lasts.
             _ if self.lease.is_some() => Writer::LogThread,
             Job::Persist(_) | Job::Compact(_) if alone => Writer::AtOnce,
-            Job::Persist(persist) if !self.stopping => {
+            Job::Persist(persist) if !self.intake.is_stopping() => {
                 let bytes = persist.entries.iter().map(|entry| entry.data.len()).sum();
                 if self.pace.on_begin(self.clock.now(), bytes) { Writer::Own } else { Writer::LogThread }
             }
@@ -441,10 +371,9 @@ impl ConsensusThread {
             return Ok(());
         }
         for notice in &self.unsent_notices {
-            match notice {
-                Notice::Members(members) => self.members = members.clone(),
-                Notice::Resolved { .. } => self.batching.stop_gathering(),
-                _ => {}
+            self.intake.on_notice(notice);
+            if let Notice::Members(members) = notice {
+                self.members = members.clone();
             }
         }
         let fatal = self.unsent_notices.iter().any(Notice::is_last);

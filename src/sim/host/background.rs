@@ -187,19 +187,7 @@ impl Process {
             }
         }
         ground.trace.step("lane", &[self.site as u64, inputs.len() as u64]);
-        self.push_lane(ground, inputs);
-    }
-
-    /// Sends inputs to the replica, which handles them before any waiting proposal.
-    pub(super) fn push_lane(&mut self, ground: &mut SimContext, inputs: Vec<consensus::Input>) {
-        let wait = ground.a_while(ground.options.thread_delay);
-        let at = (ground.now + wait).max(self.last_lane_at);
-        self.last_lane_at = at;
-        // In the daemon no proposal overtakes an earlier input. Only this one depends on that.
-        if inputs.iter().any(|input| matches!(input, consensus::Input::MaySetCalendar(_))) {
-            self.last_commands_at = self.last_commands_at.max(at);
-        }
-        ground.queue.push(at, Event::Process(self.life, ProcessEvent::Lane(inputs)));
+        self.writer.channels.send_inputs(ground, self.life, inputs);
     }
 
     // Connections to other servers.

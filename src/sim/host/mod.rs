@@ -1,6 +1,7 @@
 //! A simulated host: the server process with its threads, sockets and disk.
 
 pub(crate) mod background;
+mod channels;
 pub(crate) mod disk;
 mod health;
 pub(crate) mod jobs;

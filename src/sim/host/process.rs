@@ -18,6 +18,7 @@ use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
+use crate::consensus::driver::queue::ProposalQueue;
 use crate::consensus::{Notice, Proposal, Resolution};
 use crate::server::Server;
 use crate::server::io::{ClusterSecrets, Input, Output, ProcessStats, Settings, Work};
@@ -41,22 +42,10 @@ use crate::sim::network::{LinkId, Side};
 use crate::sim::operations::GENERATION;
 use crate::sim::options::ELECTION_TIMEOUT;
 
-/// Time a proposal may wait for space in the channel to the consensus thread.
-const ENQUEUE_WAIT: Duration = Duration::from_secs(30);
-/// Interval between attempts to enqueue a proposal.
-const ENQUEUE_RETRY: Duration = Duration::from_millis(10);
 /// Duration of an event loop iteration that only reads.
 const TURN: Duration = Duration::from_micros(100);
 /// Interval at which the process samples its own statistics.
 const FACTS_EVERY: Duration = Duration::from_secs(10);
-
-/// Proposals that wait for space in the channel to the consensus thread.
-struct Waiting {
-    until: Instant,
-    /// Time at which they were proposed, on this host's clock.
-    since: Instant,
-    proposals: Vec<Proposal>,
-}
 
 /// A simulated server or relay process.
 pub struct Process {
@@ -76,7 +65,7 @@ pub struct Process {
     pub(super) flush_queued: bool,
     /// Inputs produced while performing outputs.
     pub(super) follow_ups: VecDeque<Input<'static>>,
-    waiting: VecDeque<Waiting>,
+    proposals: ProposalQueue,
     retry_queued: bool,
     /// The server's own proposals.
     own: BTreeMap<CallId, OperationId>,
@@ -87,8 +76,6 @@ pub struct Process {
     pub paused_until: Instant,
     /// Start of the current one-second window, and the number of timeouts in it.
     pub(in crate::sim) timeouts: (Instant, u32),
-    pub(super) last_commands_at: Instant,
-    pub(super) last_lane_at: Instant,
     pub(super) last_notices_at: Instant,
     pub(in crate::sim) errands: PendingIo,
     pub(in crate::sim) var_mutants: VarMutants,
@@ -119,7 +106,7 @@ impl Process {
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
         let identity = ground.identity(site);
         let mut writer = ConsensusThread::new(&ground.options, identity, seed, recovered, began)?;
-        writer.lane(ground.recall(site).into_iter().collect());
+        writer.channels.inputs.extend(ground.recall(site).map(|input| vec![input]));
         let root = Arc::new(ArcSwap::from(writer.replica_root()));
         let cluster = ground.site(site).cluster.clone();
         let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
@@ -140,15 +127,13 @@ impl Process {
             dirty: BTreeSet::new(),
             flush_queued: false,
             follow_ups: VecDeque::new(),
-            waiting: VecDeque::new(),
+            proposals: ProposalQueue::default(),
             retry_queued: false,
             own: BTreeMap::new(),
             accepting: true,
             exit: None,
             paused_until: Instant::ZERO,
             timeouts: (now, 0),
-            last_commands_at: now,
-            last_lane_at: now,
             last_notices_at: now,
             errands: PendingIo::default(),
             var_mutants: VarMutants::default(),
@@ -300,9 +285,9 @@ impl Process {
             self.note_own(ground, proposal);
             self.check_expiry(ground, proposal);
         }
-        let since = ground.clock(self.site);
-        self.waiting.push_back(Waiting { until: ground.now + ENQUEUE_WAIT, since, proposals });
-        self.hand_over(ground);
+        let now = ground.clock(self.site);
+        let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(ground, self.life));
+        self.after_enqueue(ground, refused);
     }
 
     fn note_own(&mut self, ground: &mut SimContext, proposal: &Proposal) {
@@ -321,23 +306,13 @@ impl Process {
         }
     }
 
-    /// Moves waiting proposals into the channel while it has space, and refuses those that waited too long.
-    fn hand_over(&mut self, ground: &mut SimContext) {
-        while self.writer.commands() < ground.options.commands_max
-            && let Some(Waiting { since, proposals, .. }) = self.waiting.pop_front()
+    /// Reports the proposals that the queue has refused, and schedules a retry of those that wait.
+    fn after_enqueue(&mut self, ground: &mut SimContext, refused: Vec<CallId>) {
+        self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
+        if let Some(at) = self.proposals.next_retry(ground.clock(self.site))
+            && !std::mem::replace(&mut self.retry_queued, true)
         {
-            let wait = ground.a_while(ground.options.thread_delay);
-            let at = (ground.now + wait).max(self.last_commands_at);
-            self.last_commands_at = at;
-            self.writer.expect_command();
-            ground.queue.push(at, Event::Process(self.life, ProcessEvent::Commands(since, proposals)));
-        }
-        while self.waiting.front().is_some_and(|one| one.until <= ground.now) {
-            let Some(late) = self.waiting.pop_front() else { break };
-            self.follow_ups.extend(late.proposals.iter().map(|proposal| Input::NotEnqueued { id: proposal.id }));
-        }
-        if !self.waiting.is_empty() && !std::mem::replace(&mut self.retry_queued, true) {
-            ground.after(ENQUEUE_RETRY, Event::Process(self.life, ProcessEvent::RetryProposals));
+            ground.queue.push(ground.when(self.site, at), Event::Process(self.life, ProcessEvent::RetryProposals));
         }
     }
 
@@ -404,18 +379,20 @@ impl Process {
     pub fn inner(&mut self, ground: &mut SimContext, inner: ProcessEvent) {
         match inner {
             ProcessEvent::Commands(since, proposals) => {
-                self.writer.command(since, proposals);
+                self.writer.channels.on_proposals(since, proposals);
                 self.turn_writer(ground);
             }
             ProcessEvent::Lane(inputs) => {
-                self.writer.lane(inputs);
+                self.writer.channels.inputs.push_back(inputs);
                 self.turn_writer(ground);
             }
             ProcessEvent::Done(errand) => self.errand_done(ground, errand),
             ProcessEvent::DialTimeout(link) => self.dial_timeout(ground, link),
             ProcessEvent::RetryProposals => {
                 self.retry_queued = false;
-                self.hand_over(ground);
+                let late =
+                    self.proposals.retry(ground.clock(self.site), self.writer.channels.sender(ground, self.life));
+                self.after_enqueue(ground, late);
                 while let Some(input) = self.follow_ups.pop_front() {
                     self.feed_one(ground, input);
                 }

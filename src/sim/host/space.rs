@@ -161,7 +161,7 @@ impl Process {
             return true;
         }
         ground.inject("snapshots that did not fit");
-        self.push_lane(ground, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
+        self.writer.channels.send_inputs(ground, self.life, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
         false
     }
 

@@ -1,14 +1,17 @@
-//! The simulated consensus thread of a process. It drives the replica and the disk as `edge::consensus` does.
+//! The simulated consensus thread of a process. It takes its inputs through the daemon's `consensus::driver`, and
+//! performs the replica's outputs on the simulated disk.
 //!
 //! During a sync the thread either blocks or continues with work that needs no disk, depending on the simulation's
 //! options.
 
 use std::collections::VecDeque;
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::{CallId, Index};
 use crate::base::time::Instant;
+use crate::consensus::driver::intake::Intake;
 use crate::consensus::engine::StartParams;
 use crate::consensus::raft::{self, HardState, Persist};
 use crate::consensus::{
@@ -17,6 +20,7 @@ use crate::consensus::{
 use crate::state::State;
 use crate::state::watch::Touched;
 
+use super::channels::Channels;
 use super::disk::snapshot_bytes;
 use super::process::Process;
 use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
@@ -34,11 +38,8 @@ const APPENDED: u8 = 4;
 /// The state of the consensus thread.
 pub struct ConsensusThread {
     replica: Box<dyn Replica + Send>,
-    /// Inputs that are handled before any proposal.
-    lane: VecDeque<Input>,
-    commands: Vec<(Instant, Vec<Proposal>)>,
-    /// Commands on their way to the thread.
-    expected: usize,
+    pub(super) channels: Channels,
+    intake: Intake,
     pending_notices: Vec<Notice>,
     /// Replica outputs that a mutant has deferred.
     put_off: VecDeque<Output>,
@@ -80,10 +81,9 @@ impl ConsensusThread {
         Ok(ConsensusThread {
             replica,
             blocks: options.disk_blocks,
-            lane: VecDeque::new(),
+            channels: Channels::default(),
+            intake: Intake::default(),
             installing: None,
-            commands: Vec::new(),
-            expected: 0,
             pending_notices: Vec::new(),
             put_off: VecDeque::new(),
             syncing: None,
@@ -102,24 +102,6 @@ impl ConsensusThread {
         self.snapshot.as_ref().map_or(0, |(_, bytes)| bytes.len() as u64)
     }
 
-    /// Batches in the channel.
-    pub(super) fn commands(&self) -> usize {
-        self.commands.len() + self.expected
-    }
-
-    pub(super) fn expect_command(&mut self) {
-        self.expected += 1;
-    }
-
-    pub(in crate::sim) fn command(&mut self, since: Instant, proposals: Vec<Proposal>) {
-        self.expected = self.expected.saturating_sub(1);
-        self.commands.push((since, proposals));
-    }
-
-    pub(in crate::sim) fn lane(&mut self, inputs: Vec<Input>) {
-        self.lane.extend(inputs);
-    }
-
     /// Returns the replica's view of the leadership.
     pub(in crate::sim) fn leadership(&self) -> &Leadership {
         self.replica.leadership()
@@ -130,13 +112,35 @@ impl ConsensusThread {
         self.blocks && self.syncing.is_some()
     }
 
+    /// Passes the work that is ready to the intake. Returns false if there is none.
+    fn select(&mut self, ground: &mut SimContext, now: Instant) -> bool {
+        let Channels { inputs, commands, .. } = &mut self.channels;
+        let takes_command = !commands.is_empty() && self.intake.gathers_until(now).is_none();
+        // The order of a snapshot and a command is random, as in a real select.
+        if let Some(index) = self.snapshot_done.take_if(|_| !takes_command || ground.rng.chance(1, 2)) {
+            inputs.push_back(vec![Input::SnapshotWritten { index }]);
+        }
+        let is_ready = takes_command || !inputs.is_empty();
+        let inputs = from_fn(|| inputs.pop_front());
+        if takes_command && let Some(command) = commands.pop_front() {
+            self.intake.on_command(command, inputs);
+        } else {
+            self.intake.on_inputs(inputs);
+        }
+        is_ready
+    }
+
     fn next_output(&mut self) -> Option<Output> {
         self.put_off.pop_front().or_else(|| self.replica.poll_output())
     }
 
-    /// Returns the replica's next deadline, or `None` if the thread is blocked or has ended.
+    /// Returns the thread's next deadline, or `None` if it is blocked or has ended.
     pub(in crate::sim) fn next_at(&self) -> Option<Instant> {
-        if self.waits() || self.ended { None } else { self.replica.poll_timeout() }
+        if self.waits() || self.ended {
+            return None;
+        }
+        let next_batch = self.intake.poll_timeout().filter(|_| !self.channels.commands.is_empty());
+        self.replica.poll_timeout().into_iter().chain(next_batch).min()
     }
 }
 
@@ -148,11 +152,12 @@ impl Process {
 
     /// Whether nothing is under way on the disk.
     pub fn is_disk_idle(&self) -> bool {
-        self.writer.syncing.is_none() && self.writer.snapshot.is_none() && self.writer.commands() == 0
+        self.writer.syncing.is_none() && self.writer.snapshot.is_none() && self.writer.channels.command_count() == 0
     }
 
     pub(super) fn turn_writer_timeout(&mut self, ground: &mut SimContext) {
         if !self.writer.waits() && !self.writer.ended {
+            self.writer.intake.on_timeout();
             self.hand_in(ground, Input::Timeout);
             self.turn_writer(ground);
         }
@@ -165,29 +170,12 @@ impl Process {
             if !self.follow_outputs(ground) {
                 return;
             }
-            if let Some(input) = self.writer.lane.pop_front() {
+            let (now, writer) = (ground.clock(self.site), &mut self.writer);
+            let commands = from_fn(|| writer.channels.commands.pop_front());
+            if let Some(mut input) = writer.intake.poll_input(|| now, commands, &mut writer.pending_notices) {
+                mutate_proposals(ground, now, &mut input);
                 self.hand_in(ground, input);
-                continue;
-            }
-            // The order of the two is random, as in a real select.
-            let snapshot_first = ground.rng.chance(1, 2);
-            if snapshot_first && let Some(index) = self.writer.snapshot_done.take() {
-                self.hand_in(ground, Input::SnapshotWritten { index });
-            } else if !self.writer.commands.is_empty() {
-                let mut batches = std::mem::take(&mut self.writer.commands);
-                if ground.fault(Mutant::ProposeTwice, 20) {
-                    let doubled: Vec<Proposal> = batches
-                        .iter()
-                        .flat_map(|(_, proposals)| proposals)
-                        // A duplicate with a session ID and sequence number would be harmless.
-                        .map(|one| Proposal { id: CallId(one.id.0 | DOUBLED), session: None, ..one.clone() })
-                        .collect();
-                    batches.push((ground.clock(self.site), doubled));
-                }
-                self.hand_in(ground, Input::ProposeSince(batches));
-            } else if let Some(index) = self.writer.snapshot_done.take() {
-                self.hand_in(ground, Input::SnapshotWritten { index });
-            } else {
+            } else if writer.pending_notices.is_empty() && !writer.select(ground, now) {
                 return;
             }
         }
@@ -379,7 +367,7 @@ impl Process {
             self.hand_in(ground, Input::Persisted { ticket });
         }
         if let Some(input) = self.commit_early(ground) {
-            self.writer.lane.push_back(input);
+            self.writer.channels.inputs.push_back(vec![input]);
         }
         self.turn_writer(ground);
     }
@@ -430,11 +418,12 @@ impl Process {
         if notices.iter().any(Notice::is_last) {
             self.writer.ended = true;
         }
+        notices.iter().for_each(|notice| self.writer.intake.on_notice(notice));
         mutate_notices(ground, &mut notices);
         self.cluster_mutants.notices(ground, &mut notices);
         self.session_mutants.notices(&mut notices);
         if let Some(forged) = self.cluster_mutants.forged() {
-            self.push_lane(ground, vec![forged]);
+            self.writer.channels.send_inputs(ground, self.life, vec![forged]);
         }
         for notice in &notices {
             ground.watch_lease(self.site, notice);
@@ -449,6 +438,18 @@ impl Process {
         let at = (ground.now + wait).max(self.last_notices_at);
         self.last_notices_at = at;
         ground.queue.push(at, Event::Process(self.life, ProcessEvent::Notices(notices)));
+    }
+}
+
+/// Applies the mutant that proposes a batch twice.
+fn mutate_proposals(ground: &mut SimContext, now: Instant, input: &mut Input) {
+    if let Input::ProposeSince(batches) = input
+        && ground.fault(Mutant::ProposeTwice, 20)
+    {
+        // A duplicate with a session ID and sequence number would be harmless.
+        let double = |one: &Proposal| Proposal { id: CallId(one.id.0 | DOUBLED), session: None, ..one.clone() };
+        let doubled = batches.iter().flat_map(|(_, proposals)| proposals).map(double).collect();
+        batches.push((now, doubled));
     }
 }
 

@@ -9,10 +9,10 @@ use crossbeam_channel::unbounded;
 
 use super::{limits, proposal};
 use crate::base::id::{Index, ReplicaId, Term};
-use crate::base::time::WallTime;
+use crate::base::time::{Instant, WallTime};
+use crate::consensus::driver::intake::{MAX_GATHERED, PROPOSAL_AGE_MAX};
 use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
-use crate::consensus::{AppendError, Leadership, Recovered};
-use crate::edge::consensus::batching::MAX_GATHERED;
+use crate::consensus::{AppendError, Leadership, Proposal, Recovered, Resolution};
 use crate::edge::consensus::*;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Raw;

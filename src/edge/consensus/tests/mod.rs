@@ -12,7 +12,7 @@ use super::*;
 use crate::base::id::{CallId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{HardState, Persist, RaftReplica};
-use crate::consensus::{AppendError, Limits, Recovered, Resolution};
+use crate::consensus::{AppendError, Limits, Proposal, Recovered, Resolution};
 use crate::edge::storage::data_dir::DataDir;
 use crate::wire::entry::Command;
 

@@ -1,0 +1,58 @@
+//! The simulated channels from the event loop to the consensus thread. Each delivers in order, after a random delay. As
+//! in the daemon, an input may overtake a proposal, but no proposal arrives before an earlier input.
+
+use std::collections::VecDeque;
+
+use crate::base::time::Instant;
+use crate::consensus::driver::intake::ConsensusCommand;
+use crate::consensus::driver::queue::SendResult;
+use crate::consensus::{Input, Proposal};
+use crate::sim::context::{Event, ProcessEvent, SimContext};
+
+/// The channel of proposals, and that of all other inputs.
+#[derive(Default)]
+pub(super) struct Channels {
+    pub(super) inputs: VecDeque<Vec<Input>>,
+    pub(super) commands: VecDeque<ConsensusCommand>,
+    commands_in_flight: usize,
+    last_input_at: Instant,
+    last_command_at: Instant,
+}
+
+impl Channels {
+    /// Returns the number of commands that take space in their channel.
+    pub(super) fn command_count(&self) -> usize {
+        self.commands.len() + self.commands_in_flight
+    }
+
+    /// Sends inputs to the consensus thread of the process `life`.
+    pub(super) fn send_inputs(&mut self, ground: &mut SimContext, life: usize, inputs: Vec<Input>) {
+        let wait = ground.a_while(ground.options.thread_delay);
+        self.last_input_at = (ground.now + wait).max(self.last_input_at);
+        ground.queue.push(self.last_input_at, Event::Process(life, ProcessEvent::Lane(inputs)));
+    }
+
+    /// Returns a function that sends proposals to the consensus thread of the process `life`.
+    pub(super) fn sender(
+        &mut self,
+        ground: &mut SimContext,
+        life: usize,
+    ) -> impl FnMut(Instant, Vec<Proposal>) -> SendResult {
+        move |since, proposals| {
+            if self.command_count() >= ground.options.commands_max {
+                return Err(proposals);
+            }
+            let wait = ground.a_while(ground.options.thread_delay);
+            self.last_command_at = (ground.now + wait).max(self.last_command_at).max(self.last_input_at);
+            self.commands_in_flight += 1;
+            ground.queue.push(self.last_command_at, Event::Process(life, ProcessEvent::Commands(since, proposals)));
+            Ok(())
+        }
+    }
+
+    /// Handles the arrival of proposals.
+    pub(super) fn on_proposals(&mut self, since: Instant, proposals: Vec<Proposal>) {
+        self.commands_in_flight = self.commands_in_flight.saturating_sub(1);
+        self.commands.push_back(ConsensusCommand::Propose(since, proposals));
+    }
+}

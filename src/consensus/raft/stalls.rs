@@ -26,8 +26,10 @@ const PROCESS_STALL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct SyncTimer {
     in_flight: Option<Sync>,
+    /// The recent sync time of this replica's own disk, for timeouts. Followers and new leaders have no `commit_time`.
     usual: Duration,
-    /// On a leader: the time from append to commit of the entry that was measured last.
+    /// On a leader: the time from append to commit of the entry that was measured last. It reflects the disks
+    /// of a majority. An allowance based on `usual` would grow with a disk that degrades gradually.
     commit_time: Duration,
     /// Index of the entry that is being measured, and the time of its append.
     measured: Option<(u64, Instant)>,

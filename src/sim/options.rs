@@ -239,8 +239,12 @@ impl Options {
     pub fn planted_behind_a_relay(seed: u64, fault: Mutant) -> Options {
         let planted = Options { relays: 1, spares: 0, ..Options::planted(seed, fault) };
         match fault {
-            Mutant::SkipEntries | Mutant::TearMessage | Mutant::LoseWhileMoving => {
+            Mutant::SkipEntries | Mutant::TearMessage => {
                 Options { drill: Some(Scenario::KillLeader), nemeses: 0, bad_wires: 0, ..planted }
+            }
+            // After a fault, a call may go unanswered.
+            Mutant::LoseWhileMoving => {
+                Options { drill: Some(Scenario::MoveRelay), nemeses: 0, bad_wires: 0, ..planted }
             }
             Mutant::LongerWait => Options { nemeses: 0, drill: None, bad_wires: 0, others: 4, ..planted },
             _ => planted,

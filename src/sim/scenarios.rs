@@ -54,6 +54,8 @@ pub enum Scenario {
     FailingTargets,
     /// A transaction of the largest legal size is sent to the leader and to a follower in turn.
     LargeTransactions,
+    /// A relay is told to leave the leader or a follower. Nothing fails, so the checkers excuse no unanswered call.
+    MoveRelay,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -101,6 +103,10 @@ impl World {
             Scenario::Outage => self.outage(leader, other),
             Scenario::FailingTargets => self.fail_targets(leader, other),
             Scenario::LargeTransactions => self.send_large_transaction(leader, other),
+            Scenario::MoveRelay => {
+                let from = if self.ground.rng.chance(1, 2) { leader } else { other };
+                self.move_relays(from);
+            }
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
                 for site in 0..servers {

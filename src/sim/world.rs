@@ -185,6 +185,7 @@ impl World {
             if self.ground.options.is_relay(process.site) {
                 let now = process.loop_now(&self.ground);
                 process.server.leave_server(now, &address(from));
+                process.relay_mutants.server_lost(&self.ground, process.site);
                 process.feed(&mut self.ground, Input::Timeout);
             }
         }

@@ -3,7 +3,7 @@
 use holdfast::sim::drills::Scenario;
 use holdfast::sim::{Mutant, Options, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run, seeds, try_all};
 
 const RELAYED: Worlds = Worlds { seeds: 60, of: Options::relayed, planted: Options::planted_behind_a_relay };
 
@@ -52,13 +52,19 @@ fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
     assert!(count("transfer successful") > 0 && count("connection recovered") > 0, "{lines:#?}");
 }
 
+#[test]
+fn relay_that_moves_between_healthy_servers_answers_every_call() {
+    let of = |seed| Options { fault: None, ..Options::planted_behind_a_relay(seed, Mutant::LoseWhileMoving) };
+    try_all(seeds(4), of, run, |report| assert!(report.injected.contains_key("relay moves")));
+}
+
 // R7.2
 faults! {
     RELAYED, all of Mutant::OF_RELAY;
     a_stream_that_goes_on_too_late: SkipEntries;
     a_query_that_waits_too_long: LongerWait;
     an_event_of_which_half_came_before: TearMessage;
-    a_request_that_comes_while_its_relay_moves: LoseWhileMoving, 15;
+    a_request_that_comes_while_its_relay_moves: LoseWhileMoving;
 }
 
 // Mistakes with numbers of writes are found behind a relay too.

@@ -16,7 +16,7 @@ const HEADER: usize = 12;
 pub(in crate::sim) struct RelayMutants {
     /// Number of event streams requested so far; the first ones come from clients and are not resumptions.
     streams: usize,
-    /// Whether a connection to a server has ended and no mutant has acted on that yet.
+    /// Whether the relay has lost or left a server and no mutant has acted on that yet.
     moves: bool,
 }
 
@@ -58,7 +58,7 @@ impl RelayMutants {
         Some(said)
     }
 
-    /// Notes that an outgoing connection has ended, which at a relay means that it lost a server.
+    /// Notes that an outgoing connection has ended or is being given up, which makes a relay move to another server.
     pub(in crate::sim) fn server_lost(&mut self, ground: &SimContext, site: HostNumber) {
         self.moves = ground.options.is_relay(site);
     }

@@ -191,8 +191,8 @@ impl World {
         }
     }
 
-    /// Queues an administrator's request for the server `at`, or for any server.
-    pub(super) fn administer(&mut self, asked: Request, at: Option<HostNumber>) {
+    /// Queues an administrator's request for the server `at`, or for any server. Only a cluster has an administrator.
+    pub fn administer(&mut self, asked: Request, at: Option<HostNumber>) {
         if let Some(client) = self.clients.last_mut() {
             client.administer(&mut self.ground, asked, at);
         }

@@ -18,6 +18,7 @@ mod operations;
 mod planted_faults;
 mod relay;
 mod restores;
+mod scripted;
 mod second_engine;
 mod services;
 mod slow_disks;

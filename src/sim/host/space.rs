@@ -12,6 +12,7 @@ use crate::wire::entry::Command;
 use crate::wire::raft::DiskStatus;
 
 use super::process::Process;
+use super::site::HostNumber;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::mutants::fault::Mutant;
 use crate::sim::options::Options;
@@ -76,6 +77,13 @@ impl Options {
         }
         fills.retain(|fill| fill.to < self.quiet_at());
         Options { small_disk: Some(SmallDisk { bytes, fills }), ..self }
+    }
+
+    /// Gives the servers ample disks. Another program fills that of one host between `from` and `to`.
+    #[must_use]
+    pub fn with_full_disk(self, host: HostNumber, from: Instant, to: Instant) -> Options {
+        let fills = vec![Fill { from, to, hosts: 1 << (host % 64), free_bytes: FLOOR_BYTES / 64 }];
+        Options { small_disk: Some(SmallDisk { bytes: 64 * FLOOR_BYTES, fills }), ..self }
     }
 
     /// Returns `cluster.min_free_space`.

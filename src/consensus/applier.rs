@@ -100,7 +100,7 @@ impl Snapshots {
 /// The effects of one input, collected for one [`Output::Publish`].
 #[derive(Default)]
 struct Round {
-    root_changed: bool,
+    state_changed: bool,
     /// New expiry of the lease. Published first, so that the lease has ended before anything that relies on its end.
     lease: Option<Instant>,
     applied: Vec<Notice>,
@@ -299,7 +299,7 @@ impl Applier {
             self.round.applied.push(Notice::Marked { index, state: self.root() });
         }
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
-        self.round.root_changed = true;
+        self.round.state_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
         if matches!(entry.command, Command::IndexRaise { .. } | Command::IndexSkip { .. })
             && self.state.index_offset() > offset
@@ -323,7 +323,7 @@ impl Applier {
         let index = self.index();
         self.clock.on_applied(self.state.time_unix_nanos());
         self.snapshots = Snapshots { writing: self.snapshots.writing, ..Snapshots::from(&self.state) };
-        self.round.root_changed = true;
+        self.round.state_changed = true;
         self.waiting.skip_to(index, &mut self.round.resolved);
     }
 
@@ -360,7 +360,7 @@ impl Applier {
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
             list.shrink_to(NOTICES_KEPT);
         }
-        let root = std::mem::take(&mut round.root_changed).then(|| self.root());
+        let root = std::mem::take(&mut round.state_changed).then(|| self.root());
         (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
     }
 

@@ -74,7 +74,7 @@ struct Handover {
     /// Whether the server has stopped serving as leader.
     stood_down: bool,
     /// Whether the release has been sent to the database.
-    asked: bool,
+    release_sent: bool,
     released: bool,
     until: Instant,
 }

@@ -420,7 +420,7 @@ impl Replica for RaftReplica {
         self.ask_reads(now);
         self.advance(now);
         self.watch_hand_over(now);
-        self.tell_commit(now);
+        self.broadcast_commit(now);
         self.advance(now);
         self.finish_round(now);
     }

@@ -17,7 +17,7 @@ pub(crate) struct Tail {
     /// Entries for the next append.
     pending: Vec<LogEntry>,
     /// The append that is not answered.
-    asked: Option<Append>,
+    in_flight: Option<Append>,
     last_ticket: u64,
     /// Earliest time for the next append.
     again_at: Option<Instant>,
@@ -28,7 +28,7 @@ pub(crate) struct Tail {
 impl Tail {
     /// Creates an empty tail that continues after index `last`.
     pub(crate) fn new(last: Index) -> Tail {
-        Tail { last, pending: Vec::new(), asked: None, last_ticket: 0, again_at: None, unknown: 0 }
+        Tail { last, pending: Vec::new(), in_flight: None, last_ticket: 0, again_at: None, unknown: 0 }
     }
 
     /// Queues an entry and returns its index. An entry without data is a barrier.
@@ -48,18 +48,18 @@ impl Tail {
 
     /// Returns the next append, unless one is in flight or a retry delay is running.
     pub(crate) fn next_append(&mut self) -> Option<Append> {
-        if self.asked.is_some() || self.again_at.is_some() || self.pending.is_empty() {
+        if self.in_flight.is_some() || self.again_at.is_some() || self.pending.is_empty() {
             return None;
         }
         self.last_ticket += 1;
         let append = Append { ticket: self.last_ticket, entries: std::mem::take(&mut self.pending) };
-        self.asked = Some(append.clone());
+        self.in_flight = Some(append.clone());
         Some(append)
     }
 
     /// Whether no entry is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.asked.is_none() && self.pending.is_empty()
+        self.in_flight.is_none() && self.pending.is_empty()
     }
 
     /// Whether an earlier append has an unknown outcome.
@@ -69,12 +69,12 @@ impl Tail {
 
     /// Whether the log may hold entries whose append has not been confirmed.
     pub(crate) fn may_be_written(&self) -> bool {
-        self.asked.is_some() || self.is_unsure()
+        self.in_flight.is_some() || self.is_unsure()
     }
 
     /// Completes the append with this ticket and returns its entries.
     pub(crate) fn persisted(&mut self, ticket: u64) -> Option<Vec<LogEntry>> {
-        let done = self.asked.take_if(|asked| asked.ticket == ticket)?;
+        let done = self.in_flight.take_if(|in_flight| in_flight.ticket == ticket)?;
         self.unknown = 0;
         Some(done.entries)
     }
@@ -82,8 +82,8 @@ impl Tail {
     /// Drops a refused append and all queued entries, and returns its first index, which will be assigned again. The
     /// log holds none of the entries, unless an earlier attempt wrote them.
     pub(crate) fn refused(&mut self, ticket: u64) -> Option<Index> {
-        let asked = self.asked.take_if(|asked| asked.ticket == ticket)?;
-        let first = asked.entries.first().map_or(self.last, |entry| entry.index);
+        let in_flight = self.in_flight.take_if(|in_flight| in_flight.ticket == ticket)?;
+        let first = in_flight.entries.first().map_or(self.last, |entry| entry.index);
         self.pending.clear();
         self.last = Index(first.0 - 1);
         Some(first)
@@ -92,9 +92,9 @@ impl Tail {
     /// Schedules the append for a retry at `again_at`. `is_unknown` says that its outcome is unknown. Returns the
     /// number of consecutive unknown outcomes.
     pub(crate) fn retry_at(&mut self, ticket: u64, again_at: Instant, is_unknown: bool) -> Option<u32> {
-        let mut asked = self.asked.take_if(|asked| asked.ticket == ticket)?;
-        asked.entries.append(&mut self.pending);
-        self.pending = asked.entries;
+        let mut in_flight = self.in_flight.take_if(|in_flight| in_flight.ticket == ticket)?;
+        in_flight.entries.append(&mut self.pending);
+        self.pending = in_flight.entries;
         self.unknown += u32::from(is_unknown);
         self.again_at = Some(again_at);
         Some(self.unknown)
@@ -107,7 +107,7 @@ impl Tail {
 
     /// Drops the entries that were never sent, and returns the first of their indexes.
     pub(crate) fn drop_unsent(&mut self) -> Option<Index> {
-        if self.is_unsure() && self.asked.is_none() {
+        if self.is_unsure() && self.in_flight.is_none() {
             return None;
         }
         let first = self.pending.first()?.index;

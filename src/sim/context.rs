@@ -222,15 +222,15 @@ pub struct FleetNode {
     pub version: &'static str,
 }
 
-fn site(options: &Options, rng: &mut Rng) -> Host {
-    let mut site = Host { sync_time: options.sync_time, ..Host::default() };
-    site.disk.trusts_tail = options.fault == Some(Mutant::ForgetTornTail);
+fn new_host(options: &Options, rng: &mut Rng) -> Host {
+    let mut host = Host { sync_time: options.sync_time, ..Host::default() };
+    host.disk.trusts_tail = options.fault == Some(Mutant::ForgetTornTail);
     if options.servers > 1 {
         let most = options.skew_ppm;
-        site.clock.ppm = i64::try_from(rng.below(2 * most.unsigned_abs() + 1)).unwrap_or(0) - most;
-        site.clock.offset = rng.below(1_000_000_000_000);
+        host.clock.ppm = i64::try_from(rng.below(2 * most.unsigned_abs() + 1)).unwrap_or(0) - most;
+        host.clock.offset = rng.below(1_000_000_000_000);
     }
-    site
+    host
 }
 
 impl SimContext {
@@ -248,7 +248,7 @@ impl SimContext {
         let nodes = fleet.iter().map(|node| node.id.clone()).collect();
         let machines = Machines::new(&options);
         let history = History { nodes, machines, is_cluster: options.servers > 1, ..History::default() };
-        let sites = (0..options.machines()).map(|_| site(&options, &mut rng)).collect();
+        let hosts = (0..options.machines()).map(|_| new_host(&options, &mut rng)).collect();
         SimContext {
             now: Instant::ZERO,
             rng,
@@ -256,7 +256,7 @@ impl SimContext {
             trace: Trace::default(),
             network: Network::default(),
             database: Database::default(),
-            sites,
+            sites: hosts,
             history,
             truth: Oracle::default(),
             watch: Invariants::default(),
@@ -273,35 +273,35 @@ impl SimContext {
 
     /// Returns the process that a call to this host reaches, or `usize::MAX` for a relay, behind which any server may
     /// answer.
-    pub fn life_at(&self, site: HostNumber) -> usize {
-        if self.options.is_relay(site) { usize::MAX } else { self.history.current_life(site) }
+    pub fn life_at(&self, host: HostNumber) -> usize {
+        if self.options.is_relay(host) { usize::MAX } else { self.history.current_life(host) }
     }
 
     /// Returns the number that the IDs of a host's server derive from.
-    pub(super) fn identity(&self, site: HostNumber) -> usize {
-        self.sites.get(site).and_then(|host| host.identity).unwrap_or(site)
+    pub(super) fn identity(&self, host: HostNumber) -> usize {
+        self.sites.get(host).and_then(|host| host.identity).unwrap_or(host)
     }
 
     /// Reads a host's wall clock.
-    pub fn wall(&self, site: HostNumber) -> WallTime {
+    pub fn wall(&self, host: HostNumber) -> WallTime {
         let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
-        let offset = self.sites.get(site).map_or(0, |site| site.calendar_offset);
+        let offset = self.sites.get(host).map_or(0, |host| host.calendar_offset);
         WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos).saturating_add(offset))
     }
 
     /// Reads a host's monotonic clock.
-    pub fn clock(&self, site: HostNumber) -> Instant {
-        self.sites.get(site).map_or(self.now, |site| site.clock.read(self.now))
+    pub fn clock(&self, host: HostNumber) -> Instant {
+        self.sites.get(host).map_or(self.now, |host| host.clock.read(self.now))
     }
 
     /// Returns the virtual time at which a host's monotonic clock reads `shown`.
-    pub fn when(&self, site: HostNumber, shown: Instant) -> Instant {
-        self.sites.get(site).map_or(shown, |site| site.clock.when(shown))
+    pub fn when(&self, host: HostNumber, shown: Instant) -> Instant {
+        self.sites.get(host).map_or(shown, |host| host.clock.when(shown))
     }
 
     /// Returns a host.
-    pub fn site(&mut self, site: HostNumber) -> &mut Host {
-        &mut self.sites[site]
+    pub fn site(&mut self, host: HostNumber) -> &mut Host {
+        &mut self.sites[host]
     }
 
     /// Counts an injected fault.
@@ -329,22 +329,22 @@ impl SimContext {
         }
     }
 
-    /// Returns whether the mutant `fault` takes effect now: with a probability of `of` percent if it is the selected
+    /// Returns whether the mutant `mutant` takes effect now: with a probability of `of` percent if it is the selected
     /// one, otherwise never.
-    pub fn fault(&mut self, fault: Mutant, of: u64) -> bool {
-        if fault.is_of_cluster() && self.options.servers == 1 {
+    pub fn fault(&mut self, mutant: Mutant, of: u64) -> bool {
+        if mutant.is_of_cluster() && self.options.servers == 1 {
             return false;
         }
         // Draw in any case, so that a mutant does not change the run before it takes effect.
         let draw = self.rng.chance(of, 100);
-        let now = draw && self.options.fault == Some(fault);
+        let now = draw && self.options.fault == Some(mutant);
         self.faults_done += u64::from(now);
         now
     }
 
     /// Picks the number of bytes of a host's log that survive a power cut.
-    pub fn torn_at(&mut self, site: HostNumber) -> usize {
-        let disk = &self.site(site).disk;
+    pub fn torn_at(&mut self, host: HostNumber) -> usize {
+        let disk = &self.site(host).disk;
         let (synced, len) = (disk.synced(), disk.len());
         synced + self.rng.below((len - synced) as u64 + 1) as usize
     }

@@ -64,7 +64,7 @@ struct Row {
 /// An open transaction that appends entries. It locks the lease row against changes.
 #[derive(Clone, Debug)]
 struct Open {
-    asker: Requester,
+    requester: Requester,
     append: Append,
     locks: bool,
 }
@@ -92,28 +92,28 @@ pub struct Database {
 
 impl SimContext {
     /// Sends a replica's lease or read request to the database.
-    pub(super) fn ask_database(&mut self, asker: Requester, what: LeaseOutput) {
-        if self.remember(asker.site, what) {
+    pub(super) fn ask_database(&mut self, requester: Requester, what: LeaseOutput) {
+        if self.remember(requester.site, what) {
             return;
         }
-        self.trace.step("database", &[asker.life as u64]);
-        let shown = self.clock(asker.site);
+        self.trace.step("database", &[requester.life as u64]);
+        let shown = self.clock(requester.site);
         let wait = self.way();
-        self.after(wait, Event::Database(Step::Lease(asker, what, shown, None)));
+        self.after(wait, Event::Database(Step::Lease(requester, what, shown, None)));
     }
 
     /// Sends a replica's log entries to the database.
-    pub(super) fn append_to_database(&mut self, asker: Requester, append: Append) {
+    pub(super) fn append_to_database(&mut self, requester: Requester, append: Append) {
         self.trace.step("append", &[append.ticket, append.entries.len() as u64]);
         let wait = self.way();
-        self.after(wait, Event::Database(Step::Append(asker, append)));
+        self.after(wait, Event::Database(Step::Append(requester, append)));
     }
 
     /// Cuts a host off from the database for `time`.
-    pub(super) fn cut_database(&mut self, site: HostNumber, time: Duration) {
+    pub(super) fn cut_database(&mut self, host: HostNumber, time: Duration) {
         self.injected_long("databases cut off");
         let until = self.now + time;
-        self.database.cut.insert(site, until);
+        self.database.cut.insert(host, until);
     }
 
     fn way(&mut self) -> Duration {
@@ -121,8 +121,8 @@ impl SimContext {
         latency + self.a_while(latency * 20)
     }
 
-    fn is_cut(&self, site: HostNumber) -> bool {
-        self.database.cut.get(&site).is_some_and(|until| self.now < *until)
+    fn is_cut(&self, host: HostNumber) -> bool {
+        self.database.cut.get(&host).is_some_and(|until| self.now < *until)
     }
 
     /// Delivers `answer` to the sender or, if the reply is lost, `lost` after a timeout.
@@ -140,33 +140,33 @@ impl SimContext {
     /// Handles an event in the database.
     pub(super) fn database(&mut self, step: Step) {
         match step {
-            Step::Lease(asker, what, shown, came) => {
+            Step::Lease(requester, what, shown, came) => {
                 // The time of a transaction is that of its beginning, however long it waits for a lock.
                 let came = came.unwrap_or(self.now);
-                if self.is_cut(asker.site) {
-                    return self.answer(asker, lost(what), lost(what));
+                if self.is_cut(requester.site) {
+                    return self.answer(requester, lost(what), lost(what));
                 }
                 let takes = !matches!(what, LeaseOutput::Read { .. });
                 if takes && self.database.open.values().any(|open| open.locks) {
-                    return self.database.waiting.push_back(Step::Lease(asker, what, shown, Some(came)));
+                    return self.database.waiting.push_back(Step::Lease(requester, what, shown, Some(came)));
                 }
                 let answers = match what {
                     LeaseOutput::Claim { takes, last, lost } => match self.survey(last, lost) {
-                        Some(surveyed) => vec![surveyed, self.claim_lease(asker, takes, came, shown)],
+                        Some(surveyed) => vec![surveyed, self.claim_lease(requester, takes, came, shown)],
                         None => vec![LeaseInput::Claimed { began: shown, claim: Claim::Replaced }],
                     },
                     LeaseOutput::Release { heir, lost } => {
                         self.record_loss(lost);
-                        vec![self.release_lease(asker, heir.map(|heir| heir.0))]
+                        vec![self.release_lease(requester, heir.map(|heir| heir.0))]
                     }
                     LeaseOutput::Read { after, epoch, sum } => {
                         vec![self.read_database(Position { index: after, epoch, sum }, shown)]
                     }
                     LeaseOutput::RememberIndex(_) | LeaseOutput::RememberTimeline(_) => return,
                 };
-                self.answer_all(asker, answers.into_iter().map(Input::Lease).collect(), lost(what));
+                self.answer_all(requester, answers.into_iter().map(Input::Lease).collect(), lost(what));
             }
-            Step::Append(asker, append) => self.begin_append(asker, append),
+            Step::Append(requester, append) => self.begin_append(requester, append),
             Step::Commit(number) => self.commit(number),
             Step::LoseEnd => self.lose_end_of_log(),
             Step::DeleteRow => {
@@ -177,11 +177,11 @@ impl SimContext {
         }
     }
 
-    fn claim_lease(&mut self, asker: Requester, takes: bool, came: Instant, shown: Instant) -> LeaseInput {
+    fn claim_lease(&mut self, requester: Requester, takes: bool, came: Instant, shown: Instant) -> LeaseInput {
         // Mutants: use the server's wall clock, or take over a lease before it expires.
         let mut time = came;
         if self.fault(Mutant::OwnClock, 100) {
-            let offset = self.sites.get(asker.site).map_or(0, |site| site.calendar_offset).max(0).unsigned_abs();
+            let offset = self.sites.get(requester.site).map_or(0, |host| host.calendar_offset).max(0).unsigned_abs();
             time += Duration::from_nanos(offset);
         }
         let early = if self.fault(Mutant::EarlyTakeover, 100) { self.options.lease.duration } else { Duration::ZERO };
@@ -190,43 +190,45 @@ impl SimContext {
         let expires_at = time + self.options.lease.duration;
         let database = &mut self.database;
         let claim = match &mut database.row {
-            None if !takes || database.noted.is_some_and(|(by, until)| by != asker && until >= time) => Claim::Nobody,
+            None if !takes || database.noted.is_some_and(|(by, until)| by != requester && until >= time) => {
+                Claim::Nobody
+            }
             None => {
                 let epoch = last_epoch + 1;
-                database.row = Some(Row { holder: asker, expires_at, epoch, heir: None });
+                database.row = Some(Row { holder: requester, expires_at, epoch, heir: None });
                 Claim::Held(Term(epoch))
             }
             Some(row) => {
                 let is_over = row.expires_at < time + early;
-                let waits = row.heir.is_some_and(|heir| heir != asker.site) && time < row.expires_at + grace;
-                if takes && (row.holder == asker || is_over && !waits) {
-                    if row.holder != asker || is_over {
+                let waits = row.heir.is_some_and(|heir| heir != requester.site) && time < row.expires_at + grace;
+                if takes && (row.holder == requester || is_over && !waits) {
+                    if row.holder != requester || is_over {
                         row.epoch = row.epoch.max(last_epoch) + 1;
                     }
-                    (row.holder, row.expires_at, row.heir) = (asker, expires_at, None);
+                    (row.holder, row.expires_at, row.heir) = (requester, expires_at, None);
                     Claim::Held(Term(row.epoch))
                 } else {
-                    let site = row.holder.site;
-                    let (epoch, replica) = (Term(row.epoch), replica_id(site));
+                    let host = row.holder.site;
+                    let (epoch, replica) = (Term(row.epoch), replica_id(host));
                     let (is_valid, expiry) = (row.expires_at >= time, row.expires_at.as_nanos());
-                    Claim::Others { epoch, replica, address: address(site), is_valid, expiry }
+                    Claim::Others { epoch, replica, address: address(host), is_valid, expiry }
                 }
             }
         };
         if let Claim::Held(epoch) = &claim {
             database.last_epoch = database.last_epoch.max(epoch.0);
-            database.noted = Some((asker, expires_at));
+            database.noted = Some((requester, expires_at));
         }
         LeaseInput::Claimed { began: shown, claim }
     }
 
-    fn release_lease(&mut self, asker: Requester, heir: Option<u64>) -> LeaseInput {
-        let heir = (0..self.sites.len()).find(|site| heir == Some(replica_id(*site).0));
+    fn release_lease(&mut self, requester: Requester, heir: Option<u64>) -> LeaseInput {
+        let heir = (0..self.sites.len()).find(|host| heir == Some(replica_id(*host).0));
         let now = self.now;
-        if let Some(row) = self.database.row.as_mut().filter(|row| row.holder == asker && row.expires_at > now) {
+        if let Some(row) = self.database.row.as_mut().filter(|row| row.holder == requester && row.expires_at > now) {
             (row.expires_at, row.heir) = (now, heir);
-            self.database.noted = Some((asker, now));
-            self.tell_followers(asker, true);
+            self.database.noted = Some((requester, now));
+            self.notify_followers(requester, true);
         }
         LeaseInput::Released
     }
@@ -250,56 +252,56 @@ impl SimContext {
         LeaseInput::Read { began: shown, entries, is_end }
     }
 
-    fn begin_append(&mut self, asker: Requester, append: Append) {
+    fn begin_append(&mut self, requester: Requester, append: Append) {
         let lost = |append: &Append| Input::AppendFailed {
             ticket: append.ticket,
             error: AppendError::Unknown("no answer".to_owned()),
         };
-        if self.is_cut(asker.site) {
-            return self.answer(asker, lost(&append), lost(&append));
+        if self.is_cut(requester.site) {
+            return self.answer(requester, lost(&append), lost(&append));
         }
         let first = append.entries.first().map_or(0, |entry| entry.index.0);
         let overlaps = |open: &Open| open.append.entries.iter().any(|entry| entry.index.0 >= first);
         if self.database.open.values().any(overlaps) {
             // A key that another transaction is about to use.
-            return self.database.waiting.push_back(Step::Append(asker, append));
+            return self.database.waiting.push_back(Step::Append(requester, append));
         }
         let epoch = append.entries.first().map_or(0, |entry| entry.term.0);
-        let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == epoch);
+        let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == requester && row.epoch == epoch);
         // Mutants: trust the server's belief that it leads, or check the lease without a lock that blocks a takeover.
         let unfenced = !is_its && self.fault(Mutant::FenceInMemory, 100);
         if !is_its && !unfenced {
             let fenced = Input::AppendFailed { ticket: append.ticket, error: AppendError::Fenced };
             // Mutant: any reply counts as a success.
             let says_well = self.fault(Mutant::TakeForSuccess, 100);
-            let told = if says_well { Input::Persisted { ticket: append.ticket } } else { fenced };
-            return self.answer(asker, told, lost(&append));
+            let reply = if says_well { Input::Persisted { ticket: append.ticket } } else { fenced };
+            return self.answer(requester, reply, lost(&append));
         }
         if self.options.loses_log && first > 1 && !self.database.kept.contains_key(&(first - 1)) {
             let error = AppendError::Broken("the entry before is missing".to_owned());
-            return self.answer(asker, Input::AppendFailed { ticket: append.ticket, error }, lost(&append));
+            return self.answer(requester, Input::AppendFailed { ticket: append.ticket, error }, lost(&append));
         }
         let locks = !self.fault(Mutant::ShareKeyOnly, 100);
         self.database.last_transaction += 1;
         let number = self.database.last_transaction;
-        self.database.open.insert(number, Open { asker, append, locks });
+        self.database.open.insert(number, Open { requester, append, locks });
         let sync = self.options.sync_time;
         let wait = sync + self.a_while(sync * 20);
         self.after(wait, Event::Database(Step::Commit(number)));
     }
 
     fn commit(&mut self, number: u64) {
-        let Some(Open { asker, append, .. }) = self.database.open.remove(&number) else { return };
-        let lives = self.sites.get(asker.site).is_some_and(|site| site.life == Some(asker.life));
+        let Some(Open { requester, append, .. }) = self.database.open.remove(&number) else { return };
+        let lives = self.sites.get(requester.site).is_some_and(|host| host.life == Some(requester.life));
         // A dead server's transaction may be rolled back.
         if lives || self.rng.chance(1, 2) {
             for entry in &append.entries {
                 self.put_entry(entry);
             }
-            self.tell_followers(asker, false);
+            self.notify_followers(requester, false);
             let ticket = append.ticket;
             let lost = Input::AppendFailed { ticket, error: AppendError::Unknown("no answer".to_owned()) };
-            self.answer(asker, Input::Persisted { ticket }, lost);
+            self.answer(requester, Input::Persisted { ticket }, lost);
         }
         for step in std::mem::take(&mut self.database.waiting) {
             self.database(step);
@@ -326,8 +328,8 @@ impl SimContext {
     }
 
     /// Notifies the other servers of new entries or a released lease. Notifications may be lost.
-    fn tell_followers(&mut self, by: Requester, is_free: bool) {
-        let lives: Vec<usize> = self.sites.iter().filter_map(|site| site.life).collect();
+    fn notify_followers(&mut self, by: Requester, is_free: bool) {
+        let lives: Vec<usize> = self.sites.iter().filter_map(|host| host.life).collect();
         for life in lives.into_iter().filter(|life| *life != by.life) {
             if !self.rng.chance(1, 5) {
                 let wait = self.way();
@@ -338,8 +340,8 @@ impl SimContext {
     }
 
     /// Stores a snapshot, if it is newer than the stored one and its sender still holds the lease.
-    pub(super) fn put_snapshot_in_database(&mut self, asker: Requester, meta: SnapshotMeta, bytes: Vec<u8>) {
-        let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == meta.term.0);
+    pub(super) fn put_snapshot_in_database(&mut self, requester: Requester, meta: SnapshotMeta, bytes: Vec<u8>) {
+        let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == requester && row.epoch == meta.term.0);
         let is_newer = self.database.snapshot.as_ref().is_none_or(|(held, _)| held.index < meta.index);
         if is_its && is_newer && self.database.kept.contains_key(&meta.index.0) {
             self.database.snapshot = Some((meta, bytes));

@@ -59,34 +59,34 @@ impl World {
 
     fn check_servers(&mut self, several: bool) -> Vec<String> {
         let mut left = Vec::new();
-        for site in 0..self.ground.sites.len() {
-            if !self.ground.site(site).gone {
-                self.check_server(site, several, &mut left);
+        for host in 0..self.ground.sites.len() {
+            if !self.ground.site(host).gone {
+                self.check_server(host, several, &mut left);
             }
         }
         left
     }
 
-    fn check_server(&mut self, site: HostNumber, several: bool, left: &mut Vec<String>) {
-        let truth = self.ground.truth.last();
-        let last = if several { truth } else { self.ground.site(site).log.last() };
+    fn check_server(&mut self, host: HostNumber, several: bool, left: &mut Vec<String>) {
+        let oracle = self.ground.truth.last();
+        let last = if several { oracle } else { self.ground.site(host).log.last() };
         let options = &self.ground.options;
         let relays: Vec<String> =
-            (0..options.machines()).filter(|site| options.is_relay(*site)).map(|site| options.name(site)).collect();
-        let (open, is_relay) = (self.ground.network.open_at_server(), self.ground.options.is_relay(site));
-        let Some(process) = self.process_mut(site) else {
-            left.push(format!("server {site} does not run at the end"));
+            (0..options.machines()).filter(|host| options.is_relay(*host)).map(|host| options.name(host)).collect();
+        let (open, is_relay) = (self.ground.network.open_at_server(), self.ground.options.is_relay(host));
+        let Some(process) = self.process_mut(host) else {
+            left.push(format!("server {host} does not run at the end"));
             return;
         };
-        let mut text = |what: String| left.push(if several { format!("server {site}: {what}") } else { what });
+        let mut text = |what: String| left.push(if several { format!("server {host}: {what}") } else { what });
         let alone = (!several).then_some((Id::Connections, "connections"));
         for (id, what) in OF_CLIENTS.into_iter().chain(alone) {
             let sum = sum(process, id);
             // Servers keep their own sessions alive and pool streams to each other, so there the call count must
             // suffice. Each relay keeps one query parked for changes to the server list.
-            let asked =
+            let request =
                 matches!(id, Id::Calls | Id::Parked | Id::ParkedGroups) && !is_relay && sum <= relays.len() as f64;
-            if sum != 0.0 && !asked && !(several && id == Id::Streams) {
+            if sum != 0.0 && !request && !(several && id == Id::Streams) {
                 text(format!("at rest there are {sum} {what}"));
             }
         }
@@ -102,19 +102,19 @@ impl World {
         if !process.is_disk_idle() {
             text("at rest the disk is busy".to_owned());
         }
-        let (root, published) = (process.replica_root(), process.published_root());
-        if root.index().0 != last || truth != last {
-            text(format!("the state is at {}, the log at {last}, applied was {truth}", root.index()));
+        let (state, published) = (process.replica_root(), process.published_root());
+        if state.index().0 != last || oracle != last {
+            text(format!("the state is at {}, the log at {last}, applied was {oracle}", state.index()));
         }
         // A relay keeps its session, and possibly one whose opening was never acknowledged.
         let of_clients =
             |session: &&Arc<Session>| session.open.server_id.is_empty() && !relays.contains(&session.open.name);
-        let sessions = root.sessions().filter(of_clients).count();
+        let sessions = state.sessions().filter(of_clients).count();
         if sessions > 0 {
             text(format!("at rest there are {sessions} sessions of clients"));
         }
-        let replayed = self.ground.truth.replay_to(root.index().0);
-        if root.digest() != replayed.digest() || published.digest() != replayed.digest() {
+        let replayed = self.ground.truth.replay_to(state.index().0);
+        if state.digest() != replayed.digest() || published.digest() != replayed.digest() {
             text("the state is not what a replay of the log gives".to_owned());
         }
     }

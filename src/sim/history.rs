@@ -186,9 +186,9 @@ impl Request {
     /// Returns whether the request may change nodes, variables, services, or Consul's keys and sessions.
     pub fn writes(&self) -> bool {
         match self {
-            Request::Var(asked) => asked.writes(),
-            Request::Kv(asked) => !matches!(asked, KvRequest::Read { .. }),
-            Request::Service(asked) => matches!(asked, ServiceRequest::Delete(_)),
+            Request::Var(request) => request.writes(),
+            Request::Kv(request) => !matches!(request, KvRequest::Read { .. }),
+            Request::Service(request) => matches!(request, ServiceRequest::Delete(_)),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // They change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
@@ -211,9 +211,9 @@ impl Request {
     /// Returns the longest time that the request allows the server to block.
     pub fn wait(&self) -> Duration {
         match self {
-            Request::Var(asked) => asked.wait(),
-            Request::Kv(asked) => asked.wait(),
-            asked => asked.query().map_or(Duration::ZERO, |(_, nanos)| Duration::from_nanos(nanos / 16 * 17)),
+            Request::Var(request) => request.wait(),
+            Request::Kv(request) => request.wait(),
+            request => request.query().map_or(Duration::ZERO, |(_, nanos)| Duration::from_nanos(nanos / 16 * 17)),
         }
     }
 
@@ -221,7 +221,7 @@ impl Request {
     pub fn query(&self) -> Option<(u64, u64)> {
         match self {
             Request::Get { min, wait_nanos, .. } | Request::List { min, wait_nanos, .. } => Some((*min, *wait_nanos)),
-            Request::Var(asked) => asked.query(),
+            Request::Var(request) => request.query(),
             Request::Service(ServiceRequest::Read { min, wait_nanos, .. }) => Some((*min, *wait_nanos)),
             _ => None,
         }
@@ -393,16 +393,16 @@ pub const SERVER: usize = usize::MAX;
 
 impl History {
     /// Records the start of an operation sent to the process `life`.
-    pub fn ask(&mut self, client: usize, life: usize, now: Instant, asked: Request) -> OperationId {
+    pub fn ask(&mut self, client: usize, life: usize, now: Instant, request: Request) -> OperationId {
         let outcome = Outcome::Pending;
         let returned = Instant::from_nanos(u64::MAX);
-        self.operations.push(Operation { client, life, asked, invoked: now, returned, outcome });
+        self.operations.push(Operation { client, life, asked: request, invoked: now, returned, outcome });
         self.operations.len() - 1
     }
 
     /// Returns the process on a host that a request sent now can reach: the running one, or else the next.
-    pub fn current_life(&self, site: HostNumber) -> usize {
-        let runs = |life: &&(usize, &ProcessRecord)| life.1.site == site && life.1.ended.is_none();
+    pub fn current_life(&self, host: HostNumber) -> usize {
+        let runs = |life: &&(usize, &ProcessRecord)| life.1.site == host && life.1.ended.is_none();
         self.lives.iter().enumerate().rev().find(|life| runs(&life)).map_or(self.lives.len(), |(number, _)| number)
     }
 

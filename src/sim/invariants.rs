@@ -51,12 +51,12 @@ impl Invariants {
     /// Returns the server with the highest term among those that consider themselves the leader and ready.
     pub fn leader(&self) -> Option<HostNumber> {
         let ready = self.beliefs.iter().filter(|(_, belief)| belief.leadership.is_self && belief.leadership.ready);
-        ready.max_by_key(|(_, belief)| belief.leadership.term).map(|(site, _)| *site)
+        ready.max_by_key(|(_, belief)| belief.leadership.term).map(|(host, _)| *host)
     }
 
     /// Returns the membership as a host's process knows it; `None` if none runs.
-    pub(super) fn members(&self, site: HostNumber) -> Option<&Membership> {
-        self.beliefs.get(&site).map(|belief| &belief.members)
+    pub(super) fn members(&self, host: HostNumber) -> Option<&Membership> {
+        self.beliefs.get(&host).map(|belief| &belief.members)
     }
 
     /// Returns the number of clusters that were bootstrapped.
@@ -67,40 +67,40 @@ impl Invariants {
 
 impl SimContext {
     /// Checks a notice that a replica sends to its server.
-    pub(super) fn watch_notice(&mut self, site: HostNumber, life: usize, notice: &Notice) {
+    pub(super) fn watch_notice(&mut self, host: HostNumber, life: usize, notice: &Notice) {
         match notice {
-            Notice::Leadership(known) => self.watch_leadership(site, life, known),
-            Notice::Members(members) => self.watch.beliefs.entry(site).or_default().members = members.clone(),
-            Notice::Applied { index, .. } => self.witness(site, index.0),
+            Notice::Leadership(known) => self.watch_leadership(host, life, known),
+            Notice::Members(members) => self.watch.beliefs.entry(host).or_default().members = members.clone(),
+            Notice::Applied { index, .. } => self.witness(host, index.0),
             _ => {}
         }
     }
 
     /// Records a notice of how long a server may serve reads, and checks that leases do not overlap.
-    pub(super) fn watch_lease(&mut self, site: HostNumber, notice: &Notice) {
+    pub(super) fn watch_lease(&mut self, host: HostNumber, notice: &Notice) {
         if let Notice::Lease(until) = notice {
-            self.watch.beliefs.entry(site).or_default().lease = *until;
-            self.watch_leases(site);
+            self.watch.beliefs.entry(host).or_default().lease = *until;
+            self.watch_leases(host);
         }
     }
 
-    fn watch_leadership(&mut self, site: HostNumber, life: usize, known: &Leadership) {
+    fn watch_leadership(&mut self, host: HostNumber, life: usize, known: &Leadership) {
         let now = self.now;
-        self.watch.beliefs.entry(site).or_default().leadership = known.clone();
+        self.watch.beliefs.entry(host).or_default().leadership = known.clone();
         if known.is_self {
-            let first = *self.watch.leaders.entry(known.term.0).or_insert(site);
-            if first != site && !self.has_lost_entries() {
-                self.wrong(format!("two leaders in the term {}: servers {first} and {site}", known.term));
+            let first = *self.watch.leaders.entry(known.term.0).or_insert(host);
+            if first != host && !self.has_lost_entries() {
+                self.wrong(format!("two leaders in the term {}: servers {first} and {host}", known.term));
             }
         }
         self.end_reign(life, if known.is_self { Some(known.term.0) } else { None });
         let reigns = self.history.reigns.iter().any(|one| one.life == life && one.to.is_none());
         if known.is_self && known.ready && !reigns {
             let reign = Reign { life, term: known.term.0, from: now, to: None };
-            self.note(&format!("server {site} leads: {reign:?}"));
+            self.note(&format!("server {host} leads: {reign:?}"));
             self.history.reigns.push(reign);
         }
-        self.watch_leases(site);
+        self.watch_leases(host);
     }
 
     fn end_reign(&mut self, life: usize, but: Option<u64>) {
@@ -112,36 +112,36 @@ impl SimContext {
     }
 
     /// Discards the leadership view of a process that has ended.
-    pub(super) fn watch_end(&mut self, site: HostNumber, life: usize) {
-        self.watch.beliefs.remove(&site);
+    pub(super) fn watch_end(&mut self, host: HostNumber, life: usize) {
+        self.watch.beliefs.remove(&host);
         self.end_reign(life, None);
     }
 
-    fn holds_lease(&self, site: HostNumber) -> bool {
+    fn holds_lease(&self, host: HostNumber) -> bool {
         let leads = |belief: &&LeadershipView| belief.leadership.is_self && belief.leadership.ready;
-        self.watch.beliefs.get(&site).filter(leads).is_some_and(|belief| belief.lease > self.clock(site))
+        self.watch.beliefs.get(&host).filter(leads).is_some_and(|belief| belief.lease > self.clock(host))
     }
 
     /// Whether a server takes itself for the leader although its lease is over.
-    pub(super) fn is_past_its_lease(&self, site: HostNumber) -> bool {
+    pub(super) fn is_past_its_lease(&self, host: HostNumber) -> bool {
         let leads = |belief: &&LeadershipView| belief.leadership.is_self && belief.leadership.ready;
-        self.watch.beliefs.get(&site).filter(leads).is_some_and(|belief| belief.lease <= self.clock(site))
+        self.watch.beliefs.get(&host).filter(leads).is_some_and(|belief| belief.lease <= self.clock(host))
     }
 
     /// Returns the end of the last lease reported to a server, on its own clock.
-    pub(super) fn lease_of(&self, site: HostNumber) -> Instant {
-        self.watch.beliefs.get(&site).map_or(Instant::ZERO, |belief| belief.lease)
+    pub(super) fn lease_of(&self, host: HostNumber) -> Instant {
+        self.watch.beliefs.get(&host).map_or(Instant::ZERO, |belief| belief.lease)
     }
 
     /// No two servers may serve reads by a lease at once.
-    fn watch_leases(&mut self, site: HostNumber) {
+    fn watch_leases(&mut self, host: HostNumber) {
         // A database that goes back in time forgets its lease.
-        if !self.holds_lease(site) || self.has_lost_entries() {
+        if !self.holds_lease(host) || self.has_lost_entries() {
             return;
         }
-        let other = self.watch.beliefs.keys().copied().find(|other| *other != site && self.holds_lease(*other));
+        let other = self.watch.beliefs.keys().copied().find(|other| *other != host && self.holds_lease(*other));
         if let Some(other) = other {
-            self.wrong(format!("servers {other} and {site} hold a lease at once"));
+            self.wrong(format!("servers {other} and {host} hold a lease at once"));
         }
     }
 
@@ -161,37 +161,37 @@ impl SimContext {
     }
 
     /// Adds an applied entry to the oracle, or defers that until its write is observed.
-    fn witness(&mut self, site: HostNumber, index: u64) {
+    fn witness(&mut self, host: HostNumber, index: u64) {
         let entry = match self.options.engine {
             Engine::Postgres => self.database.kept.get(&index).cloned(),
-            _ => self.site(site).log.get(index).cloned(),
+            _ => self.site(host).log.get(index).cloned(),
         };
         let Some(entry) = entry else {
-            self.site(site).unseen.insert(index);
+            self.site(host).unseen.insert(index);
             return;
         };
         if let Err(why) = self.truth.witness(&entry) {
-            self.wrong(format!("server {site}: {why}"));
+            self.wrong(format!("server {host}: {why}"));
         }
     }
 
     /// Adds to the oracle the entries that were applied before their write was observed.
-    pub(super) fn witness_written(&mut self, site: HostNumber) {
-        for index in std::mem::take(&mut self.site(site).unseen) {
-            self.witness(site, index);
+    pub(super) fn witness_written(&mut self, host: HostNumber) {
+        for index in std::mem::take(&mut self.site(host).unseen) {
+            self.witness(host, index);
         }
     }
 
     /// Checks that a published state equals that of the other servers at the same index.
-    pub(super) fn watch_root(&mut self, site: HostNumber, root: &State) {
-        let index = root.index().0;
+    pub(super) fn watch_state(&mut self, host: HostNumber, state: &State) {
+        let index = state.index().0;
         if self.options.servers < 2 || !index.is_multiple_of(DIGEST_EVERY) || self.has_lost_entries() {
             return;
         }
-        let digest = root.digest();
+        let digest = state.digest();
         let first = *self.watch.digests.entry(index).or_insert(digest);
         if first != digest {
-            self.wrong(format!("server {site} has another state at {index} than was seen before"));
+            self.wrong(format!("server {host} has another state at {index} than was seen before"));
         }
     }
 }

@@ -10,20 +10,20 @@ use super::world::World;
 impl World {
     /// Adds a description of each violation to `left`.
     pub(super) fn check_keys(&mut self, left: &mut Vec<String>) {
-        let ground = &self.ground;
-        if !ground.options.rotations {
+        let cx = &self.ground;
+        if !cx.options.rotations {
             return;
         }
-        let state = ground.truth.replay_to(ground.truth.last());
+        let state = cx.truth.replay_to(cx.truth.last());
         let keys = state.signing_keys();
         let position = |key_id: &str| keys.iter().position(|key| key.key_id == key_id);
         let used: BTreeSet<&str> =
             state.vars_from("", "").filter_map(|var| Some(&*var.sealed.as_ref()?.key_id)).collect();
-        let removed = |index| match ground.truth.entry(index)?.command {
+        let removed = |index| match cx.truth.entry(index)?.command {
             Command::RootKeyDelete { key_id } => Some(key_id),
             _ => None,
         };
-        let removed: BTreeSet<String> = ground.truth.indexes().filter_map(removed).collect();
+        let removed: BTreeSet<String> = cx.truth.indexes().filter_map(removed).collect();
         for key_id in &used {
             if position(key_id).is_none_or(|at| keys[at + 1..].iter().any(|later| later.rekey)) {
                 left.push(format!("re-encryption has not finished: variables are under the key {key_id}"));
@@ -31,17 +31,16 @@ impl World {
         }
         let kept = keys.iter().map(|key| key.key_id.as_str()).filter(|key_id| !removed.contains(*key_id));
         let needed: BTreeSet<&str> = kept.chain(used).collect();
-        let servers =
-            ground.sites.iter().enumerate().filter(|(site, host)| !host.gone && !ground.options.is_relay(*site));
-        for (site, host) in servers {
+        let servers = cx.sites.iter().enumerate().filter(|(number, host)| !host.gone && !cx.options.is_relay(*number));
+        for (number, host) in servers {
             for key_id in removed.iter().filter(|id| position(id).is_none() && host.signing_keys.contains_key(*id)) {
-                left.push(format!("server {site} still has the removed key {key_id}"));
+                left.push(format!("server {number} still has the removed key {key_id}"));
             }
             for key_id in needed.iter().filter(|id| !host.signing_keys.contains_key(**id)) {
-                left.push(format!("server {site} lacks a key that is in use or was never removed: {key_id}"));
+                left.push(format!("server {number} lacks a key that is in use or was never removed: {key_id}"));
             }
             for key_id in host.deleted_keys.keys().filter(|id| !removed.contains(*id)) {
-                left.push(format!("server {site} has set aside a key that nobody removed: {key_id}"));
+                left.push(format!("server {number} has set aside a key that nobody removed: {key_id}"));
             }
         }
     }

@@ -60,144 +60,144 @@ pub enum ClusterNemesis {
 }
 
 /// Schedules the faults of a simulation.
-pub(super) fn plan(ground: &mut SimContext) {
-    if ground.options.servers == 1 {
-        return plan_one(ground);
+pub(super) fn plan(cx: &mut SimContext) {
+    if cx.options.servers == 1 {
+        return plan_one(cx);
     }
-    if ground.options.operations {
-        return operations::plan(ground);
+    if cx.options.operations {
+        return operations::plan(cx);
     }
-    let busy = ground.options.busy;
-    for spare in 0..ground.options.spares {
-        let at = Instant::ZERO + Duration::from_secs(5) + ground.rng.jitter(busy / 2);
-        let site = ground.options.servers + spare;
-        ground.queue.push(at, Event::Nemesis(site, Nemesis::Start));
+    let busy = cx.options.busy;
+    for spare in 0..cx.options.spares {
+        let at = Instant::ZERO + Duration::from_secs(5) + cx.rng.jitter(busy / 2);
+        let host = cx.options.servers + spare;
+        cx.queue.push(at, Event::Nemesis(host, Nemesis::Start));
     }
-    scenarios::plan(ground);
-    if ground.options.restores {
-        plan_wrong_clocks(ground);
+    scenarios::plan(cx);
+    if cx.options.restores {
+        plan_wrong_clocks(cx);
     }
-    if ground.options.has_database() {
-        plan_database(ground);
+    if cx.options.has_database() {
+        plan_database(cx);
     }
-    let mut retired = ground.options.drill == Some(Scenario::ChangeAlone);
-    for _ in 0..ground.options.nemeses {
-        let at = Instant::ZERO + Duration::from_secs(3) + ground.rng.jitter(busy - Duration::from_secs(4));
-        let what = match ground.rng.below(13) {
-            0..6 => one(ground, at),
-            6..11 => several(ground, at),
+    let mut retired = cx.options.drill == Some(Scenario::ChangeAlone);
+    for _ in 0..cx.options.nemeses {
+        let at = Instant::ZERO + Duration::from_secs(3) + cx.rng.jitter(busy - Duration::from_secs(4));
+        let what = match cx.rng.below(13) {
+            0..6 => one(cx, at),
+            6..11 => several(cx, at),
             11 => Event::Cluster(ClusterNemesis::Transfer),
             _ if !retired => {
                 retired = true;
-                Event::Cluster(ClusterNemesis::Retire(any(ground)))
+                Event::Cluster(ClusterNemesis::Retire(any(cx)))
             }
             _ => Event::Cluster(ClusterNemesis::Transfer),
         };
-        ground.queue.push(at, what);
+        cx.queue.push(at, what);
     }
 }
 
 /// Schedules large steps of wall clocks, mostly the leader's, and the correction of all clocks after each.
-fn plan_wrong_clocks(ground: &mut SimContext) {
+fn plan_wrong_clocks(cx: &mut SimContext) {
     const YEAR: i64 = 365 * 86_400 * 1_000_000_000;
-    let mut at = Instant::ZERO + Duration::from_secs(5) + ground.rng.jitter(Duration::from_secs(10));
-    while at < ground.options.quiet_at() {
-        let (site, step) = (any(ground), Nemesis::SetCalendar(if ground.rng.chance(3, 4) { YEAR } else { -YEAR }));
-        let leads = ground.rng.chance(3, 4);
+    let mut at = Instant::ZERO + Duration::from_secs(5) + cx.rng.jitter(Duration::from_secs(10));
+    while at < cx.options.quiet_at() {
+        let (host, step) = (any(cx), Nemesis::SetCalendar(if cx.rng.chance(3, 4) { YEAR } else { -YEAR }));
+        let leads = cx.rng.chance(3, 4);
         let what =
-            if leads { Event::Cluster(ClusterNemesis::ToLeader(site, step)) } else { Event::Nemesis(site, step) };
-        ground.queue.push(at, what);
-        at += ground.rng.jitter(Duration::from_secs(10));
-        ground.all_sites().for_each(|site| ground.queue.push(at, Event::Nemesis(site, Nemesis::SetCalendar(0))));
-        at += ground.rng.jitter(Duration::from_secs(15));
+            if leads { Event::Cluster(ClusterNemesis::ToLeader(host, step)) } else { Event::Nemesis(host, step) };
+        cx.queue.push(at, what);
+        at += cx.rng.jitter(Duration::from_secs(10));
+        cx.all_hosts().for_each(|host| cx.queue.push(at, Event::Nemesis(host, Nemesis::SetCalendar(0))));
+        at += cx.rng.jitter(Duration::from_secs(15));
     }
 }
 
 /// Schedules lease deletions, database outages and losses of the log.
-fn plan_database(ground: &mut SimContext) {
-    let busy = ground.options.busy;
-    for _ in 0..ground.options.nemeses / 2 {
-        let at = Instant::ZERO + Duration::from_secs(5) + ground.rng.jitter(busy - Duration::from_secs(6));
-        let what = match ground.rng.below(4) {
+fn plan_database(cx: &mut SimContext) {
+    let busy = cx.options.busy;
+    for _ in 0..cx.options.nemeses / 2 {
+        let at = Instant::ZERO + Duration::from_secs(5) + cx.rng.jitter(busy - Duration::from_secs(6));
+        let what = match cx.rng.below(4) {
             0 => Event::Database(Step::DeleteRow),
-            _ => Event::Cluster(ClusterNemesis::CutDatabase(any(ground), ground.rng.jitter(Duration::from_secs(5)))),
+            _ => Event::Cluster(ClusterNemesis::CutDatabase(any(cx), cx.rng.jitter(Duration::from_secs(5)))),
         };
-        ground.queue.push(at, what);
+        cx.queue.push(at, what);
     }
-    for _ in 0..if ground.options.loses_log { 3 } else { 0 } {
-        let at = Instant::ZERO + Duration::from_secs(6) + ground.rng.jitter(busy - Duration::from_secs(8));
-        ground.queue.push(at, Event::Database(Step::LoseEnd));
+    for _ in 0..if cx.options.loses_log { 3 } else { 0 } {
+        let at = Instant::ZERO + Duration::from_secs(6) + cx.rng.jitter(busy - Duration::from_secs(8));
+        cx.queue.push(at, Event::Database(Step::LoseEnd));
     }
 }
 
 /// Picks one of the initial servers at random.
-fn any(ground: &mut SimContext) -> HostNumber {
-    ground.rng.below(ground.options.servers as u64) as usize
+fn any(cx: &mut SimContext) -> HostNumber {
+    cx.rng.below(cx.options.servers as u64) as usize
 }
 
 /// Picks a single-server fault, aimed at the leader half of the time.
-fn one(ground: &mut SimContext, at: Instant) -> Event {
-    let (site, leads) = (any(ground), ground.rng.chance(1, 2));
-    let what = match ground.rng.below(9) {
+fn one(cx: &mut SimContext, at: Instant) -> Event {
+    let (host, leads) = (any(cx), cx.rng.chance(1, 2));
+    let what = match cx.rng.below(9) {
         0..2 => Nemesis::CutPower,
         2 => Nemesis::Kill,
         3 => Nemesis::Terminate,
-        4..6 => Nemesis::Pause(Duration::from_millis(200) + ground.rng.jitter(Duration::from_secs(4))),
-        6 => Nemesis::SetCalendar((ground.rng.below(7200) as i64 - 3600) * 1_000_000_000),
+        4..6 => Nemesis::Pause(Duration::from_millis(200) + cx.rng.jitter(Duration::from_secs(4))),
+        6 => Nemesis::SetCalendar((cx.rng.below(7200) as i64 - 3600) * 1_000_000_000),
         7 => Nemesis::FailDisk,
         _ => {
-            let until = at + Duration::from_secs(1) + ground.rng.jitter(Duration::from_secs(6));
-            for site in 0..ground.options.servers {
-                let usual = Nemesis::SlowDisk(ground.options.sync_time);
-                ground.queue.push(until, Event::Nemesis(site, usual));
+            let until = at + Duration::from_secs(1) + cx.rng.jitter(Duration::from_secs(6));
+            for host in 0..cx.options.servers {
+                let usual = Nemesis::SlowDisk(cx.options.sync_time);
+                cx.queue.push(until, Event::Nemesis(host, usual));
             }
-            Nemesis::SlowDisk(Duration::from_millis(300) + ground.rng.jitter(Duration::from_secs(5)))
+            Nemesis::SlowDisk(Duration::from_millis(300) + cx.rng.jitter(Duration::from_secs(5)))
         }
     };
-    if leads { Event::Cluster(ClusterNemesis::ToLeader(site, what)) } else { Event::Nemesis(site, what) }
+    if leads { Event::Cluster(ClusterNemesis::ToLeader(host, what)) } else { Event::Nemesis(host, what) }
 }
 
 /// Picks a network fault and schedules its end.
-fn several(ground: &mut SimContext, at: Instant) -> Event {
-    let (site, other) = (any(ground), any(ground));
-    let until = at + Duration::from_millis(300) + ground.rng.jitter(Duration::from_secs(10));
-    let what = match ground.rng.below(6) {
-        0 => ClusterNemesis::Part(if site == other { vec![site] } else { vec![site, other] }),
+fn several(cx: &mut SimContext, at: Instant) -> Event {
+    let (host, other) = (any(cx), any(cx));
+    let until = at + Duration::from_millis(300) + cx.rng.jitter(Duration::from_secs(10));
+    let what = match cx.rng.below(6) {
+        0 => ClusterNemesis::Part(if host == other { vec![host] } else { vec![host, other] }),
         1 => ClusterNemesis::PartLeader,
-        2 if site != other => ClusterNemesis::OneWay(site, other),
-        3 => ClusterNemesis::CutClient(ground.rng.below(4) as usize, site),
+        2 if host != other => ClusterNemesis::OneWay(host, other),
+        3 => ClusterNemesis::CutClient(cx.rng.below(4) as usize, host),
         4 => {
             let slow = Slow {
-                latency: ground.rng.jitter(Duration::from_millis(300)),
-                bytes_per_second: Some(2_000 << ground.rng.below(8)),
+                latency: cx.rng.jitter(Duration::from_millis(300)),
+                bytes_per_second: Some(2_000 << cx.rng.below(8)),
             };
-            ground.queue.push(until, Event::Cluster(ClusterNemesis::Slow(site, None)));
-            return Event::Cluster(ClusterNemesis::Slow(site, Some(slow)));
+            cx.queue.push(until, Event::Cluster(ClusterNemesis::Slow(host, None)));
+            return Event::Cluster(ClusterNemesis::Slow(host, Some(slow)));
         }
-        _ => ClusterNemesis::Deaf(site, ground.rng.chance(1, 2)),
+        _ => ClusterNemesis::Deaf(host, cx.rng.chance(1, 2)),
     };
-    ground.queue.push(until, Event::Cluster(ClusterNemesis::Mend));
+    cx.queue.push(until, Event::Cluster(ClusterNemesis::Mend));
     Event::Cluster(what)
 }
 
-fn plan_one(ground: &mut SimContext) {
-    let busy = ground.options.busy;
-    for _ in 0..ground.options.nemeses {
-        let at = Instant::ZERO + Duration::from_millis(500) + ground.rng.jitter(busy - Duration::from_secs(1));
-        let what = match ground.rng.below(9) {
+fn plan_one(cx: &mut SimContext) {
+    let busy = cx.options.busy;
+    for _ in 0..cx.options.nemeses {
+        let at = Instant::ZERO + Duration::from_millis(500) + cx.rng.jitter(busy - Duration::from_secs(1));
+        let what = match cx.rng.below(9) {
             0..3 => Nemesis::CutPower,
             3 => Nemesis::Kill,
             4 => Nemesis::Terminate,
-            5 => Nemesis::Pause(ground.rng.jitter(Duration::from_secs(2))),
-            6 => Nemesis::SetCalendar((ground.rng.below(7200) as i64 - 3600) * 1_000_000_000),
+            5 => Nemesis::Pause(cx.rng.jitter(Duration::from_secs(2))),
+            6 => Nemesis::SetCalendar((cx.rng.below(7200) as i64 - 3600) * 1_000_000_000),
             7 => Nemesis::FailDisk,
             _ => {
-                let until = at + ground.rng.jitter(Duration::from_secs(6));
-                ground.queue.push(until, Event::Nemesis(0, Nemesis::SlowDisk(ground.options.sync_time)));
-                Nemesis::SlowDisk(Duration::from_secs(1) + ground.rng.jitter(Duration::from_secs(1)))
+                let until = at + cx.rng.jitter(Duration::from_secs(6));
+                cx.queue.push(until, Event::Nemesis(0, Nemesis::SlowDisk(cx.options.sync_time)));
+                Nemesis::SlowDisk(Duration::from_secs(1) + cx.rng.jitter(Duration::from_secs(1)))
             }
         };
-        ground.queue.push(at, Event::Nemesis(0, what));
+        cx.queue.push(at, Event::Nemesis(0, what));
     }
 }
 
@@ -209,12 +209,12 @@ impl SimContext {
         }
     }
 
-    pub(super) fn set_calendar(&mut self, site: HostNumber, nanos: i64) {
-        self.site(site).calendar_offset = nanos;
-        self.history.calendars.push((site, self.now, nanos));
+    pub(super) fn set_calendar(&mut self, host: HostNumber, nanos: i64) {
+        self.site(host).calendar_offset = nanos;
+        self.history.calendars.push((host, self.now, nanos));
     }
 
-    fn all_sites(&self) -> std::ops::Range<HostNumber> {
+    fn all_hosts(&self) -> std::ops::Range<HostNumber> {
         0..self.sites.len()
     }
 
@@ -226,8 +226,8 @@ impl SimContext {
 
     pub(super) fn part(&mut self, kind: &'static str, some: &[HostNumber]) {
         self.injected_long(kind);
-        for one in self.all_sites().filter(|one| some.contains(one)) {
-            for other in self.all_sites().filter(|other| !some.contains(other)) {
+        for one in self.all_hosts().filter(|one| some.contains(one)) {
+            for other in self.all_hosts().filter(|other| !some.contains(other)) {
                 self.network.cut(Party::Site(one), Party::Site(other));
                 self.network.cut(Party::Site(other), Party::Site(one));
             }
@@ -237,59 +237,59 @@ impl SimContext {
 
 impl World {
     /// Applies a fault or phase change to one server.
-    pub(super) fn nemesis(&mut self, site: HostNumber, nemesis: Nemesis) {
-        self.ground.note(&format!("server {site}: {nemesis:?}"));
+    pub(super) fn nemesis(&mut self, host: HostNumber, nemesis: Nemesis) {
+        self.ground.note(&format!("server {host}: {nemesis:?}"));
         let now = self.ground.now;
         match nemesis {
-            Nemesis::Start => self.start(site),
+            Nemesis::Start => self.start(host),
             Nemesis::CutPower => {
                 self.ground.inject("power cuts");
-                let offset = self.ground.torn_at(site);
-                self.die(site);
+                let offset = self.ground.torn_at(host);
+                self.die(host);
                 // Corruption is detected and reported when the next process starts.
-                let _ = self.ground.site(site).disk.crash(offset);
+                let _ = self.ground.site(host).disk.crash(offset);
             }
             Nemesis::Kill => {
                 self.ground.inject("kills");
-                self.die(site);
+                self.die(host);
             }
             Nemesis::Terminate => {
                 self.ground.inject("stops");
                 self.ground.trouble(Duration::from_secs(15));
-                if let Some(process) = self.process_mut(site) {
+                if let Some(process) = self.process_mut(host) {
                     let life = process.life;
                     if let Some(life) = self.ground.history.lives.get_mut(life) {
                         life.stopping.get_or_insert(now);
                     }
-                    self.feed(site, Input::Stop);
+                    self.feed(host, Input::Stop);
                 }
             }
             Nemesis::Pause(time) => {
                 self.ground.inject("pauses");
                 self.ground.trouble(time);
                 if self.ground.fault(Mutant::ClockStopsInPause, 100) {
-                    self.ground.site(site).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
+                    self.ground.site(host).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
                 }
-                self.ground.history.pauses.push((site, now, now + time));
-                if let Some(process) = self.process_mut(site) {
+                self.ground.history.pauses.push((host, now, now + time));
+                if let Some(process) = self.process_mut(host) {
                     // A shorter pause inside a longer one does not end it: input is read when both are over.
                     process.paused_until = process.paused_until.max(now + time);
                 }
             }
             Nemesis::SetCalendar(nanos) => {
                 self.ground.inject("calendars set");
-                self.ground.set_calendar(site, nanos);
+                self.ground.set_calendar(host, nanos);
             }
             Nemesis::FailDisk => {
                 self.ground.inject("disk errors");
-                self.ground.site(site).disk_fails = self.process(site).is_some();
+                self.ground.site(host).disk_fails = self.process(host).is_some();
             }
             Nemesis::SlowDisk(time) => {
                 if time != self.ground.options.sync_time {
                     self.ground.inject("disk stalls");
                     self.ground.trouble(Duration::from_secs(8));
                 }
-                self.ground.site(site).sync_time = time;
+                self.ground.site(host).sync_time = time;
             }
             Nemesis::Quiet => self.quiet(),
             Nemesis::HangUp => self.hang_up(),
@@ -307,57 +307,57 @@ impl World {
         self.ground.note(&format!("{nemesis:?}"));
         let leader = self.ground.watch.leader();
         match nemesis {
-            ClusterNemesis::ToLeader(site, what) => self.nemesis(leader.unwrap_or(site), what),
+            ClusterNemesis::ToLeader(host, what) => self.nemesis(leader.unwrap_or(host), what),
             ClusterNemesis::Part(some) => self.ground.part("partitions", &some),
             ClusterNemesis::PartLeader => self.ground.part("leaders cut off", &[leader.unwrap_or(0)]),
             ClusterNemesis::OneWay(from, to) => {
                 self.ground.injected_long("one-way cuts");
                 self.ground.network.cut(Party::Site(from), Party::Site(to));
             }
-            ClusterNemesis::Deaf(site, hears) => {
+            ClusterNemesis::Deaf(host, hears) => {
                 self.ground.injected_long("one-way cuts");
-                for other in self.ground.all_sites().filter(|other| *other != site) {
-                    let (from, to) = if hears { (site, other) } else { (other, site) };
+                for other in self.ground.all_hosts().filter(|other| *other != host) {
+                    let (from, to) = if hears { (host, other) } else { (other, host) };
                     self.ground.network.cut(Party::Site(from), Party::Site(to));
                 }
             }
-            ClusterNemesis::CutClient(client, site) => {
+            ClusterNemesis::CutClient(client, host) => {
                 self.ground.injected_long("clients cut off");
-                self.ground.network.cut(Party::Client(client), Party::Site(site));
-                self.ground.network.cut(Party::Site(site), Party::Client(client));
+                self.ground.network.cut(Party::Client(client), Party::Site(host));
+                self.ground.network.cut(Party::Site(host), Party::Client(client));
             }
             ClusterNemesis::Mend => self.ground.mend(|_, _| true),
-            ClusterNemesis::Slow(site, slow) => {
+            ClusterNemesis::Slow(host, slow) => {
                 if slow.is_some() {
                     self.ground.injected_long("slow links");
                 }
-                for other in self.ground.all_sites() {
-                    self.ground.network.slow(Party::Site(site), Party::Site(other), slow);
-                    self.ground.network.slow(Party::Site(other), Party::Site(site), slow);
+                for other in self.ground.all_hosts() {
+                    self.ground.network.slow(Party::Site(host), Party::Site(other), slow);
+                    self.ground.network.slow(Party::Site(other), Party::Site(host), slow);
                 }
             }
             ClusterNemesis::Transfer => {
                 let to = any(&mut self.ground);
                 self.transfer(to);
             }
-            ClusterNemesis::Retire(site) => {
+            ClusterNemesis::Retire(host) => {
                 self.ground.injected_long("members removed");
-                self.ground.site(site).gone = true;
-                self.die(site);
-                self.ground.after(Duration::from_secs(2), Event::Cluster(ClusterNemesis::Remove(site)));
+                self.ground.site(host).gone = true;
+                self.die(host);
+                self.ground.after(Duration::from_secs(2), Event::Cluster(ClusterNemesis::Remove(host)));
             }
-            ClusterNemesis::Remove(site) => {
+            ClusterNemesis::Remove(host) => {
                 let alone = leader.filter(|_| self.ground.options.drill == Some(Scenario::ChangeAlone));
                 if let Some(leader) = alone {
                     self.leave_alone(leader);
                 }
-                self.administer(Request::Remove { site }, alone);
+                self.administer(Request::Remove { site: host }, alone);
             }
-            ClusterNemesis::CutDatabase(site, time) => {
-                let site = leader.filter(|_| self.ground.rng.chance(2, 3)).unwrap_or(site);
-                self.ground.cut_database(site, time);
+            ClusterNemesis::CutDatabase(host, time) => {
+                let host = leader.filter(|_| self.ground.rng.chance(2, 3)).unwrap_or(host);
+                self.ground.cut_database(host, time);
             }
-            ClusterNemesis::Drill(drill) => self.drill(drill, leader),
+            ClusterNemesis::Drill(scenario) => self.run_scenario(scenario, leader),
             ClusterNemesis::RestartAllBut(first, other) => self.restart_all_but(first, other),
             ClusterNemesis::MoveRelays(from) => self.move_relays(from),
             ClusterNemesis::Operate(_) => {}
@@ -375,15 +375,15 @@ impl World {
     fn quiet(&mut self) {
         self.ground.quiet = true;
         let sync_time = self.ground.options.sync_time;
-        for site in &mut self.ground.sites {
-            site.disk_fails = false;
-            site.sync_time = sync_time;
+        for host in &mut self.ground.sites {
+            host.disk_fails = false;
+            host.sync_time = sync_time;
         }
         self.ground.mend(|_, _| true);
-        for site in self.ground.all_sites() {
-            self.ground.set_calendar(site, 0);
-            for other in self.ground.all_sites() {
-                self.ground.network.slow(Party::Site(site), Party::Site(other), None);
+        for host in self.ground.all_hosts() {
+            self.ground.set_calendar(host, 0);
+            for other in self.ground.all_hosts() {
+                self.ground.network.slow(Party::Site(host), Party::Site(other), None);
             }
         }
     }

@@ -81,7 +81,7 @@ pub(super) struct End {
     unread_since: Instant,
     in_flight: usize,
     fin: bool,
-    fin_told: bool,
+    fin_reported: bool,
     pub(super) last_arrival: Instant,
     reading: bool,
     read_queued: bool,
@@ -97,7 +97,7 @@ impl End {
             unread_since: now,
             in_flight: 0,
             fin: false,
-            fin_told: false,
+            fin_reported: false,
             last_arrival: now,
             reading: true,
             read_queued: false,
@@ -204,7 +204,7 @@ impl SimContext {
         // Sending a long list through a small buffer is slow and tests nothing more.
         let least =
             if matches!(from, Party::Site(_)) { MIN_SERVER_BUFFER_BYTES } else { self.options.silent_nodes * 128 };
-        let room = (256 << self.rng.below(9)).max(least).max(self.options.least_buffer_bytes(from));
+        let capacity = (256 << self.rng.below(9)).max(least).max(self.options.least_buffer_bytes(from));
         let ends = [End::new(self.now), End::new(self.now)];
         let held = [VecDeque::new(), VecDeque::new()];
         let link = Link {
@@ -212,7 +212,7 @@ impl SimContext {
             to,
             silent: false,
             latency,
-            buffer_bytes: room,
+            buffer_bytes: capacity,
             fate,
             bytes: 0,
             ends,
@@ -233,11 +233,11 @@ impl SimContext {
         if !link.end(from).open {
             return WriteResult::Gone;
         }
-        let room = link.buffer_bytes;
+        let capacity = link.buffer_bytes;
         let silent = link.silent;
         let end = link.end(from.other());
         let used = end.in_flight + end.arrived.len();
-        let most = room.saturating_sub(used).min(bytes.len());
+        let most = capacity.saturating_sub(used).min(bytes.len());
         if most == 0 {
             end.other_blocked = true;
             return WriteResult::Blocked;
@@ -317,7 +317,7 @@ impl SimContext {
     fn queue_read(&mut self, id: LinkId, to: Side) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         let end = link.end(to);
-        let something = !end.arrived.is_empty() || (end.fin && !end.fin_told);
+        let something = !end.arrived.is_empty() || (end.fin && !end.fin_reported);
         let ready = end.reading && end.open && !end.read_queued;
         if something && ready && (link.accepted || to == Side::Client) {
             link.end(to).read_queued = true;
@@ -345,8 +345,8 @@ impl SimContext {
         }
         let waiting = end.arrived.len();
         if waiting == 0 {
-            let eof = end.fin && !end.fin_told;
-            end.fin_told |= eof;
+            let eof = end.fin && !end.fin_reported;
+            end.fin_reported |= eof;
             return if eof { ReadResult::Eof } else { ReadResult::Nothing };
         }
         let count = match (all, one) {
@@ -370,8 +370,8 @@ impl SimContext {
     }
 
     /// Returns the time up to which a host has read all its input: the arrival of the oldest unread byte, or now.
-    pub fn heard_at(&self, site: HostNumber) -> Instant {
-        let own = Party::Site(site);
+    pub fn heard_at(&self, host: HostNumber) -> Instant {
+        let own = Party::Site(host);
         let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
             let sides = [Side::Client, Side::Server].into_iter().zip(&link.ends);
             sides.filter(move |(side, end)| {

@@ -37,10 +37,10 @@ pub enum Operation {
 }
 
 /// Schedules the first operation. The spare host runs only copies.
-pub(super) fn plan(ground: &mut SimContext) {
-    let spare = ground.options.servers;
-    ground.site(spare).gone = true;
-    ground.queue.push(Instant::ZERO + SETTLED, step(Operation::Next(false)));
+pub(super) fn plan(cx: &mut SimContext) {
+    let spare = cx.options.servers;
+    cx.site(spare).gone = true;
+    cx.queue.push(Instant::ZERO + SETTLED, step(Operation::Next(false)));
 }
 
 fn step(operation: Operation) -> Event {
@@ -81,48 +81,48 @@ impl World {
                 self.ground.site(copy).gone = true;
                 self.die(copy);
             }
-            Operation::PutBack(site, earlier) => {
-                self.ground.site(site).gone = true;
-                self.die(site);
-                self.ground.site(site).take_data(*earlier);
+            Operation::PutBack(host, earlier) => {
+                self.ground.site(host).gone = true;
+                self.die(host);
+                self.ground.site(host).take_data(*earlier);
             }
-            Operation::Resume(site) => {
-                self.ground.site(site).gone = false;
-                self.start(site);
+            Operation::Resume(host) => {
+                self.ground.site(host).gone = false;
+                self.start(host);
             }
         }
     }
 
-    fn fault_unless_quiet(&mut self, site: HostNumber, fault: Nemesis) {
+    fn fault_unless_quiet(&mut self, host: HostNumber, fault: Nemesis) {
         if !self.ground.quiet {
-            self.nemesis(site, fault);
+            self.nemesis(host, fault);
         }
     }
 
     /// Returns what keeps the cluster from consisting of exactly its servers, all running and voting.
     pub(super) fn unsettled(&self) -> Option<String> {
         let hosts = || self.ground.sites.iter().take(self.ground.options.servers).enumerate();
-        let mut voters: Vec<ReplicaId> = hosts().map(|(site, _)| replica_id(self.ground.identity(site))).collect();
+        let mut voters: Vec<ReplicaId> = hosts().map(|(host, _)| replica_id(self.ground.identity(host))).collect();
         voters.sort_unstable();
-        hosts().find_map(|(site, host)| {
-            let members = self.ground.watch.members(site);
+        hosts().find_map(|(number, host)| {
+            let members = self.ground.watch.members(number);
             let is_whole = members.is_some_and(|members| {
                 members.voters == voters && members.learners.is_empty() && members.voters_outgoing.is_empty()
             });
             let is_well = is_whole && host.cluster.duplicate.is_empty() && host.cluster.lost_entries == 0;
-            (!is_well).then(|| format!("server {site} has {members:?} and {:?}", host.cluster))
+            (!is_well).then(|| format!("server {number} has {members:?} and {:?}", host.cluster))
         })
     }
 
     /// Begins an operation, and returns the time until it and its faults are over.
     fn begin_operation(&mut self, leader: HostNumber) -> Duration {
-        let site = self.ground.rng.below(self.ground.options.servers as u64) as usize;
+        let host = self.ground.rng.below(self.ground.options.servers as u64) as usize;
         let kind = self.ground.rng.below(4);
-        self.ground.note(&format!("operation {kind} on server {site}"));
+        self.ground.note(&format!("operation {kind} on server {host}"));
         match kind {
-            0 => self.copy_server(site),
-            1 => self.wipe(site),
-            2 => self.put_back(site),
+            0 => self.copy_server(host),
+            1 => self.wipe(host),
+            2 => self.put_back(host),
             _ => self.put_back_the_only_other_witness(leader),
         }
     }
@@ -142,26 +142,26 @@ impl World {
         3 * REFUSAL
     }
 
-    fn wipe(&mut self, site: HostNumber) -> Duration {
+    fn wipe(&mut self, host: HostNumber) -> Duration {
         self.ground.injected_long("servers wiped");
-        self.die(site);
-        let identity = self.ground.identity(site) + GENERATION;
-        self.ground.site(site).take_data(Host::default());
-        self.ground.site(site).identity = Some(identity);
+        self.die(host);
+        let identity = self.ground.identity(host) + GENERATION;
+        self.ground.site(host).take_data(Host::default());
+        self.ground.site(host).identity = Some(identity);
         // Aim at the joint change too, which comes after the stabilization time.
         let wait = self.ground.rng.jitter(Duration::from_secs(15));
-        self.ground.after(wait, Event::Cluster(ClusterNemesis::ToLeader(site, Nemesis::CutPower)));
+        self.ground.after(wait, Event::Cluster(ClusterNemesis::ToLeader(host, Nemesis::CutPower)));
         wait
     }
 
     /// Takes a copy of a server's data directory now, and returns the time after which it is put back and started.
-    fn put_back(&mut self, site: HostNumber) -> Duration {
+    fn put_back(&mut self, host: HostNumber) -> Duration {
         self.ground.injected_long("data directories put back");
-        let earlier = Box::new(self.ground.site(site).clone());
+        let earlier = Box::new(self.ground.site(host).clone());
         let stop = Duration::from_secs(1) + self.ground.rng.jitter(Duration::from_secs(3));
         let resume = stop + Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
-        self.ground.after(stop, step(Operation::PutBack(site, earlier)));
-        self.ground.after(resume, step(Operation::Resume(site)));
+        self.ground.after(stop, step(Operation::PutBack(host, earlier)));
+        self.ground.after(resume, step(Operation::Resume(host)));
         resume
     }
 

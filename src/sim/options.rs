@@ -150,7 +150,7 @@ impl Options {
         let mut rng = Rng::from_seed(seed ^ 0x636c_7573_7465_7200);
         let pick = |rng: &mut Rng, from: &[u64]| from[rng.below(from.len() as u64) as usize];
         let alone = Options::from_seed(seed);
-        let drills = [
+        let scenarios = [
             Scenario::KillLeader,
             Scenario::PauseLeader,
             Scenario::ChangeAlone,
@@ -179,7 +179,7 @@ impl Options {
             disk_blocks: pick(&mut rng, &[0, 1]) == 1,
             skew_ppm: i64::try_from(pick(&mut rng, &[0, 50, 500])).unwrap_or(0),
             chunk_bytes: pick(&mut rng, &[200, 4096, 256 * 1024]) as usize,
-            drill: drills.get(rng.below(24) as usize).copied(),
+            drill: scenarios.get(rng.below(24) as usize).copied(),
             sessions: pick(&mut rng, &[0, 1, 2]) as usize,
             sync_delays: (0..6).map(|_| Duration::from_millis(pick(&mut rng, &[0, 0, 0, 5, 20]))).collect(),
             ..alone
@@ -231,23 +231,23 @@ impl Options {
     /// Derives the options of a cluster whose clients connect through a relay.
     pub fn relayed(seed: u64) -> Options {
         let usual = Options::cluster(seed);
-        let drill = usual.drill.or((seed % 5 < 2).then_some(Scenario::FailingTargets));
-        Options { relays: 1, spares: 0, drill, ..usual }
+        let scenario = usual.drill.or((seed % 5 < 2).then_some(Scenario::FailingTargets));
+        Options { relays: 1, spares: 0, drill: scenario, ..usual }
     }
 
     /// Derives the options of a cluster with a relay and a mutant.
-    pub fn planted_behind_a_relay(seed: u64, fault: Mutant) -> Options {
-        let planted = Options { relays: 1, spares: 0, ..Options::planted(seed, fault) };
-        match fault {
+    pub fn planted_behind_a_relay(seed: u64, mutant: Mutant) -> Options {
+        let with_mutant = Options { relays: 1, spares: 0, ..Options::planted(seed, mutant) };
+        match mutant {
             Mutant::SkipEntries | Mutant::TearMessage => {
-                Options { drill: Some(Scenario::KillLeader), nemeses: 0, bad_wires: 0, ..planted }
+                Options { drill: Some(Scenario::KillLeader), nemeses: 0, bad_wires: 0, ..with_mutant }
             }
             // After a fault, a call may go unanswered.
             Mutant::LoseWhileMoving => {
-                Options { drill: Some(Scenario::MoveRelay), nemeses: 0, bad_wires: 0, ..planted }
+                Options { drill: Some(Scenario::MoveRelay), nemeses: 0, bad_wires: 0, ..with_mutant }
             }
-            Mutant::LongerWait => Options { nemeses: 0, drill: None, bad_wires: 0, others: 4, ..planted },
-            _ => planted,
+            Mutant::LongerWait => Options { nemeses: 0, drill: None, bad_wires: 0, others: 4, ..with_mutant },
+            _ => with_mutant,
         }
     }
 
@@ -256,9 +256,16 @@ impl Options {
         let mut rng = Rng::from_seed(seed ^ 0x6c65_6173_6500);
         let usual = Options::cluster(seed);
         let lease = LeaseTimes { duration: Duration::from_secs(2), refresh: Duration::from_millis(200) };
-        let drill = [None, None, Some(Scenario::KillLeader), Some(Scenario::PauseLeader), Some(Scenario::Calendars)];
-        let drill = drill.get(rng.below(5) as usize).copied().flatten();
-        Options { engine: Engine::Postgres, lease, servers: 2 + rng.below(2) as usize, spares: 0, drill, ..usual }
+        let scenario = [None, None, Some(Scenario::KillLeader), Some(Scenario::PauseLeader), Some(Scenario::Calendars)];
+        let scenario = scenario.get(rng.below(5) as usize).copied().flatten();
+        Options {
+            engine: Engine::Postgres,
+            lease,
+            servers: 2 + rng.below(2) as usize,
+            spares: 0,
+            drill: scenario,
+            ..usual
+        }
     }
 
     /// Derives the options of a cluster whose database loses the end of its log.
@@ -267,16 +274,16 @@ impl Options {
     }
 
     /// Derives the options of a cluster with the database lease engine and a mutant.
-    pub fn planted_in_database(seed: u64, fault: Mutant) -> Options {
-        let usual = Options { fault: Some(fault), nemeses: 8, ..Options::with_database(seed) };
-        let drill = |drill| Options { drill: Some(drill), nemeses: 4, keepers: 3, ..usual.clone() };
-        match fault {
-            Mutant::OwnClock => drill(Scenario::Calendars),
+    pub fn planted_in_database(seed: u64, mutant: Mutant) -> Options {
+        let usual = Options { fault: Some(mutant), nemeses: 8, ..Options::with_database(seed) };
+        let scenario = |scenario| Options { drill: Some(scenario), nemeses: 4, keepers: 3, ..usual.clone() };
+        match mutant {
+            Mutant::OwnClock => scenario(Scenario::Calendars),
             // Slow enough for a takeover while a dead leader's last entries are still in flight.
             Mutant::ShareKeyOnly => {
-                Options { sync_time: Duration::from_millis(200), nemeses: 0, ..drill(Scenario::KillLeader) }
+                Options { sync_time: Duration::from_millis(200), nemeses: 0, ..scenario(Scenario::KillLeader) }
             }
-            Mutant::FenceInMemory | Mutant::TakeForSuccess => drill(Scenario::PauseLeader),
+            Mutant::FenceInMemory | Mutant::TakeForSuccess => scenario(Scenario::PauseLeader),
             _ => usual,
         }
     }
@@ -292,58 +299,58 @@ impl Options {
     }
 
     /// Returns the name of the server or relay on a host.
-    pub fn name(&self, site: HostNumber) -> String {
-        format!("hf{}", site + 1)
+    pub fn name(&self, host: HostNumber) -> String {
+        format!("hf{}", host + 1)
     }
 
     /// Returns whether a host runs a relay, with or without an agent.
-    pub fn is_relay(&self, site: HostNumber) -> bool {
-        site >= self.servers + self.spares
+    pub fn is_relay(&self, host: HostNumber) -> bool {
+        host >= self.servers + self.spares
     }
 
     /// Derives the options of a cluster with a mutant, with enough faults to expose it quickly.
-    pub fn planted(seed: u64, fault: Mutant) -> Options {
+    pub fn planted(seed: u64, mutant: Mutant) -> Options {
         let usual = Options::cluster(seed);
-        let usual = Options { fault: Some(fault), nemeses: usual.nemeses.max(8), ..usual };
-        let drill = |drill| Options { drill: Some(drill), nemeses: 0, ..usual.clone() };
-        match fault {
+        let usual = Options { fault: Some(mutant), nemeses: usual.nemeses.max(8), ..usual };
+        let scenario = |scenario| Options { drill: Some(scenario), nemeses: 0, ..usual.clone() };
+        match mutant {
             Mutant::SnapshotWithoutTail | Mutant::ForgetInstall => Options { snapshot_entries: 8, ..usual },
             Mutant::RetrySentWrite => {
                 let latency = Duration::from_millis(20);
-                Options { keepers: 3, lockers: 0, latency, ..drill(Scenario::KillLeader) }
+                Options { keepers: 3, lockers: 0, latency, ..scenario(Scenario::KillLeader) }
             }
-            Mutant::ClockStopsInPause => drill(Scenario::PauseLeader),
+            Mutant::ClockStopsInPause => scenario(Scenario::PauseLeader),
             // Hardly anything but parked queries waits for the lease.
             Mutant::StaleAtDeadline => {
-                Options { nodes: 1, others: 2, keepers: 3, lockers: 0, sessions: 0, ..drill(Scenario::StrandLeader) }
+                Options { nodes: 1, others: 2, keepers: 3, lockers: 0, sessions: 0, ..scenario(Scenario::StrandLeader) }
             }
             // Long enough for the power to go in between.
-            Mutant::AckBeforeSync => Options { sync_time: Duration::from_millis(50), ..drill(Scenario::Blackout) },
+            Mutant::AckBeforeSync => Options { sync_time: Duration::from_millis(50), ..scenario(Scenario::Blackout) },
             // With three servers, any two are a majority, whichever follower is counted.
-            Mutant::SwapSender => Options { servers: 5, ..drill(Scenario::Minority) },
-            Mutant::ChangeAtOnce => Options { servers: 5, ..drill(Scenario::ChangeAlone) },
-            Mutant::VoteAtOnce => Options { servers: 3, ..drill(Scenario::Restart) },
-            Mutant::NewSequence | Mutant::LeaderMemory => Options { sessions: 3, ..drill(Scenario::KillLeader) },
+            Mutant::SwapSender => Options { servers: 5, ..scenario(Scenario::Minority) },
+            Mutant::ChangeAtOnce => Options { servers: 5, ..scenario(Scenario::ChangeAlone) },
+            Mutant::VoteAtOnce => Options { servers: 3, ..scenario(Scenario::Restart) },
+            Mutant::NewSequence | Mutant::LeaderMemory => Options { sessions: 3, ..scenario(Scenario::KillLeader) },
             // Writes are under way for a while.
             Mutant::Restamp => {
                 let latency = Duration::from_millis(20);
-                Options { keepers: 8, lockers: 0, sessions: 0, latency, ..drill(Scenario::KillLeader) }
+                Options { keepers: 8, lockers: 0, sessions: 0, latency, ..scenario(Scenario::KillLeader) }
             }
-            Mutant::LocalExpiry | Mutant::CalendarExpiry => Options { sessions: 3, ..drill(Scenario::Calendars) },
-            Mutant::HideConditions => drill(Scenario::Outage),
+            Mutant::LocalExpiry | Mutant::CalendarExpiry => Options { sessions: 3, ..scenario(Scenario::Calendars) },
+            Mutant::HideConditions => scenario(Scenario::Outage),
             Mutant::DropReplies | Mutant::AnyKey => Options { sessions: 3, ..usual },
             _ => usual,
         }
     }
 
     /// Derives the options of a single server with a mutant.
-    pub fn planted_in_one(seed: u64, fault: Mutant) -> Options {
-        Options { fault: Some(fault), ..Options::from_seed(seed) }
+    pub fn planted_in_one(seed: u64, mutant: Mutant) -> Options {
+        Options { fault: Some(mutant), ..Options::from_seed(seed) }
     }
 
     /// Returns the raft ID of a host's server.
-    pub fn replica_id(&self, site: HostNumber) -> ReplicaId {
-        if self.servers == 1 && !self.has_database() { ReplicaId(1) } else { replica_id(site) }
+    pub fn replica_id(&self, host: HostNumber) -> ReplicaId {
+        if self.servers == 1 && !self.has_database() { ReplicaId(1) } else { replica_id(host) }
     }
 
     /// Returns the time at which clients stop starting new operations.
@@ -386,9 +393,9 @@ impl Options {
 
     /// Returns the settings of a host's server. `life` is the number of the process, and `cluster` is the file that the
     /// previous one stored.
-    pub fn settings(&self, site: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
-        let founders = (0..self.servers).filter(|other| *other != site).map(address);
-        let (join, relay) = match self.is_relay(site) {
+    pub fn settings(&self, host: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
+        let founders = (0..self.servers).filter(|other| *other != host).map(address);
+        let (join, relay) = match self.is_relay(host) {
             true => (Vec::new(), Some(Relay { servers: founders.collect(), ..RELAY })),
             false if self.has_database() => (Vec::new(), None),
             false => (founders.collect(), None),
@@ -400,15 +407,15 @@ impl Options {
         };
         let base = Settings::for_tests();
         Settings {
-            name: self.name(site),
-            server_id: server_id(site),
+            name: self.name(host),
+            server_id: server_id(host),
             region: REGION.to_owned(),
-            advertise_rpc: address(site),
-            advertise_http: format!("10.0.0.{}:4646", site + 1),
+            advertise_rpc: address(host),
+            advertise_http: format!("10.0.0.{}:4646", host + 1),
             bootstrap_expect,
             relay,
             join,
-            replica: self.replica_id(site),
+            replica: self.replica_id(host),
             cluster,
             belonging: self.belonging(),
             election_timeout: ELECTION_TIMEOUT,

@@ -124,33 +124,33 @@ mod tests {
 
     /// Runs the network events for a time. Returns the bytes that the server's end read, and whether the link was
     /// reset.
-    fn run(ground: &mut SimContext, until: Duration) -> (Vec<u8>, bool) {
+    fn run(cx: &mut SimContext, until: Duration) -> (Vec<u8>, bool) {
         let (mut got, mut reset) = (Vec::new(), false);
-        let end = ground.now + until;
-        while ground.queue.next_at().is_some_and(|at| at <= end) {
-            let Some((at, event)) = ground.queue.pop() else { break };
-            ground.now = ground.now.max(at);
+        let end = cx.now + until;
+        while cx.queue.next_at().is_some_and(|at| at <= end) {
+            let Some((at, event)) = cx.queue.pop() else { break };
+            cx.now = cx.now.max(at);
             match event {
-                Event::Net(NetEvent::Accept(id)) => ground.accepted(id),
-                Event::Net(NetEvent::Arrive(id, side, bytes)) => ground.arrive(id, side, &bytes),
-                Event::Net(NetEvent::Fin(id, side)) => ground.fin_arrives(id, side),
-                Event::Net(NetEvent::Reset(id, side)) => reset |= ground.reset_arrives(id, side),
-                Event::Net(NetEvent::GiveUp(id, holds)) => reset |= ground.gives_up(id, holds),
+                Event::Net(NetEvent::Accept(id)) => cx.accepted(id),
+                Event::Net(NetEvent::Arrive(id, side, bytes)) => cx.arrive(id, side, &bytes),
+                Event::Net(NetEvent::Fin(id, side)) => cx.fin_arrives(id, side),
+                Event::Net(NetEvent::Reset(id, side)) => reset |= cx.reset_arrives(id, side),
+                Event::Net(NetEvent::GiveUp(id, holds)) => reset |= cx.gives_up(id, holds),
                 Event::Net(NetEvent::Read(id, Side::Server)) => {
-                    if let ReadResult::Bytes(bytes) = ground.read(id, Side::Server) {
+                    if let ReadResult::Bytes(bytes) = cx.read(id, Side::Server) {
                         got.extend(bytes);
                     }
                 }
                 _ => {}
             }
         }
-        ground.now = end;
+        cx.now = end;
         (got, reset)
     }
 
-    fn sent(ground: &mut SimContext, id: LinkId, bytes: &[u8]) {
+    fn sent(cx: &mut SimContext, id: LinkId, bytes: &[u8]) {
         let mut rest = bytes;
-        while let super::super::network::WriteResult::Took(count) = ground.write(id, Side::Client, rest) {
+        while let super::super::network::WriteResult::Took(count) = cx.write(id, Side::Client, rest) {
             rest = rest.get(count..).unwrap_or_default();
             if rest.is_empty() {
                 return;
@@ -161,32 +161,32 @@ mod tests {
     #[test]
     fn what_is_sent_on_a_cut_way_comes_in_order_once_it_is_mended() {
         for seed in 0..20 {
-            let mut ground = SimContext::new(Options { seed, ..Options::cluster(seed) });
+            let mut cx = SimContext::new(Options { seed, ..Options::cluster(seed) });
             let (from, to) = (Party::Site(0), Party::Site(1));
-            let id = ground.dial(from, 1, LinkFailure::default());
-            run(&mut ground, Duration::from_secs(1));
-            ground.network.cut(from, to);
-            sent(&mut ground, id, b"one ");
-            sent(&mut ground, id, b"two ");
-            assert_eq!(run(&mut ground, Duration::from_secs(10)), (Vec::new(), false), "seed {seed}");
-            ground.mend(|_, _| true);
-            sent(&mut ground, id, b"three");
-            assert_eq!(run(&mut ground, Duration::from_secs(1)), (b"one two three".to_vec(), false), "seed {seed}");
+            let id = cx.dial(from, 1, LinkFailure::default());
+            run(&mut cx, Duration::from_secs(1));
+            cx.network.cut(from, to);
+            sent(&mut cx, id, b"one ");
+            sent(&mut cx, id, b"two ");
+            assert_eq!(run(&mut cx, Duration::from_secs(10)), (Vec::new(), false), "seed {seed}");
+            cx.mend(|_, _| true);
+            sent(&mut cx, id, b"three");
+            assert_eq!(run(&mut cx, Duration::from_secs(1)), (b"one two three".to_vec(), false), "seed {seed}");
         }
     }
 
     #[test]
     fn only_one_direction_is_cut_and_the_system_gives_up_in_the_end() {
-        let mut ground = SimContext::new(Options::cluster(1));
+        let mut cx = SimContext::new(Options::cluster(1));
         let (from, to) = (Party::Site(0), Party::Site(1));
-        let id = ground.dial(from, 1, LinkFailure::default());
-        run(&mut ground, Duration::from_secs(1));
-        ground.network.cut(to, from);
-        sent(&mut ground, id, b"heard");
-        assert_eq!(run(&mut ground, Duration::from_secs(1)), (b"heard".to_vec(), false));
-        assert!(ground.network.is_apart(from, to));
-        ground.network.cut(from, to);
-        sent(&mut ground, id, b"lost");
-        assert_eq!(run(&mut ground, 4 * GIVE_UP), (Vec::new(), true));
+        let id = cx.dial(from, 1, LinkFailure::default());
+        run(&mut cx, Duration::from_secs(1));
+        cx.network.cut(to, from);
+        sent(&mut cx, id, b"heard");
+        assert_eq!(run(&mut cx, Duration::from_secs(1)), (b"heard".to_vec(), false));
+        assert!(cx.network.is_apart(from, to));
+        cx.network.cut(from, to);
+        sent(&mut cx, id, b"lost");
+        assert_eq!(run(&mut cx, 4 * GIVE_UP), (Vec::new(), true));
     }
 }

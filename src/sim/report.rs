@@ -55,24 +55,24 @@ pub struct Report {
 
 impl Report {
     /// Builds the report from the final state of a simulation.
-    pub(super) fn of(ground: SimContext, wrongs: Vec<String>) -> Report {
-        let history = &ground.history;
+    pub(super) fn of(cx: SimContext, violations: Vec<String>) -> Report {
+        let history = &cx.history;
         let is_lost = |one: &Operation| is_plain_write(one) && one.outcome == Outcome::Unknown;
-        let is_unknown = |one: &Operation| is_plain_write(one) && check::is_told_unsure(one);
+        let is_unknown = |one: &Operation| is_plain_write(one) && check::has_unsure_reply(one);
         let named = |one: &Operation| {
-            let Operation { client, asked, invoked, returned, outcome, .. } = one;
-            format!("client {client}, {invoked:?} to {returned:?}: {asked:?}: {outcome:?}")
+            let Operation { client, asked: request, invoked, returned, outcome, .. } = one;
+            format!("client {client}, {invoked:?} to {returned:?}: {request:?}: {outcome:?}")
         };
         Report {
-            seed: ground.options.seed,
-            hash: ground.trace.hash(),
-            steps: ground.trace.steps(),
+            seed: cx.options.seed,
+            hash: cx.trace.hash(),
+            steps: cx.trace.steps(),
             answered: history.operations.iter().filter(|one| matches!(one.outcome, Outcome::Done(_))).count(),
-            entries: ground.truth.last(),
+            entries: cx.truth.last(),
             lives: history.lives.len(),
-            time: ground.now.since(Instant::ZERO),
+            time: cx.now.since(Instant::ZERO),
             reigns: history.reigns.len(),
-            injected: ground.injected.clone(),
+            injected: cx.injected.clone(),
             stamped: history.count(|one| matches!((&one.asked, &one.outcome), (Request::Stamped(_), Outcome::Done(_)))),
             sessions: history.count(|one| matches!(one.outcome, Outcome::Done(Reply::Session(..)))),
             unknown: history.count(is_unknown),
@@ -80,9 +80,9 @@ impl Report {
             lost: history.count(is_lost),
             unsure: history.operations.iter().filter(|one| is_lost(one) || is_unknown(one)).map(named).collect(),
             documents: history.subscriptions.iter().map(|one| one.documents.len()).sum(),
-            faults_done: ground.faults_done,
-            wrongs,
-            log: ground.log.into_iter().collect(),
+            faults_done: cx.faults_done,
+            wrongs: violations,
+            log: cx.log.into_iter().collect(),
         }
     }
 }

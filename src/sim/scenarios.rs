@@ -59,31 +59,31 @@ pub enum Scenario {
 }
 
 /// Schedules the repetitions of the simulation's scenario.
-pub(super) fn plan(ground: &mut SimContext) {
-    let Some(drill) = ground.options.drill else { return };
-    let end = ground.options.quiet_at();
-    let mut at = Instant::ZERO + FIRST + ground.rng.jitter(EVERY / 2);
+pub(super) fn plan(cx: &mut SimContext) {
+    let Some(scenario) = cx.options.drill else { return };
+    let end = cx.options.quiet_at();
+    let mut at = Instant::ZERO + FIRST + cx.rng.jitter(EVERY / 2);
     while at + ALONE < end {
-        ground.queue.push(at, Event::Cluster(ClusterNemesis::Drill(drill)));
-        if matches!(drill, Scenario::ChangeAlone | Scenario::Outage) {
+        cx.queue.push(at, Event::Cluster(ClusterNemesis::Drill(scenario)));
+        if matches!(scenario, Scenario::ChangeAlone | Scenario::Outage) {
             return;
         }
-        let every = match drill {
+        let every = match scenario {
             Scenario::FlipFlop => FLIP_EVERY,
             Scenario::LargeTransactions => LARGE_EVERY,
             _ => EVERY,
         };
-        at += every + ground.rng.jitter(every / 2);
+        at += every + cx.rng.jitter(every / 2);
     }
 }
 
 impl World {
     /// Starts one repetition of a scenario. Does nothing if there is no leader.
-    pub(super) fn drill(&mut self, drill: Scenario, leader: Option<HostNumber>) {
+    pub(super) fn run_scenario(&mut self, scenario: Scenario, leader: Option<HostNumber>) {
         let Some(leader) = leader else { return };
         let servers = self.ground.options.servers;
         let other = (leader + 1 + self.ground.rng.below(servers as u64 - 1) as usize) % servers;
-        match drill {
+        match scenario {
             Scenario::KillLeader => self.nemesis(leader, Nemesis::Kill),
             Scenario::PauseLeader => {
                 let time = Duration::from_millis(1200) + self.ground.rng.jitter(Duration::from_secs(3));
@@ -94,7 +94,7 @@ impl World {
                 let time = ALONE / 2 + self.ground.rng.jitter(ALONE / 3);
                 self.nemesis(leader, Nemesis::Pause(time));
             }
-            Scenario::Blackout => (0..servers).for_each(|site| self.nemesis(site, Nemesis::CutPower)),
+            Scenario::Blackout => (0..servers).for_each(|host| self.nemesis(host, Nemesis::CutPower)),
             Scenario::Minority => {
                 self.ground.part("partitions", &[leader, other]);
                 self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
@@ -109,9 +109,9 @@ impl World {
             }
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
-                for site in 0..servers {
+                for host in 0..servers {
                     let set = self.ground.rng.below(7200) as i64 - 3600;
-                    self.nemesis(site, Nemesis::SetCalendar(set * 1_000_000_000));
+                    self.nemesis(host, Nemesis::SetCalendar(set * 1_000_000_000));
                 }
                 self.transfer(other);
             }
@@ -127,50 +127,50 @@ impl World {
 
     /// Starts one of several kinds of lasting outage.
     fn outage(&mut self, leader: HostNumber, other: HostNumber) {
-        let ground = &mut self.ground;
-        ground.trouble(OUTAGE);
-        ground.after(OUTAGE, Event::Cluster(ClusterNemesis::Mend));
-        let servers = 0..ground.options.servers;
-        match ground.rng.below(5) {
-            0 => ground.part("partitions", &[other]),
-            1 => ground.network.cut(Party::Site(other), Party::Site(leader)),
+        let cx = &mut self.ground;
+        cx.trouble(OUTAGE);
+        cx.after(OUTAGE, Event::Cluster(ClusterNemesis::Mend));
+        let servers = 0..cx.options.servers;
+        match cx.rng.below(5) {
+            0 => cx.part("partitions", &[other]),
+            1 => cx.network.cut(Party::Site(other), Party::Site(leader)),
             // The relay, if there is one.
-            2 => ground.part("partitions", &[ground.sites.len() - 1]),
-            3 if ground.options.has_database() => servers.for_each(|site| ground.cut_database(site, OUTAGE)),
-            _ => servers.for_each(|site| ground.part("partitions", &[site])),
+            2 => cx.part("partitions", &[cx.sites.len() - 1]),
+            3 if cx.options.has_database() => servers.for_each(|host| cx.cut_database(host, OUTAGE)),
+            _ => servers.for_each(|host| cx.part("partitions", &[host])),
         }
     }
 
     /// Makes all servers but one fail for the relay, then tells the relay to leave that one. `follower` may lag.
     fn fail_targets(&mut self, leader: HostNumber, follower: HostNumber) {
-        let ground = &mut self.ground;
-        let (servers, relay) = (ground.options.servers, Party::Site(ground.sites.len() - 1));
-        let healthy = ground.rng.below(servers as u64) as usize;
-        for site in (0..servers).filter(|site| *site != healthy) {
-            let target = Party::Site(site);
-            match ground.rng.below(3) {
-                0 if site == follower => {
-                    ground.injected_long("targets that lag");
-                    ground.network.cut(Party::Site(leader), target);
+        let cx = &mut self.ground;
+        let (servers, relay) = (cx.options.servers, Party::Site(cx.sites.len() - 1));
+        let healthy = cx.rng.below(servers as u64) as usize;
+        for host in (0..servers).filter(|host| *host != healthy) {
+            let target = Party::Site(host);
+            match cx.rng.below(3) {
+                0 if host == follower => {
+                    cx.injected_long("targets that lag");
+                    cx.network.cut(Party::Site(leader), target);
                 }
                 1 => {
-                    ground.injected_long("targets that stall");
-                    ground.network.cut(relay, target);
+                    cx.injected_long("targets that stall");
+                    cx.network.cut(relay, target);
                 }
                 _ => {
-                    ground.injected_long("targets that close");
-                    ground.network.closing.insert((relay, target));
-                    for id in ground.network.ids() {
-                        if ground.network.link(id).is_some_and(|link| link.from == relay && link.to == site) {
-                            ground.after(Duration::ZERO, Event::Net(NetEvent::Expire(id)));
+                    cx.injected_long("targets that close");
+                    cx.network.closing.insert((relay, target));
+                    for id in cx.network.ids() {
+                        if cx.network.link(id).is_some_and(|link| link.from == relay && link.to == host) {
+                            cx.after(Duration::ZERO, Event::Net(NetEvent::Expire(id)));
                         }
                     }
                 }
             }
         }
-        let wait = ground.rng.jitter(ALONE / 2);
-        ground.after(wait, Event::Cluster(ClusterNemesis::MoveRelays(healthy)));
-        ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
+        let wait = cx.rng.jitter(ALONE / 2);
+        cx.after(wait, Event::Cluster(ClusterNemesis::MoveRelays(healthy)));
+        cx.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
     }
 
     /// Partitions the current leader from all other servers for `ALONE`.
@@ -182,11 +182,11 @@ impl World {
     /// The second half of [`Scenario::Restart`].
     pub(super) fn restart_all_but(&mut self, leader: HostNumber, other: HostNumber) {
         self.leave_alone(leader);
-        for site in (0..self.ground.options.servers).filter(|site| *site != leader && *site != other) {
+        for host in (0..self.ground.options.servers).filter(|host| *host != leader && *host != other) {
             self.ground.inject("kills");
-            self.die(site);
+            self.die(host);
             let wait = Duration::from_millis(10) + self.ground.rng.jitter(Duration::from_millis(30));
-            self.ground.after(wait, Event::Nemesis(site, Nemesis::Start));
+            self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
         }
     }
 }

@@ -18,7 +18,7 @@ const STARTUP: Duration = Duration::from_secs(6);
 impl World {
     /// Checks that reads went on, that renewals and deletions went on while there was space for them, and that every
     /// server accepts writes again.
-    pub(super) fn check_space(&mut self, wrongs: &mut Vec<String>) {
+    pub(super) fn check_space(&mut self, violations: &mut Vec<String>) {
         let options = &self.ground.options;
         if options.small_disk.is_none() {
             return;
@@ -32,17 +32,17 @@ impl World {
             refusals += u64::from(lacks_space);
             let is_read = matches!(&operation.asked, Request::Var(VarRequest::Read { .. } | VarRequest::List { .. }));
             if is_read && (lacks_space || (!has_faults && operation.invoked > Instant::ZERO + STARTUP)) {
-                wrongs.push(format!("a read failed on a small disk: {operation:?}"));
+                violations.push(format!("a read failed on a small disk: {operation:?}"));
             }
             if lacks_space && is_upkeep(operation) && critical_since.is_none_or(|since| operation.returned < since) {
-                wrongs.push(format!("refused although there was space for it: {operation:?}"));
+                violations.push(format!("refused although there was space for it: {operation:?}"));
             }
         }
         *self.ground.injected.entry("writes refused for space").or_default() += refusals;
-        for site in 0..self.ground.sites.len() {
-            let is_gone = self.ground.site(site).gone;
-            if !is_gone && self.process_mut(site).is_some_and(|process| sum(process, Id::WritesRefused) > 0.0) {
-                wrongs.push(format!("server {site} has not recovered from its full disk"));
+        for host in 0..self.ground.sites.len() {
+            let is_gone = self.ground.site(host).gone;
+            if !is_gone && self.process_mut(host).is_some_and(|process| sum(process, Id::WritesRefused) > 0.0) {
+                violations.push(format!("server {host} has not recovered from its full disk"));
             }
         }
     }

@@ -86,14 +86,14 @@ impl World {
     /// Runs one repetition of [`Scenario::LargeTransactions`].
     pub(super) fn send_large_transaction(&mut self, leader: HostNumber, follower: HostNumber) {
         const KIND: &str = "large transactions";
-        let ground = &mut self.ground;
-        let is_forwarded = ground.injected.get(KIND).is_some_and(|count| count % 2 == 1);
-        ground.inject(KIND);
+        let cx = &mut self.ground;
+        let is_forwarded = cx.injected.get(KIND).is_some_and(|count| count % 2 == 1);
+        cx.inject(KIND);
         // Other writes wait behind the transaction in the log.
-        ground.trouble(Duration::ZERO);
+        cx.trouble(Duration::ZERO);
         let padding_bytes = TRANSACTION_BYTES / FIRST_LOCK;
-        let writes = (0..FIRST_LOCK).map(|path| VarWrite { padding_bytes, ..write(ground, VarOpKind::Set, path) });
-        let asked = Request::Var(VarRequest::Txn(writes.collect()));
-        self.administer(asked, Some(if is_forwarded { follower } else { leader }));
+        let writes = (0..FIRST_LOCK).map(|path| VarWrite { padding_bytes, ..write(cx, VarOpKind::Set, path) });
+        let request = Request::Var(VarRequest::Txn(writes.collect()));
+        self.administer(request, Some(if is_forwarded { follower } else { leader }));
     }
 }

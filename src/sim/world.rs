@@ -52,33 +52,33 @@ pub struct World {
 impl World {
     /// Creates a simulation and schedules its initial events.
     pub fn new(options: Options) -> World {
-        let mut ground = SimContext::new(options);
-        let quiet = ground.options.quiet_at();
-        let machines_off = if ground.options.agents > 0 { ground.history.machines.off_at } else { quiet };
+        let mut cx = SimContext::new(options);
+        let quiet = cx.options.quiet_at();
+        let machines_off = if cx.options.agents > 0 { cx.history.machines.off_at } else { quiet };
         let hang_up = machines_off.max(quiet + LONGEST_WAIT + PATIENCE + REST);
         let end = hang_up + FAILOVER_TTL + 2 * MIN_TTL + 2 * GRACE + REST + Duration::from_secs(60);
-        ground.queue.push(quiet, Event::Nemesis(0, Nemesis::Quiet));
-        ground.queue.push(hang_up, Event::Nemesis(0, Nemesis::HangUp));
-        ground.queue.push(Instant::ZERO, Event::Nemesis(0, Nemesis::Start));
-        for site in 1..ground.options.servers {
-            let wait = ground.rng.jitter(Duration::from_secs(2));
-            ground.after(wait, Event::Nemesis(site, Nemesis::Start));
+        cx.queue.push(quiet, Event::Nemesis(0, Nemesis::Quiet));
+        cx.queue.push(hang_up, Event::Nemesis(0, Nemesis::HangUp));
+        cx.queue.push(Instant::ZERO, Event::Nemesis(0, Nemesis::Start));
+        for host in 1..cx.options.servers {
+            let wait = cx.rng.jitter(Duration::from_secs(2));
+            cx.after(wait, Event::Nemesis(host, Nemesis::Start));
         }
-        for site in (0..ground.sites.len()).filter(|site| ground.options.is_relay(*site)) {
-            ground.queue.push(Instant::ZERO, Event::Nemesis(site, Nemesis::Start));
+        for host in (0..cx.sites.len()).filter(|host| cx.options.is_relay(*host)) {
+            cx.queue.push(Instant::ZERO, Event::Nemesis(host, Nemesis::Start));
         }
-        let clients = clients(&mut ground);
+        let clients = clients(&mut cx);
         for (number, client) in clients.iter().enumerate() {
             for lane in 0..client.lanes() {
-                let wait = ground.rng.jitter(Duration::from_secs(2));
-                ground.after(wait, Event::Lane(number, lane));
+                let wait = cx.rng.jitter(Duration::from_secs(2));
+                cx.after(wait, Event::Lane(number, lane));
             }
         }
-        nemesis::plan(&mut ground);
-        agents::faults::plan(&mut ground);
-        let processes = ground.sites.iter().map(|_| None).collect();
-        let wants = vec![None; ground.sites.len()];
-        World { ground, processes, timer_cache: wants, clients, end, broken: false }
+        nemesis::plan(&mut cx);
+        agents::faults::plan(&mut cx);
+        let processes = cx.sites.iter().map(|_| None).collect();
+        let wants = vec![None; cx.sites.len()];
+        World { ground: cx, processes, timer_cache: wants, clients, end, broken: false }
     }
 
     /// Runs the simulation to its end and checks the result.
@@ -117,11 +117,11 @@ impl World {
                 self.invalidate_timers(&event);
                 self.dispatch(event);
             }
-        } else if let Some((_, site)) = own {
-            self.clear_timer_cache(Some(site));
-            let process = self.processes.get_mut(site).and_then(Option::as_mut);
+        } else if let Some((_, host)) = own {
+            self.clear_timer_cache(Some(host));
+            let process = self.processes.get_mut(host).and_then(Option::as_mut);
             if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.ground)) {
-                self.ground.wrong(format!("server {site} is never at rest: time-outs without end for {machine}"));
+                self.ground.wrong(format!("server {host} is never at rest: time-outs without end for {machine}"));
                 self.broken = true;
             }
         }
@@ -142,38 +142,38 @@ impl World {
     }
 
     /// Clears the cached timer of one host's process, or of all.
-    fn clear_timer_cache(&mut self, site: Option<HostNumber>) {
+    fn clear_timer_cache(&mut self, host: Option<HostNumber>) {
         let all = self.timer_cache.iter_mut().enumerate();
-        all.filter(|(one, _)| site.is_none_or(|site| site == *one)).for_each(|(_, wants)| *wants = None);
+        all.filter(|(one, _)| host.is_none_or(|host| host == *one)).for_each(|(_, wants)| *wants = None);
     }
 
     /// Clears the cached timers that this event may change.
     fn invalidate_timers(&mut self, event: &Event) {
-        let site = match event {
+        let host = match event {
             Event::Lane(..) | Event::ClientTimer(_) | Event::Patience(..) | Event::Answer(..) => return,
             Event::Net(NetEvent::Arrive(..) | NetEvent::Fin(..)) | Event::Database(_) => return,
             Event::Net(NetEvent::Expire(_) | NetEvent::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
             Event::Machine(..) => None,
             Event::Net(net) => match self.actor(net) {
-                Some(Party::Site(site)) => Some(site),
+                Some(Party::Site(host)) => Some(host),
                 _ => return,
             },
             Event::Process(life, _) => self.ground.history.lives.get(*life).map(|life| life.site),
         };
-        self.clear_timer_cache(site);
+        self.clear_timer_cache(host);
     }
 
     /// Returns the process running on a host, if any.
-    pub fn process(&self, site: HostNumber) -> Option<&Process> {
-        self.processes.get(site)?.as_ref()
+    pub fn process(&self, host: HostNumber) -> Option<&Process> {
+        self.processes.get(host)?.as_ref()
     }
 
-    pub(super) fn process_mut(&mut self, site: HostNumber) -> Option<&mut Process> {
-        self.processes.get_mut(site)?.as_mut()
+    pub(super) fn process_mut(&mut self, host: HostNumber) -> Option<&mut Process> {
+        self.processes.get_mut(host)?.as_mut()
     }
 
-    pub(super) fn feed(&mut self, site: HostNumber, input: Input<'_>) {
-        if let Some(process) = self.processes.get_mut(site).and_then(Option::as_mut) {
+    pub(super) fn feed(&mut self, host: HostNumber, input: Input<'_>) {
+        if let Some(process) = self.processes.get_mut(host).and_then(Option::as_mut) {
             process.feed(&mut self.ground, input);
         }
     }
@@ -192,15 +192,15 @@ impl World {
     }
 
     /// Queues an administrator's request for the server `at`, or for any server. Only a cluster has an administrator.
-    pub fn administer(&mut self, asked: Request, at: Option<HostNumber>) {
+    pub fn administer(&mut self, request: Request, at: Option<HostNumber>) {
         if let Some(client) = self.clients.last_mut() {
-            client.administer(&mut self.ground, asked, at);
+            client.administer(&mut self.ground, request, at);
         }
     }
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Nemesis(site, nemesis) => self.nemesis(site, nemesis),
+            Event::Nemesis(host, nemesis) => self.nemesis(host, nemesis),
             Event::Cluster(nemesis) => self.cluster_nemesis(nemesis),
             Event::Machine(machine, fault) => self.machine_fault(machine, fault),
             Event::Database(step) => self.ground.database(step),
@@ -250,34 +250,34 @@ impl World {
 
     fn net(&mut self, net: NetEvent) {
         let actor = self.actor(&net);
-        let site = match actor {
-            Some(Party::Site(site)) => Some(site),
+        let host = match actor {
+            Some(Party::Site(host)) => Some(host),
             _ => None,
         };
-        if let Some(process) = site.and_then(|site| self.process(site))
+        if let Some(process) = host.and_then(|host| self.process(host))
             && process.paused_until > self.ground.now
         {
             // Its timers are due before it has read anything.
             self.ground.queue.push(process.paused_until + WAKING, Event::Net(net));
             return;
         }
-        let ground = &mut self.ground;
-        let process = site.and_then(|site| self.processes.get_mut(site)?.as_mut());
+        let cx = &mut self.ground;
+        let process = host.and_then(|host| self.processes.get_mut(host)?.as_mut());
         let client = match actor {
             Some(Party::Client(client)) => self.clients.get_mut(client),
             _ => None,
         };
         match net {
-            NetEvent::Arrive(link, side, bytes) => ground.arrive(link, side, &bytes),
-            NetEvent::Fin(link, side) => ground.fin_arrives(link, side),
-            NetEvent::Accept(link) => accept(ground, process, link),
+            NetEvent::Arrive(link, side, bytes) => cx.arrive(link, side, &bytes),
+            NetEvent::Fin(link, side) => cx.fin_arrives(link, side),
+            NetEvent::Accept(link) => accept(cx, process, link),
             NetEvent::Connected(link) => {
                 if let Some(process) = process {
-                    process.connected(ground, link);
+                    process.connected(cx, link);
                 }
             }
             NetEvent::GiveUp(link, holds) => {
-                if ground.gives_up(link, holds) {
+                if cx.gives_up(link, holds) {
                     self.net(NetEvent::Expire(link));
                 }
             }
@@ -286,21 +286,21 @@ impl World {
                 self.net(NetEvent::Reset(link, Side::Server));
             }
             NetEvent::Reset(link, side) => {
-                ground.reset_arrives(link, side);
+                cx.reset_arrives(link, side);
                 match (process, client) {
-                    (Some(process), _) => process.broken(ground, link, side),
-                    (_, Some(client)) => client.broken(ground, link),
+                    (Some(process), _) => process.broken(cx, link, side),
+                    (_, Some(client)) => client.broken(cx, link),
                     _ => {}
                 }
             }
             NetEvent::Read(link, side) => match (process, client) {
-                (Some(process), _) => process.read(ground, link, side),
-                (_, Some(client)) => client.read(ground, link),
+                (Some(process), _) => process.read(cx, link, side),
+                (_, Some(client)) => client.read(cx, link),
                 _ => {}
             },
             NetEvent::Writable(link, side) => match (process, client) {
-                (Some(process), _) => process.writable(ground, link, side),
-                (_, Some(client)) => client.flush(ground),
+                (Some(process), _) => process.writable(cx, link, side),
+                (_, Some(client)) => client.flush(cx),
                 _ => {}
             },
         }
@@ -316,25 +316,25 @@ impl World {
         }
     }
 
-    pub(super) fn start(&mut self, site: HostNumber) {
-        if self.process(site).is_some() || self.ground.site(site).gone {
+    pub(super) fn start(&mut self, host: HostNumber) {
+        if self.process(host).is_some() || self.ground.site(host).gone {
             return;
         }
         let life = self.ground.history.lives.len();
         let (started, applied) = (self.ground.now, BTreeMap::new());
         let life_of = ProcessRecord {
-            site,
+            site: host,
             started,
             applied,
-            is_relay: site + self.ground.options.relays >= self.ground.sites.len(),
+            is_relay: host + self.ground.options.relays >= self.ground.sites.len(),
             ..ProcessRecord::default()
         };
         self.ground.history.lives.push(life_of);
-        self.ground.site(site).life = Some(life);
-        match (Process::start(&mut self.ground, site, life), self.processes.get_mut(site)) {
+        self.ground.site(host).life = Some(life);
+        match (Process::start(&mut self.ground, host, life), self.processes.get_mut(host)) {
             (Ok(process), Some(place)) => *place = Some(process),
             (Err(why), _) => {
-                self.ground.wrong(format!("server {site} does not start: {why}"));
+                self.ground.wrong(format!("server {host} does not start: {why}"));
                 self.broken = true;
             }
             _ => {}
@@ -342,32 +342,32 @@ impl World {
     }
 
     /// Ends a host's process and schedules a restart.
-    pub(super) fn die(&mut self, site: HostNumber) {
-        let Some(mut process) = self.processes.get_mut(site).and_then(Option::take) else { return };
+    pub(super) fn die(&mut self, host: HostNumber) {
+        let Some(mut process) = self.processes.get_mut(host).and_then(Option::take) else { return };
         process.end(&mut self.ground);
         let now = self.ground.now;
-        self.ground.site(site).disk_fails = false;
-        self.ground.site(site).life = None;
+        self.ground.site(host).disk_fails = false;
+        self.ground.site(host).life = None;
         if let Some(life) = self.ground.history.lives.get_mut(process.life) {
             life.ended = Some(now);
         }
         let wait = Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
         self.ground.trouble(wait);
-        self.ground.after(wait, Event::Nemesis(site, Nemesis::Start));
+        self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
     }
 
     /// Ends the processes that have asked to exit.
     fn reap_exited(&mut self) {
         let asks = |process: &Process| Some((process.exit?, process.site, process.life));
-        let asked: Vec<(u8, HostNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
-        for (status, site, life) in asked {
-            self.clear_timer_cache(Some(site));
-            self.ground.note(&format!("server {site}: exit {status}"));
+        let request: Vec<(u8, HostNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
+        for (status, host, life) in request {
+            self.clear_timer_cache(Some(host));
+            self.ground.note(&format!("server {host}: exit {status}"));
             let stopping = self.ground.history.lives.get(life).is_some_and(|life| life.stopping.is_some());
             if status == 0 && !stopping {
                 self.ground.wrong("the server ended without being asked".to_owned());
             }
-            self.die(site);
+            self.die(host);
         }
     }
 
@@ -382,56 +382,56 @@ impl World {
         for operation in 0..self.ground.history.operations.len() {
             self.ground.history.end(operation, now, Outcome::Unknown);
         }
-        let mut wrongs = std::mem::take(&mut self.ground.history.wrongs);
+        let mut violations = std::mem::take(&mut self.ground.history.wrongs);
         if self.ground.options.loses_log {
-            wrongs.extend(check::fences::check(&self.ground.history));
+            violations.extend(check::fences::check(&self.ground.history));
         } else if !self.broken {
-            wrongs.extend(check::all(&self.ground.history, &self.ground.truth, now));
+            violations.extend(check::all(&self.ground.history, &self.ground.truth, now));
         }
-        Report::of(self.ground, wrongs)
+        Report::of(self.ground, violations)
     }
 }
 
 /// Completes a TCP handshake, or retries it later if either direction is cut.
-fn accept(ground: &mut SimContext, process: Option<&mut Process>, link: LinkId) {
-    let Some((from, to)) = ground.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
-    if ground.network.is_apart(from, to) {
-        return ground.after(Duration::from_secs(1), Event::Net(NetEvent::Accept(link)));
+fn accept(cx: &mut SimContext, process: Option<&mut Process>, link: LinkId) {
+    let Some((from, to)) = cx.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
+    if cx.network.is_apart(from, to) {
+        return cx.after(Duration::from_secs(1), Event::Net(NetEvent::Accept(link)));
     }
-    if ground.network.closing.contains(&(from, to)) {
-        ground.inject("connections closed by a proxy");
-        let wait = ground.latency_of(link);
-        ground.after(wait, Event::Net(NetEvent::Connected(link)));
-        return ground.close(link, Side::Server);
+    if cx.network.closing.contains(&(from, to)) {
+        cx.inject("connections closed by a proxy");
+        let wait = cx.latency_of(link);
+        cx.after(wait, Event::Net(NetEvent::Connected(link)));
+        return cx.close(link, Side::Server);
     }
     match process {
-        Some(process) => process.accept(ground, link),
-        None => ground.abort(link, Side::Server),
+        Some(process) => process.accept(cx, link),
+        None => cx.abort(link, Side::Server),
     }
 }
 
 /// Creates the clients of a simulation: an agent for each node, and the other roles.
-fn clients(ground: &mut SimContext) -> Vec<Client> {
+fn clients(cx: &mut SimContext) -> Vec<Client> {
     const MUX: [FirstByte; 4] =
         [FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV1];
     const ANY: [FirstByte; 3] = [FirstByte::MultiplexV2, FirstByte::MultiplexV1, FirstByte::Rpc];
     const EVENTS: [FirstByte; 2] = [FirstByte::MultiplexV2, FirstByte::Streaming];
-    let nodes = ground.options.nodes;
+    let nodes = cx.options.nodes;
     let mut clients = Vec::new();
-    if ground.options.silent_nodes > 0 {
+    if cx.options.silent_nodes > 0 {
         clients.push(Client::new(0, &ANY, vec![Role::Registrar { node: nodes }]));
     }
     for node in 0..nodes {
         let mut roles = vec![Role::Agent { node, registered: false, ttl: MIN_TTL }];
-        if ground.rng.chance(1, 2) {
+        if cx.rng.chance(1, 2) {
             roles.push(Role::Watcher { node: Some(node), seen: 0 });
         }
         clients.push(Client::new(clients.len(), &MUX, roles));
     }
-    for nth in 0..ground.options.others {
+    for nth in 0..cx.options.others {
         let number = clients.len();
-        let node = ground.rng.below(nodes as u64) as usize;
-        let one = Some(node).filter(|_| ground.rng.chance(1, 2));
+        let node = cx.rng.below(nodes as u64) as usize;
+        let one = Some(node).filter(|_| cx.rng.chance(1, 2));
         clients.push(match nth {
             0 => Client::new(number, &ANY, vec![Role::Operator]),
             1 => Client::new(number, &EVENTS, vec![Role::Subscriber { node: one, from: 0 }]),
@@ -442,40 +442,40 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
             clients.push(Client::new(number + 1, &ANY, vec![Role::Noise]));
         }
     }
-    for _ in 0..ground.options.keepers {
-        let mut roles = vec![Role::Keeper(Keeper::default()), Role::Follower(Follower::any(ground))];
-        if ground.rng.chance(1, 2) {
-            roles.push(Role::Follower(Follower::any(ground)));
+    for _ in 0..cx.options.keepers {
+        let mut roles = vec![Role::Keeper(Keeper::default()), Role::Follower(Follower::any(cx))];
+        if cx.rng.chance(1, 2) {
+            roles.push(Role::Follower(Follower::any(cx)));
         }
         clients.push(Client::new(clients.len(), &MUX, roles));
     }
-    for _ in 0..ground.options.lockers {
-        let path = lock_path(ground);
+    for _ in 0..cx.options.lockers {
+        let path = lock_path(cx);
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Locker(Locker::new(path))]));
     }
-    for of in 0..ground.options.sessions {
-        let ttl = SESSION_TTL + ground.rng.jitter(SESSION_TTL / 2);
-        ground.holders.push(ClientSession::new(ttl));
+    for of in 0..cx.options.sessions {
+        let ttl = SESSION_TTL + cx.rng.jitter(SESSION_TTL / 2);
+        cx.holders.push(ClientSession::new(ttl));
         let mut roles = vec![Role::Once(SessionRole::Keep { of })];
         roles.extend((0..WRITERS).map(|_| Role::Once(SessionRole::Write { of, pending: None })));
         clients.push(Client::new(clients.len(), &MUX, roles));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
     }
-    if ground.options.rotations {
+    if cx.options.rotations {
         clients.push(Client::new(clients.len(), &ANY, vec![Role::KeyOperator]));
     }
-    for _ in 0..ground.options.consul_clients {
-        clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(ground).map(Role::Kv).into()));
+    for _ in 0..cx.options.consul_clients {
+        clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(cx).map(Role::Kv).into()));
     }
-    if ground.options.agents > 0 {
+    if cx.options.agents > 0 {
         clients.push(Client::new(clients.len(), &MUX, ServiceRole::watchers().map(Role::Service).collect()));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Operator(None))]));
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::ServiceSubscriber { from: 0 }]));
     }
-    if ground.options.restores {
+    if cx.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));
     }
-    if ground.options.servers > 1 {
+    if cx.options.servers > 1 {
         clients.push(Client::new(clients.len(), &MUX, vec![Role::Administrator(Administrator::default())]));
     }
     clients

@@ -10,7 +10,7 @@ use crate::rig::Worlds;
 const CLUSTER: Worlds = Worlds {
     seeds: 100,
     of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links(),
-    planted: Options::planted,
+    with_mutant: Options::planted,
 };
 
 // R8.3, R8.4, R8.5
@@ -53,7 +53,7 @@ fn a_hundred_leaders_lose_nothing() {
 }
 
 // R7.2
-faults! {
+mutants! {
     CLUSTER, all of Mutant::OF_CLUSTER;
     two_votes_in_a_term: VoteTwice, 11;
     an_acknowledgement_counted_for_another: SwapSender;

@@ -7,7 +7,7 @@ use crate::rig::Worlds;
 const CONSUL: Worlds = Worlds {
     seeds: 24,
     of: Options::with_consul,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_consul(seed) },
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_consul(seed) },
 };
 
 #[test]
@@ -28,8 +28,8 @@ fn each_checker_catches_its_mutant() {
         (Mutant::KvSingleTtl, "a session ended early"),
     ] {
         let is_caught = |seed| {
-            let report = World::new((CONSUL.planted)(seed, mutant)).run();
-            report.faults_done > 0 && report.wrongs.iter().any(|wrong| wrong.starts_with(finding))
+            let report = World::new((CONSUL.with_mutant)(seed, mutant)).run();
+            report.faults_done > 0 && report.wrongs.iter().any(|violation| violation.starts_with(finding))
         };
         assert!((0..20).any(is_caught), "{mutant:?}");
     }

@@ -23,10 +23,10 @@ fn live_with_failing_syncs(options: Options) -> Report {
     let mut world = World::new(options);
     let mut at = Instant::ZERO + EVERY;
     while at < Instant::ZERO + busy {
-        let site = world.ground.rng.below(servers) as usize;
-        world.ground.queue.push(at, Event::Nemesis(site, Nemesis::FailDisk));
+        let host = world.ground.rng.below(servers) as usize;
+        world.ground.queue.push(at, Event::Nemesis(host, Nemesis::FailDisk));
         let wait = Duration::from_millis(100) + world.ground.rng.jitter(EVERY);
-        world.ground.queue.push(at + wait, Event::Nemesis(site, Nemesis::CutPower));
+        world.ground.queue.push(at + wait, Event::Nemesis(host, Nemesis::CutPower));
         at += EVERY;
     }
     world.run()
@@ -55,14 +55,18 @@ fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged(
     assert!(cuts < 100 || failed > cuts / 4, "only {failed} syncs failed");
 }
 
-// R7.2, R7.4: `sim_planted_faults` has the same for a server that is alone.
+// R7.2, R7.4: `mutants.rs` has the same for a server that is alone.
 #[test]
 fn a_replica_that_vouches_for_what_its_disk_does_not_have_is_caught() {
     let found = (0..100).find_map(|seed| {
         let options = Options { fault: Some(Mutant::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
         let report = live_with_failing_syncs(options);
-        report.wrongs.into_iter().find(|wrong| wrong.contains(" vouches for entry ")).map(|wrong| (seed, wrong))
+        report
+            .wrongs
+            .into_iter()
+            .find(|violation| violation.contains(" vouches for entry "))
+            .map(|violation| (seed, violation))
     });
-    let (seed, wrong) = found.expect("it was not caught in 100 seeds");
-    eprintln!("caught in {} seeds: {wrong}", seed + 1);
+    let (seed, violation) = found.expect("it was not caught in 100 seeds");
+    eprintln!("caught in {} seeds: {violation}", seed + 1);
 }

@@ -6,7 +6,7 @@ use holdfast::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 
-const OUTAGES: Worlds = Worlds { seeds: 30, of: with_outage, planted: Options::planted };
+const OUTAGES: Worlds = Worlds { seeds: 30, of: with_outage, with_mutant: Options::planted };
 
 /// Returns a cluster, a relayed cluster or a database engine with one lasting outage.
 fn with_outage(seed: u64) -> Options {

@@ -7,16 +7,16 @@ use crate::rig::Worlds;
 const KEYS: Worlds = Worlds {
     seeds: 20,
     of: Options::with_rotations,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_rotations(seed) },
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_rotations(seed) },
 };
 
 /// Asserts that the checker of the keys, and not only another one, catches a mutant.
-fn catch(fault: Mutant, words: &str) {
+fn catch(mutant: Mutant, words: &str) {
     let is_caught = |seed| {
-        let report = World::new((KEYS.planted)(seed, fault)).run();
-        report.faults_done > 0 && report.wrongs.iter().any(|wrong| wrong.contains(words))
+        let report = World::new((KEYS.with_mutant)(seed, mutant)).run();
+        report.faults_done > 0 && report.wrongs.iter().any(|violation| violation.contains(words))
     };
-    assert!((0..40).any(is_caught), "{fault:?} was not caught");
+    assert!((0..40).any(is_caught), "{mutant:?} was not caught");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const LEASE: Worlds = Worlds { seeds: 60, of: Options::with_database, planted: Options::planted_in_database };
+const LEASE: Worlds = Worlds { seeds: 60, of: Options::with_database, with_mutant: Options::planted_in_database };
 
 #[test]
 fn all_is_well_in_even_seeds() {
@@ -18,7 +18,7 @@ fn all_is_well_in_odd_seeds() {
     LEASE.try_seeds(1);
 }
 
-faults! {
+mutants! {
     LEASE, all of Mutant::OF_DATABASE;
     // R5.30
     a_fence_in_memory: FenceInMemory;
@@ -44,7 +44,7 @@ fn no_event_is_skipped_silently_after_a_snapshot() {
 const LOSSY: Worlds = Worlds {
     seeds: 16,
     of: Options::with_lossy_database,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_lossy_database(seed) },
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_lossy_database(seed) },
 };
 
 #[test]

@@ -1,4 +1,4 @@
-//! Seeded worlds: what holds in each of them, and that mistakes are caught.
+//! Seeded worlds: what holds in each of them, and that mutants are caught.
 
 // Clippy applies its settings for tests only to code under `cfg(test)`.
 #![cfg(test)]
@@ -13,9 +13,9 @@ mod failed_syncs;
 mod health;
 mod keys;
 mod lease;
+mod mutants;
 mod one_server;
 mod operations;
-mod planted_faults;
 mod relay;
 mod restores;
 mod scripted;

@@ -16,7 +16,7 @@ use crate::rig::Worlds;
 const ONE: Worlds = Worlds {
     seeds: 200,
     of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
-    planted: Options::planted_in_one,
+    with_mutant: Options::planted_in_one,
 };
 
 #[test]
@@ -67,7 +67,7 @@ fn the_power_may_go_at_every_byte_of_the_last_record() {
             world.run_until(world.ground.now + std::time::Duration::from_secs(3));
             let at_rest = |world: &World| world.ground.sites[0].disk.len() == world.ground.sites[0].disk.synced();
             while at_rest(&world) && world.step() {}
-            let (disk, log, truth) = (&world.ground.sites[0].disk, &world.ground.sites[0].log, &world.ground.truth);
+            let (disk, log, oracle) = (&world.ground.sites[0].disk, &world.ground.sites[0].log, &world.ground.truth);
             let cut_at = |offset| {
                 let mut cut = disk.clone();
                 let recovered = cut.crash(offset).unwrap();
@@ -75,7 +75,7 @@ fn the_power_may_go_at_every_byte_of_the_last_record() {
             };
             for offset in [disk.synced(), disk.len()] {
                 let (cut, recovered) = cut_at(offset);
-                truth.check_snapshot(&recovered).unwrap();
+                oracle.check_snapshot(&recovered).unwrap();
                 check_recovery(seed, offset, offset == disk.len(), cut, recovered, log);
             }
             // Every cut in between gives what the first one gave.
@@ -93,13 +93,13 @@ fn the_power_may_go_at_every_byte_of_the_last_record() {
 }
 
 /// A process that begins with what the disk gives has what was synced, and the last record whole or not at all.
-fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recovered: Recovered, truth: &Oracle) {
+fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recovered: Recovered, oracle: &Oracle) {
     let what = format!("seed {seed}, cut at {offset}");
     let snapshot = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index.0);
     let last = recovered.entries.last().map_or(snapshot, |entry| entry.index.0);
-    let mut left = truth.clone();
+    let mut left = oracle.clone();
     left.recover(&recovered).unwrap_or_else(|why| panic!("{what}: {why}"));
-    assert!(if whole { last == truth.last() } else { last <= truth.last() }, "{what}: the log ends at {last}");
+    assert!(if whole { last == oracle.last() } else { last <= oracle.last() }, "{what}: the log ends at {last}");
     let limits = Options::from_seed(seed).replica();
     let mut replica =
         RaftReplica::new(ReplicaId(1), seed, limits, recovered, Some(vec![ReplicaId(1)]), Instant::ZERO).unwrap();

@@ -7,7 +7,7 @@ use crate::rig::Worlds;
 const OPERATIONS: Worlds = Worlds {
     seeds: 24,
     of: Options::with_operations,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_operations(seed) },
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_operations(seed) },
 };
 
 #[test]

@@ -5,7 +5,7 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run, seeds, try_all};
 
-const RELAYED: Worlds = Worlds { seeds: 60, of: Options::relayed, planted: Options::planted_behind_a_relay };
+const RELAYED: Worlds = Worlds { seeds: 60, of: Options::relayed, with_mutant: Options::planted_behind_a_relay };
 
 #[test]
 fn all_is_well_behind_a_relay_in_even_seeds() {
@@ -22,16 +22,16 @@ fn the_same_seed_gives_the_same_trace_behind_a_relay() {
     RELAYED.replay(2);
 }
 
-// Where only servers come to harm, no write of a client is of unknown outcome.
+// Where only servers fail, no write of a client is of unknown outcome.
 #[test]
 fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
-    let drills = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::FlipFlop, Scenario::Restart];
-    for (seed, drill) in (0..12).zip(drills.into_iter().cycle()) {
+    let scenarios = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::FlipFlop, Scenario::Restart];
+    for (seed, scenario) in (0..12).zip(scenarios.into_iter().cycle()) {
         let calm = Options { nemeses: 0, bad_wires: 0, keepers: 2, ..Options::relayed(seed) };
-        let report = World::new(Options { drill: Some(drill), ..calm }).run();
-        assert!(report.wrongs.is_empty(), "{drill:?}: {}", report.wrongs.join("\n"));
-        println!("{drill:?}: {} answered, {} leaderships", report.answered, report.reigns);
-        assert_eq!((report.unknown, report.lost), (0, 0), "{seed} {drill:?}: {}", report.unsure.join("\n"));
+        let report = World::new(Options { drill: Some(scenario), ..calm }).run();
+        assert!(report.wrongs.is_empty(), "{scenario:?}: {}", report.wrongs.join("\n"));
+        println!("{scenario:?}: {} answered, {} leaderships", report.answered, report.reigns);
+        assert_eq!((report.unknown, report.lost), (0, 0), "{seed} {scenario:?}: {}", report.unsure.join("\n"));
     }
 }
 
@@ -59,7 +59,7 @@ fn relay_that_moves_between_healthy_servers_answers_every_call() {
 }
 
 // R7.2
-faults! {
+mutants! {
     RELAYED, all of Mutant::OF_RELAY;
     a_stream_that_goes_on_too_late: SkipEntries;
     a_query_that_waits_too_long: LongerWait;
@@ -67,7 +67,7 @@ faults! {
     a_request_that_comes_while_its_relay_moves: LoseWhileMoving;
 }
 
-// Mistakes with numbers of writes are found behind a relay too.
+// Mutants of the numbers of writes are found behind a relay too.
 #[test]
 fn a_write_that_a_relay_sends_with_a_new_number() {
     RELAYED.catch(Mutant::Restamp);

@@ -7,7 +7,7 @@ use crate::rig::Worlds;
 const RESTORES: Worlds = Worlds {
     seeds: 24,
     of: Options::with_restores,
-    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_restores(seed) },
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_restores(seed) },
 };
 
 #[test]

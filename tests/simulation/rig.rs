@@ -1,4 +1,4 @@
-//! What the tests of the simulation share: many seeds, the same seed twice, and mistakes that must be caught.
+//! What the tests of the simulation share: many seeds, the same seed twice, and mutants that must be caught.
 //! [`Worlds`] says which worlds.
 //!
 //! `HOLDFAST_SIM_SEEDS=N` tries N seeds, from `HOLDFAST_SIM_FROM` on when that is set. Every seed that fails is printed;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use holdfast::sim::{Mutant, Options, Report, World};
 
-/// A mistake that is not caught in so many seeds is not caught.
+/// A mutant that is not caught in so many seeds is not caught.
 const MOST_SEEDS: u64 = 1000;
 
 /// Worlds of one kind.
@@ -20,8 +20,8 @@ pub struct Worlds {
     pub seeds: u64,
     /// The world of a seed.
     pub of: fn(u64) -> Options,
-    /// The same with a mistake in it.
-    pub planted: fn(u64, Mutant) -> Options,
+    /// The same with a mutant in it.
+    pub with_mutant: fn(u64, Mutant) -> Options,
 }
 
 /// What came of many seeds.
@@ -147,7 +147,7 @@ pub fn try_all(
         tried += 1;
         let outcome = catch_unwind(|| run(Options { keep_log, ..of(seed) }));
         outcome.iter().flat_map(|report| &report.log).for_each(|line| println!("{line}"));
-        let wrongs = match outcome {
+        let violations = match outcome {
             Ok(report) if report.wrongs.is_empty() => {
                 passed(report);
                 continue;
@@ -155,7 +155,7 @@ pub fn try_all(
             Ok(report) => report.wrongs.join("\n"),
             Err(_) => "the world panicked".to_owned(),
         };
-        println!("\nseed {seed} failed: {wrongs}");
+        println!("\nseed {seed} failed: {violations}");
         failed.push(seed);
     }
     println!("\nseeds tried: {tried}");
@@ -196,43 +196,43 @@ impl Worlds {
         assert_eq!(hashes.len() as u64, seeds);
     }
 
-    /// A mistake is caught, and not before it is made. (R7.2)
-    pub fn catch(&self, fault: Mutant) {
-        self.catch_from(0, fault);
+    /// A mutant is caught, and not before it takes effect. (R7.2)
+    pub fn catch(&self, mutant: Mutant) {
+        self.catch_from(0, mutant);
     }
 
     /// Like [`Worlds::catch`], but tries the seed `first` before the others. A stale `first` costs only time.
-    pub fn catch_from(&self, first: u64, fault: Mutant) {
+    pub fn catch_from(&self, first: u64, mutant: Mutant) {
         let found = std::iter::once(first).chain((0..MOST_SEEDS).filter(|seed| *seed != first)).find_map(|seed| {
-            let report = World::new((self.planted)(seed, fault)).run();
+            let report = World::new((self.with_mutant)(seed, mutant)).run();
             let shown = report.wrongs.into_iter().next()?;
-            let made = report.faults_done > 0 || !is_counted(fault);
-            assert!(made, "seed {seed} is wrong before the mistake is made: {shown}");
+            let made = report.faults_done > 0 || !is_counted(mutant);
+            assert!(made, "seed {seed} is wrong before the mutant takes effect: {shown}");
             Some((seed, shown))
         });
-        let Some((seed, shown)) = found else { panic!("{fault:?} was not caught in {MOST_SEEDS} seeds") };
-        println!("{fault:?} was caught by seed {seed}: {shown}");
+        let Some((seed, shown)) = found else { panic!("{mutant:?} was not caught in {MOST_SEEDS} seeds") };
+        println!("{mutant:?} was caught by seed {seed}: {shown}");
     }
 }
 
-/// Whether the world counts how often the mistake is made; some are there all the time.
-fn is_counted(fault: Mutant) -> bool {
-    !matches!(fault, Mutant::SkewedTimers | Mutant::LateTimeouts | Mutant::ForgetTornTail)
+/// Whether the world counts how often the mutant takes effect; some are there all the time.
+fn is_counted(mutant: Mutant) -> bool {
+    !matches!(mutant, Mutant::SkewedTimers | Mutant::LateTimeouts | Mutant::ForgetTornTail)
 }
 
-/// A test for each mistake, and one that none of a list is left out. A number names a seed that catches a rare mistake.
-macro_rules! faults {
-    ($worlds:expr, all of $all:expr; $($name:ident: $fault:ident $(, $seed:literal)?;)*) => {
+/// A test for each mutant, and one that none of a list is left out. A number names a seed that catches a rare mutant.
+macro_rules! mutants {
+    ($worlds:expr, all of $all:expr; $($name:ident: $mutant:ident $(, $seed:literal)?;)*) => {
         $(
             #[test]
             fn $name() {
-                $worlds.catch_from([$($seed,)? 0][0], Mutant::$fault);
+                $worlds.catch_from([$($seed,)? 0][0], Mutant::$mutant);
             }
         )*
 
         #[test]
         fn every_mistake_has_a_test() {
-            assert_eq!([$(Mutant::$fault),*].as_slice(), $all.as_slice());
+            assert_eq!([$(Mutant::$mutant),*].as_slice(), $all.as_slice());
         }
     };
 }

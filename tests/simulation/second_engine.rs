@@ -6,7 +6,7 @@ use holdfast::sim::Options;
 
 use crate::rig::Worlds;
 
-const SECOND: Worlds = Worlds { seeds: 100, of: world, planted: Options::planted_in_one };
+const SECOND: Worlds = Worlds { seeds: 100, of: world, with_mutant: Options::planted_in_one };
 
 fn world(seed: u64) -> Options {
     Options { engine: Engine::Memory, ..Options::from_seed(seed) }

@@ -4,12 +4,12 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, planted };
+const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, with_mutant };
 
 /// Returns one of the quickest worlds: it uses the database, and loses its leaders only if the mutant needs that.
-fn planted(seed: u64, fault: Mutant) -> Options {
-    let kind = if fault == Mutant::ServiceNoFailoverTtl { 8 } else { 1 };
-    Options { fault: Some(fault), ..Options::with_services(21 * seed + kind) }
+fn with_mutant(seed: u64, mutant: Mutant) -> Options {
+    let kind = if mutant == Mutant::ServiceNoFailoverTtl { 8 } else { 1 };
+    Options { fault: Some(mutant), ..Options::with_services(21 * seed + kind) }
 }
 
 #[test]
@@ -31,8 +31,9 @@ fn a_seed_replays() {
 fn catch(mutant: Mutant, findings: &[&[&str]]) {
     let mut missing = findings.to_vec();
     for seed in 0..40 {
-        let report = World::new(planted(seed, mutant)).run();
-        let is_found = |parts: &[&str]| report.wrongs.iter().any(|wrong| parts.iter().all(|part| wrong.contains(part)));
+        let report = World::new(with_mutant(seed, mutant)).run();
+        let is_found =
+            |parts: &[&str]| report.wrongs.iter().any(|violation| parts.iter().all(|part| violation.contains(part)));
         missing.retain(|parts| report.faults_done == 0 || !is_found(parts));
         if missing.is_empty() {
             return println!("{mutant:?} was caught in {} seeds", seed + 1);

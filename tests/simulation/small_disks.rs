@@ -12,7 +12,7 @@ fn small(seed: u64) -> Options {
 }
 
 const SMALL: Worlds =
-    Worlds { seeds: 0, of: small, planted: |seed, fault| Options { fault: Some(fault), ..small(seed) } };
+    Worlds { seeds: 0, of: small, with_mutant: |seed, mutant| Options { fault: Some(mutant), ..small(seed) } };
 
 // R8.17
 #[test]
@@ -24,7 +24,7 @@ fn full_disks_refuse_writes_and_nothing_is_wrong() {
 }
 
 // R7.2
-faults! {
+mutants! {
     SMALL, all of Mutant::OF_SMALL_DISK;
     free_space_that_is_overstated: OverstateFreeSpace;
     a_compaction_that_frees_nothing: KeepCompactedFiles;

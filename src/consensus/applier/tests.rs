@@ -50,7 +50,7 @@ fn stamp(applying: &mut Applier, wall: i64, proposals: Vec<Proposal>) -> Vec<Sta
 }
 
 /// Returns whether the state has changed, and the notices since the last call.
-fn told(applying: &mut Applier) -> (bool, Vec<Notice>) {
+fn published(applying: &mut Applier) -> (bool, Vec<Notice>) {
     match applying.publish(Instant::ZERO) {
         Some(Output::Publish { root, notices }) => (root.is_some(), notices),
         None => (false, Vec::new()),
@@ -75,7 +75,7 @@ fn notices_leave_in_one_order_whatever_came_first() {
     applying.resolve(CallId(7), Resolution::NotLeader);
     applying.apply(Index(1), Term(2), &one.data).unwrap();
     applying.notify_lease(Instant::ZERO);
-    let (root, notices) = told(&mut applying);
+    let (root, notices) = published(&mut applying);
     assert!(root);
     let done = Resolution::Applied { index: Index(1), result: ApplyResult::Done };
     assert_eq!(ended(&notices), [(7, Resolution::NotLeader), (1, done)]);
@@ -83,7 +83,7 @@ fn notices_leave_in_one_order_whatever_came_first() {
     else {
         panic!("{notices:?}")
     };
-    assert_eq!(told(&mut applying), (false, vec![]), "nothing is told twice");
+    assert_eq!(published(&mut applying), (false, vec![]), "nothing is told twice");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn what_is_too_large_is_answered_and_the_rest_goes_on() {
     let mut applying = new();
     let taken = stamp(&mut applying, 1, vec![key(1, 0), key(2, 5000), key(3, 2000)]);
     assert_eq!(taken.iter().map(|one| one.id.0).collect::<Vec<_>>(), [1, 3]);
-    let (_, notices) = told(&mut applying);
+    let (_, notices) = published(&mut applying);
     let [Notice::Resolved { id: CallId(2), resolution: Resolution::Rejected(_) }, Notice::LargeEntry { .. }] =
         &notices[..]
     else {
@@ -188,7 +188,7 @@ fn a_snapshot_in_place_of_entries_leaves_their_proposals_unknown() {
     let mut other = new();
     (1..=6).for_each(|index| other.apply_internal(Index(index), Term(1), 0));
     applying.install(&other.root());
-    let (root, notices) = told(&mut applying);
+    let (root, notices) = published(&mut applying);
     assert_eq!((root, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));
     assert!(applying.is_awaited() && !applying.is_snapshot_due());
 }
@@ -207,7 +207,7 @@ fn write_at(applier: &mut Applier, seconds: u64, wall: i64, command: Command) ->
         applier.wait(index, Term(1), PendingProposal { id: *id, bytes: data.len(), entry: None });
         applier.apply(index, Term(1), data).unwrap();
     }
-    assert_eq!(ended(&told(applier).1).len(), 1, "only the proposal is resolved");
+    assert_eq!(ended(&published(applier).1).len(), 1, "only the proposal is resolved");
     stamped.len()
 }
 

@@ -193,7 +193,7 @@ impl LeaseReplica {
         self.stand_down(now);
         // A server that has ended answers nothing.
         let stood_down = self.stopping;
-        self.role = Role::Yielding(Handover { call, heir, stood_down, asked: false, released: false, until });
+        self.role = Role::Yielding(Handover { call, heir, stood_down, release_sent: false, released: false, until });
     }
 
     pub(super) fn go_on_yielding(&mut self, now: Instant) {
@@ -201,8 +201,8 @@ impl LeaseReplica {
         // An append that cannot end holds nothing back: the next holder reads whatever became of it.
         let is_abandoned = self.continuity.is_abandoned();
         let is_settled = self.tail.is_idle() || self.failures.cannot_write() || is_abandoned;
-        if giving.stood_down && !giving.asked && is_settled {
-            giving.asked = true;
+        if giving.stood_down && !giving.release_sent && is_settled {
+            giving.release_sent = true;
             let lost = if is_abandoned { self.continuity.seen() } else { 0 };
             self.outputs.push_back(Output::Lease(io::Output::Release { heir: giving.heir, lost }));
         }

@@ -69,9 +69,9 @@ impl Reads {
     #[must_use]
     pub(super) fn wait(&mut self, id: CallId) -> bool {
         self.want();
-        let has_room = self.waiting.len() < WAITING_MAX;
-        self.waiting.extend(has_room.then_some((self.wanted, id)));
-        has_room
+        let has_space = self.waiting.len() < WAITING_MAX;
+        self.waiting.extend(has_space.then_some((self.wanted, id)));
+        has_space
     }
 
     /// Whether every requested read has completed.

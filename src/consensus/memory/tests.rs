@@ -10,7 +10,7 @@ struct Rig {
     replica: MemoryReplica,
     now: Instant,
     log: Recovered,
-    asked: Option<Append>,
+    pending: Option<Append>,
     snapshot: Option<(SnapshotMeta, State)>,
     notices: Vec<Notice>,
 }
@@ -18,7 +18,7 @@ struct Rig {
 impl Rig {
     fn start(log: Recovered) -> Rig {
         let replica = MemoryReplica::new(ReplicaId(1), &limits(), log.clone()).unwrap();
-        let mut rig = Rig { replica, now: Instant::ZERO, log, asked: None, snapshot: None, notices: Vec::new() };
+        let mut rig = Rig { replica, now: Instant::ZERO, log, pending: None, snapshot: None, notices: Vec::new() };
         rig.poll();
         rig
     }
@@ -39,7 +39,7 @@ impl Rig {
     fn poll(&mut self) {
         while let Some(output) = self.replica.poll_output() {
             match output {
-                Output::Append(append) => assert!(self.asked.replace(append).is_none(), "one at a time"),
+                Output::Append(append) => assert!(self.pending.replace(append).is_none(), "one at a time"),
                 Output::Publish { notices, .. } => self.notices.extend(notices),
                 Output::WriteSnapshot(meta, state) => self.snapshot = Some((meta, State::clone(&state))),
                 Output::Compact(index) => self.log.entries.retain(|entry| entry.index > index),
@@ -49,13 +49,13 @@ impl Rig {
     }
 
     fn write(&mut self) {
-        let Append { ticket, entries } = self.asked.take().unwrap();
+        let Append { ticket, entries } = self.pending.take().unwrap();
         self.log.entries.extend(entries);
         self.input(Input::Persisted { ticket });
     }
 
     fn fail(&mut self, error: AppendError) {
-        let ticket = self.asked.take().unwrap().ticket;
+        let ticket = self.pending.take().unwrap().ticket;
         self.input(Input::AppendFailed { ticket, error });
     }
 
@@ -105,7 +105,7 @@ fn a_refused_append_did_not_happen_and_the_next_one_takes_its_place() {
     let refused = || Err(Resolution::Rejected("no room".to_owned()));
     assert_eq!(rig.ended(), [(1, refused()), (2, refused())]);
     rig.propose(3);
-    assert_eq!(rig.asked, None, "the log is left alone for a moment");
+    assert_eq!(rig.pending, None, "the log is left alone for a moment");
     rig.pass();
     rig.write();
     assert_eq!(rig.ended(), [(3, Ok(2))]);
@@ -115,11 +115,11 @@ fn a_refused_append_did_not_happen_and_the_next_one_takes_its_place() {
 fn an_append_whose_end_is_unknown_is_made_again_at_the_same_place() {
     let mut rig = Rig::ready();
     rig.propose(1);
-    let first = rig.asked.clone().unwrap().entries;
+    let first = rig.pending.clone().unwrap().entries;
     rig.fail(AppendError::Unknown("connection lost".to_owned()));
     rig.propose(2);
     rig.pass();
-    assert_eq!(rig.asked.as_ref().unwrap().entries[..1], first);
+    assert_eq!(rig.pending.as_ref().unwrap().entries[..1], first);
     rig.write();
     assert_eq!(rig.ended(), [(1, Ok(2)), (2, Ok(3))]);
 }

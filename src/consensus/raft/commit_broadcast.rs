@@ -27,7 +27,7 @@ const WAIT_MAX: Duration = Duration::from_millis(2);
 pub(super) struct CommitBroadcast {
     last_append: Instant,
     series: u32,
-    told: u64,
+    announced: u64,
     due: Option<Instant>,
 }
 
@@ -35,15 +35,15 @@ impl CommitBroadcast {
     /// Records that an append has carried the commit index `applied` to the followers.
     pub(super) fn on_append(&mut self, now: Instant, applied: u64) {
         let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(1) } else { 1 };
-        *self = CommitBroadcast { last_append: now, series, told: applied, due: None };
+        *self = CommitBroadcast { last_append: now, series, announced: applied, due: None };
     }
 
     /// Records the leader's applied index. Returns whether it must be sent in a separate message now.
     pub(super) fn on_applied(&mut self, now: Instant, applied: u64) -> bool {
         let is_due =
-            applied > self.told && (self.series < SERIES_MIN || *self.due.get_or_insert(now + WAIT_MAX) <= now);
+            applied > self.announced && (self.series < SERIES_MIN || *self.due.get_or_insert(now + WAIT_MAX) <= now);
         if is_due {
-            (self.told, self.due) = (applied, None);
+            (self.announced, self.due) = (applied, None);
         }
         is_due
     }

@@ -25,11 +25,11 @@ const PREFERRED_LAG_MAX: u64 = 1000;
 pub(super) struct LeaderTransfer {
     to: ReplicaId,
     /// The call that waits for the transfer, and the reason, which determines its answer on success.
-    asked: Option<(CallId, TransferReason)>,
+    request: Option<(CallId, TransferReason)>,
     /// Deadline of the transfer.
     until: Instant,
     /// Whether the target was told to campaign. Followers accept that campaign even while they hear from this leader.
-    told: bool,
+    sent_timeout_now: bool,
 }
 
 /// Reason for a leadership transfer.
@@ -87,7 +87,7 @@ impl RaftReplica {
     }
 
     /// Sends the commit index to the followers if no append has carried it in time.
-    pub(super) fn tell_commit(&mut self, now: Instant) {
+    pub(super) fn broadcast_commit(&mut self, now: Instant) {
         if self.commit_news.on_applied(now, self.applier.index().0) && self.node.raft.state == StateRole::Leader {
             self.node.raft.bcast_append();
         }
@@ -98,8 +98,8 @@ impl RaftReplica {
         if self.node.raft.state != StateRole::Leader || self.lease_barred || self.lease == LEASE_FOR_EVER {
             return;
         }
-        let patience = self.election_timeout().saturating_sub(self.limits.tick);
-        self.set_lease(self.lease.max(sent + patience / 10 * 9));
+        let timeout = self.election_timeout().saturating_sub(self.limits.tick);
+        self.set_lease(self.lease.max(sent + timeout / 10 * 9));
     }
 
     pub(super) fn set_lease(&mut self, until: Instant) {
@@ -134,7 +134,7 @@ impl RaftReplica {
         &mut self,
         now: Instant,
         to: Option<ReplicaId>,
-        asked: Option<(CallId, TransferReason)>,
+        request: Option<(CallId, TransferReason)>,
     ) -> Result<(), String> {
         if self.handing_over.is_some() {
             return Err("leadership is being handed over".to_owned());
@@ -147,7 +147,8 @@ impl RaftReplica {
         };
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
-        self.handing_over = Some(LeaderTransfer { to, asked, until: now + self.round_timeout(), told: false });
+        self.handing_over =
+            Some(LeaderTransfer { to, request, until: now + self.round_timeout(), sent_timeout_now: false });
         self.node.transfer_leader(to.0);
         Ok(())
     }
@@ -160,14 +161,14 @@ impl RaftReplica {
         let progress = others.filter_map(|id| raft.prs().get(id.0).map(|one| (id, one)));
         let able = progress.filter(|(_, one)| one.state != ProgressState::Snapshot);
         let enough = raft.raft_log.last_index().saturating_sub(PREFERRED_LAG_MAX);
-        let has_room = |id: &ReplicaId| !self.disks.short.contains(id);
-        able.max_by_key(|(id, one)| (has_room(id) && one.matched >= enough, one.matched)).map(|(id, _)| id)
+        let has_space = |id: &ReplicaId| !self.disks.short.contains(id);
+        able.max_by_key(|(id, one)| (has_space(id) && one.matched >= enough, one.matched)).map(|(id, _)| id)
     }
 
     /// Records that the transfer's target is being told to campaign immediately.
-    pub(super) fn told_to_campaign(&mut self) {
+    pub(super) fn on_timeout_now_sent(&mut self) {
         if let Some(handing_over) = &mut self.handing_over {
-            handing_over.told = true;
+            handing_over.sent_timeout_now = true;
         }
     }
 
@@ -183,9 +184,9 @@ impl RaftReplica {
             }
             return;
         }
-        let (told, asked) = (handing_over.told, handing_over.asked);
+        let (sent_timeout_now, request) = (handing_over.sent_timeout_now, handing_over.request);
         self.handing_over = None;
-        if let Some((id, why)) = asked {
+        if let Some((id, why)) = request {
             let resolution = match (elsewhere, why) {
                 (true, TransferReason::Transfer) => {
                     Resolution::Applied { index: self.applier.index(), result: ApplyResult::Done }
@@ -200,7 +201,7 @@ impl RaftReplica {
             return;
         }
         self.node.raft.abort_leader_transfer();
-        if told || self.stopping || self.disk.is_stalled() {
+        if sent_timeout_now || self.stopping || self.disk.is_stalled() {
             // The request to campaign may still arrive, and that campaign would be heard regardless of this leader's
             // lease, so there must be no further lease in this term. Later terms are safe. The request carries this
             // term: a replica that has seen a later one drops it, and any other campaigns for the next term only. A
@@ -292,7 +293,7 @@ impl RaftReplica {
     }
 
     /// Reports the result of a read.
-    pub(super) fn tell_read(&mut self, id: CallId, ok: bool) {
+    pub(super) fn answer_read(&mut self, id: CallId, ok: bool) {
         self.applier.notify(Notice::ReadReady { id, ok });
     }
 }

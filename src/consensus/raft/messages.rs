@@ -96,7 +96,7 @@ impl RaftReplica {
                 MessageType::MsgSnapshot => self.send_snapshot(&message),
                 kind => {
                     if kind == MessageType::MsgTimeoutNow {
-                        self.told_to_campaign();
+                        self.on_timeout_now_sent();
                     }
                     self.applier.notify(Notice::Raft(io::Notice::Send(Box::new(wire::to_wire(&message)))));
                 }

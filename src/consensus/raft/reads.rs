@@ -32,7 +32,7 @@ pub(super) struct Reads {
     /// Reads that arrived since the last request.
     fresh: Vec<PendingRead>,
     /// Number of the request in flight, and the time at which to retry it.
-    asked: Option<(u64, Instant)>,
+    request: Option<(u64, Instant)>,
     /// Reads that wait for an answer, by request number.
     waiting: BTreeMap<u64, Vec<PendingRead>>,
     /// Reads whose commit index is known but not yet applied.
@@ -52,7 +52,7 @@ impl Reads {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.waiting.values().flatten().chain(&self.fresh);
         let ends = waiting.chain(self.confirmed.iter().map(|(_, one)| one)).map(|one| one.until).min();
-        ends.into_iter().chain(self.asked.map(|(_, again)| again)).min()
+        ends.into_iter().chain(self.request.map(|(_, again)| again)).min()
     }
 }
 
@@ -78,7 +78,7 @@ fn parse_context(bytes: &[u8], id: ReplicaId, seed: u64) -> Option<(u8, u64, Ins
 impl RaftReplica {
     pub(super) fn read(&mut self, now: Instant, id: CallId) {
         if self.node.raft.leader_id == raft::INVALID_ID || self.stopping || self.reads.count >= WAITING_MAX {
-            self.tell_read(id, false);
+            self.answer_read(id, false);
             return;
         }
         let until = now + self.round_timeout() + self.election_timeout().saturating_mul(WAIT_ELECTIONS);
@@ -88,7 +88,7 @@ impl RaftReplica {
 
     /// Sends one read-index request for the new and the unanswered reads, unless a request is in flight.
     pub(super) fn ask_reads(&mut self, now: Instant) {
-        if self.reads.asked.is_some() || (self.reads.fresh.is_empty() && self.reads.waiting.is_empty()) {
+        if self.reads.request.is_some() || (self.reads.fresh.is_empty() && self.reads.waiting.is_empty()) {
             return;
         }
         self.reads.last += 1;
@@ -98,7 +98,7 @@ impl RaftReplica {
             self.reads.waiting.insert(number, fresh);
         }
         let ticks = u32::try_from(self.limits.heartbeat_ticks).unwrap_or(1);
-        self.reads.asked = Some((number, now + self.limits.tick.saturating_mul(ticks)));
+        self.reads.request = Some((number, now + self.limits.tick.saturating_mul(ticks)));
         self.node.read_index(context(READ, self.id, self.seed, number, now));
     }
 
@@ -110,13 +110,13 @@ impl RaftReplica {
                 self.renew_lease(sent);
                 continue;
             }
-            self.reads.asked.take_if(|(asked, _)| *asked <= number);
+            self.reads.request.take_if(|(request, _)| *request <= number);
             // An answer to a later question answers the earlier ones too.
             let later = self.reads.waiting.split_off(&(number + 1));
             let answered = std::mem::replace(&mut self.reads.waiting, later);
             if self.reads.waiting.is_empty() {
                 // A retry that is still in flight has nothing left to confirm.
-                self.reads.asked = None;
+                self.reads.request = None;
             }
             self.reads.confirmed.extend(answered.into_values().flatten().map(|one| (state.index, one)));
         }
@@ -135,7 +135,7 @@ impl RaftReplica {
                 self.reads.confirmed.push((index, one));
             } else {
                 self.reads.count -= 1;
-                self.tell_read(one.id, index <= applied);
+                self.answer_read(one.id, index <= applied);
             }
         }
     }
@@ -143,11 +143,11 @@ impl RaftReplica {
     /// Ends the wait of reads whose time is over, and asks again for the others.
     pub(super) fn expire_reads(&mut self, now: Instant) {
         if self.reads.count == 0 {
-            self.reads.asked = None;
+            self.reads.request = None;
             return;
         }
         // The waiting reads keep their request numbers, so that a late answer still confirms them.
-        self.reads.asked.take_if(|(_, again)| now >= *again);
+        self.reads.request.take_if(|(_, again)| now >= *again);
         self.answer_reads(now);
         let late: Vec<CallId> = self.reads.fresh.iter().filter(|one| now >= one.until).map(|one| one.id).collect();
         self.reads.fresh.retain(|one| now < one.until);
@@ -159,11 +159,11 @@ impl RaftReplica {
         self.reads.waiting.retain(|_, waiting| !waiting.is_empty());
         self.reads.count -= later.len();
         for id in later {
-            self.tell_read(id, false);
+            self.answer_read(id, false);
         }
         if self.reads.count == 0 {
             // No read is left to retry for, and a leftover deadline would be due forever.
-            self.reads.asked = None;
+            self.reads.request = None;
         }
     }
 }

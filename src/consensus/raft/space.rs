@@ -53,7 +53,7 @@ impl Space {
         let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
         let budget = match snapshot_room_bytes {
             0 => budget,
-            room => budget.min(disk.usable_bytes().saturating_sub(room)),
+            reserved => budget.min(disk.usable_bytes().saturating_sub(reserved)),
         };
         let charge = |entry: &&RaftEntry| {
             let total = self.unmeasured_bytes + disk_bytes(entry);

@@ -63,11 +63,11 @@ pub(super) struct Rig {
     pub(super) disk: Disk,
     pub(super) now: Instant,
     pub(super) wall: i64,
-    pub(super) asked: VecDeque<Persist>,
-    pub(super) asked_install: Option<(u64, SnapshotMeta, State, HardState)>,
+    pub(super) pending: VecDeque<Persist>,
+    pub(super) pending_install: Option<(u64, SnapshotMeta, State, HardState)>,
     /// Messages for other replicas.
     pub(super) outbox: Vec<RaftMessage>,
-    pub(super) asked_snapshot: Option<(SnapshotMeta, State)>,
+    pub(super) pending_snapshot: Option<(SnapshotMeta, State)>,
     pub(super) compacted: Vec<Index>,
     pub(super) root: Arc<State>,
     pub(super) notices: Vec<Notice>,
@@ -94,10 +94,10 @@ impl Rig {
             disk,
             now,
             wall: 1_000,
-            asked: VecDeque::new(),
-            asked_install: None,
+            pending: VecDeque::new(),
+            pending_install: None,
             outbox: Vec::new(),
-            asked_snapshot: None,
+            pending_snapshot: None,
             compacted: Vec::new(),
             notices: Vec::new(),
             syncs: 0,
@@ -125,10 +125,10 @@ impl Rig {
             match output {
                 Output::Raft(io::Output::Step(_)) => {}
                 Output::Raft(io::Output::Install { ticket, meta, state, hard_state }) => {
-                    assert!(self.asked.is_empty() && self.asked_install.is_none(), "one request at a time");
-                    self.asked_install = Some((ticket, meta, State::clone(&state), hard_state));
+                    assert!(self.pending.is_empty() && self.pending_install.is_none(), "one request at a time");
+                    self.pending_install = Some((ticket, meta, State::clone(&state), hard_state));
                 }
-                Output::Raft(io::Output::Persist(persist)) => self.asked.push_back(persist),
+                Output::Raft(io::Output::Persist(persist)) => self.pending.push_back(persist),
                 Output::Lease(_) => panic!("raft's lease is its followers' patience"),
                 Output::Append(_) => panic!("raft keeps a hard state beside its entries"),
                 Output::Publish { root, notices } => {
@@ -141,8 +141,8 @@ impl Rig {
                     }
                 }
                 Output::WriteSnapshot(meta, state) => {
-                    assert!(self.asked_snapshot.is_none(), "one at a time");
-                    self.asked_snapshot = Some((meta, State::clone(&state)));
+                    assert!(self.pending_snapshot.is_none(), "one at a time");
+                    self.pending_snapshot = Some((meta, State::clone(&state)));
                 }
                 Output::Compact(index) => {
                     self.compacted.push(index);
@@ -150,18 +150,18 @@ impl Rig {
                 }
             }
         }
-        assert!(self.asked.len() <= 1, "one Persist is under way at most");
+        assert!(self.pending.len() <= 1, "one Persist is under way at most");
     }
 
     /// Does the sync that was asked for.
     pub(super) fn sync(&mut self) -> bool {
-        if let Some((ticket, meta, state, hard_state)) = self.asked_install.take() {
+        if let Some((ticket, meta, state, hard_state)) = self.pending_install.take() {
             self.disk = Disk { entries: Vec::new(), hard_state, snapshots: vec![(meta, state)] };
             self.syncs += 1;
             self.input(Input::Persisted { ticket });
             return true;
         }
-        let Some(persist) = self.asked.pop_front() else { return false };
+        let Some(persist) = self.pending.pop_front() else { return false };
         self.disk.persist(&persist);
         self.syncs += 1;
         self.input(Input::Persisted { ticket: persist.ticket });
@@ -173,7 +173,7 @@ impl Rig {
     }
 
     pub(super) fn snapshot(&mut self) -> bool {
-        let Some(snapshot) = self.asked_snapshot.take() else { return false };
+        let Some(snapshot) = self.pending_snapshot.take() else { return false };
         let index = snapshot.0.index;
         self.disk.snapshots.push(snapshot);
         self.input(Input::SnapshotWritten { index });
@@ -234,23 +234,23 @@ fn a_group_of_one_elects_itself_at_once_and_is_ready_after_its_barrier() {
     assert!(rig.notices.contains(&leadership(2, false)), "{:?}", rig.notices);
     assert!(!rig.notices.contains(&leadership(2, true)));
     assert!(!rig.replica.leadership().ready);
-    let first = rig.asked.front().unwrap();
+    let first = rig.pending.front().unwrap();
     assert_eq!(first.entries.iter().map(|entry| entry.kind).collect::<Vec<_>>(), [1, 0], "its voter, its barrier");
     assert!(rig.sync());
     assert_eq!(rig.notices.last(), Some(&leadership(2, true)));
-    assert_eq!((rig.root.index(), rig.asked.len()), (Index(2), 0));
+    assert_eq!((rig.root.index(), rig.pending.len()), (Index(2), 0));
     assert_eq!(rig.replica.poll_timeout(), None, "an idle group of one needs no tick");
     rig.now += Duration::from_secs(3600);
     rig.notices.clear();
     rig.input(Input::Timeout);
-    assert_eq!((rig.notices.len(), rig.asked.len(), rig.replica.poll_timeout()), (0, 0, None));
+    assert_eq!((rig.notices.len(), rig.pending.len(), rig.replica.poll_timeout()), (0, 0, None));
 }
 
 #[test]
 fn without_a_configuration_it_waits_for_ever() {
     for bootstrap in [None, Some(Vec::new())] {
         let mut rig = Rig::start(1, limits(), Disk::default(), bootstrap);
-        assert_eq!((rig.asked.len(), rig.replica.poll_timeout()), (0, None));
+        assert_eq!((rig.pending.len(), rig.replica.poll_timeout()), (0, None));
         // Nobody is a member, and that is told: only then may a cluster be founded.
         assert_eq!(rig.notices, [Notice::Members(Membership::default())]);
         rig.propose([1]);
@@ -265,7 +265,7 @@ fn a_proposal_is_applied_after_one_sync() {
     let mut rig = Rig::one(limits());
     rig.propose([7]);
     assert_eq!(rig.resolved(), [], "nothing is said before the disk has promised it");
-    assert_eq!(rig.asked.front().unwrap().entries.len(), 1);
+    assert_eq!(rig.pending.front().unwrap().entries.len(), 1);
     rig.settle();
     assert_eq!(rig.syncs, 1, "the commit index has no sync of its own");
     assert_eq!(rig.root.index(), Index(3));
@@ -281,10 +281,10 @@ fn proposals_that_come_during_a_sync_share_the_next_one() {
     for id in 2..=50 {
         rig.propose([id]);
     }
-    assert_eq!(rig.asked.len(), 1);
+    assert_eq!(rig.pending.len(), 1);
     rig.sync();
     assert_eq!(rig.resolved(), [(1, applied(3))]);
-    assert_eq!(rig.asked.front().unwrap().entries.len(), 49);
+    assert_eq!(rig.pending.front().unwrap().entries.len(), 49);
     rig.settle();
     assert_eq!(rig.syncs, 2);
     let rest: Vec<_> = (2..=50).map(|id| (id, applied(id + 2))).collect();
@@ -408,7 +408,7 @@ fn a_snapshot_is_asked_for_by_entries_and_by_bytes() {
             rig.propose([id]);
             rig.settle();
         }
-        let (meta, state) = rig.asked_snapshot.clone().unwrap();
+        let (meta, state) = rig.pending_snapshot.clone().unwrap();
         assert_eq!((meta.voters.clone(), meta.learners.clone()), (vec![ReplicaId(1)], vec![]));
         assert_eq!((state.index(), meta.term), (meta.index, Term(2)));
         assert_eq!(state.digest(), replay(&rig.disk.entries, meta.index).digest());
@@ -444,7 +444,7 @@ fn an_entry_that_cannot_be_read_stops_it_loudly() {
     rig.propose([2]);
     rig.input(Input::Stop);
     assert!(matches!(rig.notices.last(), Some(Notice::Fatal(_))));
-    assert_eq!((rig.replica.poll_timeout(), rig.asked.len()), (None, 0));
+    assert_eq!((rig.replica.poll_timeout(), rig.pending.len()), (None, 0));
 }
 
 #[test]

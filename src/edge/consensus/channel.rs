@@ -90,34 +90,34 @@ mod tests {
     // R8.23
     #[test]
     fn what_finds_no_room_waits_in_order() {
-        let (mut lane, receiver) = ConsensusChannel::new();
+        let (mut channel, receiver) = ConsensusChannel::new();
         let count = LANE_BATCHES_MAX as u64 + 10;
-        (0..count).for_each(|id| lane.send(read(id)));
-        assert!(lane.next_retry(Instant::ZERO).is_some());
+        (0..count).for_each(|id| channel.send(read(id)));
+        assert!(channel.next_retry(Instant::ZERO).is_some());
         let mut seen = Vec::new();
         while seen.len() < count as usize {
             seen.extend(receiver.try_iter().map(|batch| id_of(&batch)));
-            lane.retry();
+            channel.retry();
         }
         assert!(seen.into_iter().eq(0..count));
-        assert_eq!(lane.next_retry(Instant::ZERO), None);
+        assert_eq!(channel.next_retry(Instant::ZERO), None);
     }
 
     // R8.23
     #[test]
     fn over_the_cap_only_messages_are_dropped() {
-        let (mut lane, receiver) = ConsensusChannel::new();
+        let (mut channel, receiver) = ConsensusChannel::new();
         let count = (LANE_BATCHES_MAX + WAITING_MAX) as u64;
-        (0..count).for_each(|id| lane.send(read(id)));
-        lane.send(vec![
+        (0..count).for_each(|id| channel.send(read(id)));
+        channel.send(vec![
             Input::Raft(raft::Input::Messages(Vec::new())),
             Input::Raft(raft::Input::Unreachable(ReplicaId(1))),
         ]);
-        lane.send(vec![Input::Raft(raft::Input::Messages(Vec::new()))]);
+        channel.send(vec![Input::Raft(raft::Input::Messages(Vec::new()))]);
         let mut last = None;
         for _ in 0..3 {
             last = receiver.try_iter().last().or(last);
-            lane.retry();
+            channel.retry();
         }
         assert!(matches!(last.unwrap().as_slice(), [Input::Raft(raft::Input::Unreachable(ReplicaId(1)))]));
     }

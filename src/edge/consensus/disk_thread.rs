@@ -100,7 +100,7 @@ pub(in crate::edge) struct OwnWrite(Arc<Store>, Job);
 impl OwnWrite {
     /// Performs the write. Its result arrives on [`Disk::done`].
     pub(in crate::edge) fn perform(self) {
-        self.0.perform_and_tell(self.1);
+        self.0.perform_and_report(self.1);
     }
 }
 
@@ -165,7 +165,7 @@ impl Disk {
     fn start(&self) -> Result<LogThread, String> {
         let (jobs, inbox) = bounded(JOBS_MAX);
         let store = Arc::clone(&self.store);
-        let work = move || while next_message(&inbox).is_some_and(|job| store.perform_and_tell(job)) {};
+        let work = move || while next_message(&inbox).is_some_and(|job| store.perform_and_report(job)) {};
         let thread = Builder::new().name("log".to_owned()).spawn(work);
         let thread = thread.map_err(|e| format!("starting the thread that writes the log: {e}"))?;
         Ok(LogThread { jobs, thread })
@@ -174,7 +174,7 @@ impl Disk {
 
 impl Store {
     /// Performs a write and sends its result. Returns whether further writes may follow.
-    fn perform_and_tell(&self, job: Job) -> bool {
+    fn perform_and_report(&self, job: Job) -> bool {
         let ticket = job.ticket();
         let done = catch_unwind(AssertUnwindSafe(|| self.perform(job)))
             .unwrap_or_else(|panic| WriteResult { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });

@@ -105,7 +105,7 @@ pub(super) fn spawn_on(
             commands,
             inputs,
             lease,
-            root,
+            current_state: root,
             notices,
             wake,
             clock,
@@ -137,7 +137,7 @@ struct ConsensusThread {
     commands: Receiver<ConsensusCommand>,
     inputs: Receiver<Vec<Input>>,
     lease: Option<LeaseChannel>,
-    root: Arc<ArcSwap<State>>,
+    current_state: Arc<ArcSwap<State>>,
     notices: Sender<Vec<Notice>>,
     wake: Box<dyn Fn() + Send>,
     clock: Box<dyn Clock + Send>,
@@ -232,7 +232,7 @@ impl ConsensusThread {
         let gathers = self.intake.gathers_until(now);
         let timer = deadline.into_iter().chain(gathers).min().map_or_else(never, |at| after(at.since(now)));
         let (no_snapshot, no_store, no_lease) = (never(), never(), never());
-        let told = self.lease.as_ref().map_or(&no_lease, |lease| &lease.answers);
+        let replies = self.lease.as_ref().map_or(&no_lease, |lease| &lease.answers);
         let written = self.snapshot.as_ref().map_or(&no_snapshot, |writing| &writing.done);
         let stored = self.disk.done().unwrap_or(&no_store);
         // While stopping, a channel that nobody fills would wake the thread for ever.
@@ -255,8 +255,8 @@ impl ConsensusThread {
                 let ended = |_| WriteResult::broken("the thread that writes the log has ended".to_owned());
                 Woken::Stored(done.unwrap_or_else(ended))
             }
-            recv(told) -> told => match told {
-                Ok(told) => Woken::Lease(told),
+            recv(replies) -> reply => match reply {
+                Ok(reply) => Woken::Lease(reply),
                 Err(_) => Woken::Stored(WriteResult::broken("the threads that speak with the database have ended".to_owned())),
             },
             recv(written) -> written => {
@@ -295,7 +295,7 @@ impl ConsensusThread {
             match output {
                 Output::Publish { root, notices } => {
                     if let Some(root) = root {
-                        self.root.store(root);
+                        self.current_state.store(root);
                     }
                     if self.unsent_notices.is_empty() {
                         self.unsent_notices = notices
@@ -377,9 +377,9 @@ impl ConsensusThread {
             }
         }
         let fatal = self.unsent_notices.iter().any(Notice::is_last);
-        let heard = self.notices.send(std::mem::take(&mut self.unsent_notices)).is_ok();
+        let delivered = self.notices.send(std::mem::take(&mut self.unsent_notices)).is_ok();
         (self.wake)();
-        if fatal || !heard { Err(ExitReason::Reported) } else { Ok(()) }
+        if fatal || !delivered { Err(ExitReason::Reported) } else { Ok(()) }
     }
 
     fn write_snapshot(&mut self, meta: SnapshotMeta, state: Arc<State>) -> Result<(), ExitReason> {

@@ -34,45 +34,43 @@ pub enum MachineFault {
 }
 
 /// Schedules the faults of the machines, and powers them off once they have been checked.
-pub(in crate::sim) fn plan(ground: &mut SimContext) {
-    let (count, quiet) = (ground.options.agents, ground.options.quiet_at());
+pub(in crate::sim) fn plan(cx: &mut SimContext) {
+    let (count, quiet) = (cx.options.agents, cx.options.quiet_at());
     if count == 0 {
         return;
     }
     let first = Instant::ZERO + FIRST_FAULT;
-    for _ in 0..4 + ground.rng.below(10) {
-        let at = first + ground.rng.jitter(quiet - first);
-        let until = (at + ground.rng.jitter(LONGEST)).min(quiet);
-        let (machine, program) = (ground.rng.below(count as u64) as usize, 1 + ground.rng.below(2) as usize);
-        let (fault, end) = match ground.rng.below(12) {
+    for _ in 0..4 + cx.rng.below(10) {
+        let at = first + cx.rng.jitter(quiet - first);
+        let until = (at + cx.rng.jitter(LONGEST)).min(quiet);
+        let (machine, program) = (cx.rng.below(count as u64) as usize, 1 + cx.rng.below(2) as usize);
+        let (fault, end) = match cx.rng.below(12) {
             0..3 => (MachineFault::Reload(program), None),
             3..5 => (MachineFault::Restart, None),
-            5 if machine > 0 => {
-                (MachineFault::Power(false), ground.rng.chance(2, 3).then_some(MachineFault::Power(true)))
-            }
+            5 if machine > 0 => (MachineFault::Power(false), cx.rng.chance(2, 3).then_some(MachineFault::Power(true))),
             6 if machine > 0 => (MachineFault::CutOff(true), Some(MachineFault::CutOff(false))),
             _ => (MachineFault::ToggleProgram(program), None),
         };
-        ground.queue.push(at, Event::Machine(machine, fault));
+        cx.queue.push(at, Event::Machine(machine, fault));
         if let Some(end) = end {
-            ground.queue.push(until, Event::Machine(machine, end));
+            cx.queue.push(until, Event::Machine(machine, end));
         }
     }
-    if ground.options.only_loses_servers() && ground.options.spares == 0 && ground.rng.chance(1, 2) {
-        let at = first + ground.rng.jitter((quiet - first) / 3);
-        ground.queue.push(at, Event::Machine(0, MachineFault::PowerServers(false)));
-        ground.queue.push((at + LONGEST).min(quiet), Event::Machine(0, MachineFault::PowerServers(true)));
+    if cx.options.only_loses_servers() && cx.options.spares == 0 && cx.rng.chance(1, 2) {
+        let at = first + cx.rng.jitter((quiet - first) / 3);
+        cx.queue.push(at, Event::Machine(0, MachineFault::PowerServers(false)));
+        cx.queue.push((at + LONGEST).min(quiet), Event::Machine(0, MachineFault::PowerServers(true)));
     }
     for machine in 0..count {
-        ground.queue.push(ground.history.machines.off_at, Event::Machine(machine, MachineFault::Power(false)));
+        cx.queue.push(cx.history.machines.off_at, Event::Machine(machine, MachineFault::Power(false)));
     }
 }
 
 impl World {
     /// Applies a fault to the machine with this number.
     pub(in crate::sim) fn machine_fault(&mut self, machine: usize, fault: MachineFault) {
-        let Some(site) = self.ground.history.machines.all.get(machine).map(|machine| machine.site) else { return };
-        self.ground.note(&format!("machine {machine} (server {site}): {fault:?}"));
+        let Some(host) = self.ground.history.machines.all.get(machine).map(|machine| machine.host) else { return };
+        self.ground.note(&format!("machine {machine} (server {host}): {fault:?}"));
         let (coin, nonce) = (self.ground.rng.chance(1, 2), self.ground.nonce());
         match fault {
             MachineFault::ToggleProgram(program) => self.change(machine, "programs that die or return", |condition| {
@@ -84,29 +82,29 @@ impl World {
                     program if coin && program.is_configured => program.tags = vec![format!("tag-{nonce}")],
                     program => program.is_configured ^= true,
                 });
-                if let Some(life) = self.ground.site(site).life {
+                if let Some(life) = self.ground.site(host).life {
                     self.ground.after(Duration::ZERO, Event::Process(life, ProcessEvent::ReloadAgent));
                 }
             }
             MachineFault::Restart => {
                 self.change(machine, "restarts of agents", |_| {});
                 if !coin && self.ground.rng.chance(1, 2) {
-                    self.feed(site, Input::Node(NodeInput::Replaced));
+                    self.feed(host, Input::Node(NodeInput::Replaced));
                 }
-                self.nemesis(site, if coin { Nemesis::Kill } else { Nemesis::Terminate });
+                self.nemesis(host, if coin { Nemesis::Kill } else { Nemesis::Terminate });
             }
             MachineFault::Power(is_on) => {
                 self.change(machine, "machines powered on or off", |condition| {
                     condition.boots += u64::from(is_on && !condition.is_on);
                     condition.is_on = is_on;
                 });
-                self.power(site, is_on);
+                self.power(host, is_on);
             }
             MachineFault::CutOff(is_cut_off) => {
                 self.change(machine, "machines cut off or back", |condition| condition.is_cut_off = is_cut_off);
                 match is_cut_off {
-                    true => self.ground.part("partitions", &[site]),
-                    false => self.ground.mend(|from, to| [from, to].contains(&Party::Site(site))),
+                    true => self.ground.part("partitions", &[host]),
+                    false => self.ground.mend(|from, to| [from, to].contains(&Party::Site(host))),
                 }
             }
             MachineFault::PowerServers(is_on) => {
@@ -124,8 +122,8 @@ impl World {
         }
     }
 
-    fn power(&mut self, site: usize, is_on: bool) {
-        self.ground.site(site).gone = !is_on;
-        self.nemesis(site, if is_on { Nemesis::Start } else { Nemesis::Kill });
+    fn power(&mut self, host: usize, is_on: bool) {
+        self.ground.site(host).gone = !is_on;
+        self.nemesis(host, if is_on { Nemesis::Start } else { Nemesis::Kill });
     }
 }

@@ -12,9 +12,9 @@ use crate::sim::mutants::fault::Mutant;
 
 impl SimContext {
     /// Adds the configuration of a host's agent, if it has one, to its settings.
-    pub(in crate::sim) fn with_agent(&mut self, site: HostNumber, mut settings: Settings) -> Settings {
+    pub(in crate::sim) fn with_agent(&mut self, host: HostNumber, mut settings: Settings) -> Settings {
         if let Some(relay) = &mut settings.relay {
-            relay.node = self.node_setup(site).map(Arc::new);
+            relay.node = self.node_setup(host).map(Arc::new);
         } else if self.options.agents > 0 && self.fault(Mutant::ServiceNoFailoverTtl, 100) {
             settings.heartbeat_failover_ttl = Duration::from_millis(100);
         }
@@ -22,8 +22,8 @@ impl SimContext {
     }
 
     /// Returns the duration and the result of a probe that starts now.
-    fn probe(&mut self, site: HostNumber, probe: &Probe, timeout: Duration) -> (Duration, Result<(), String>) {
-        let mut programs = self.history.machines.on_host(site).into_iter().flat_map(|machine| &machine.now.programs);
+    fn probe(&mut self, host: HostNumber, probe: &Probe, timeout: Duration) -> (Duration, Result<(), String>) {
+        let mut programs = self.history.machines.on_host(host).into_iter().flat_map(|machine| &machine.now.programs);
         let program = programs.find(|program| program.probe.as_ref() == Some(probe));
         let (is_running, hangs) = program.map_or((false, false), |program| (program.is_running, program.hangs));
         let passes = match is_running {
@@ -40,25 +40,25 @@ impl SimContext {
 
 impl Process {
     /// Performs an output of the agent.
-    pub(in crate::sim) fn serve_agent(&mut self, ground: &mut SimContext, output: NodeOutput) {
-        let Some(address) = ground.history.machines.on_host(self.site).map(|machine| machine.address()) else {
-            return ground.wrong(format!("server {} has no agent, but asks for {output:?}", self.site));
+    pub(in crate::sim) fn serve_agent(&mut self, cx: &mut SimContext, output: NodeOutput) {
+        let Some(address) = cx.history.machines.on_host(self.site).map(|machine| machine.address()) else {
+            return cx.wrong(format!("server {} has no agent, but asks for {output:?}", self.site));
         };
         let (wait, input) = match output {
             NodeOutput::Probe { ticket, probe, timeout } => {
-                let (wait, result) = ground.probe(self.site, &probe, timeout);
+                let (wait, result) = cx.probe(self.site, &probe, timeout);
                 (wait, NodeInput::Probed { ticket, result })
             }
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),
         };
-        ground.after(wait, Event::Process(self.life, ProcessEvent::Node(input)));
+        cx.after(wait, Event::Process(self.life, ProcessEvent::Node(input)));
     }
 
     /// Passes the machine's current configuration to the relay, as SIGHUP does.
-    pub(in crate::sim) fn reload_agent(&mut self, ground: &mut SimContext) {
-        let settings = ground.options.settings(self.site, self.life, ClusterFile::default());
-        let settings = ground.with_agent(self.site, settings);
+    pub(in crate::sim) fn reload_agent(&mut self, cx: &mut SimContext) {
+        let settings = cx.options.settings(self.site, self.life, ClusterFile::default());
+        let settings = cx.with_agent(self.site, settings);
         let reload = Reload {
             rpc_security: settings.rpc_security,
             http_security: settings.http_security,
@@ -74,6 +74,6 @@ impl Process {
             backup_keep: 0,
             relay: settings.relay,
         };
-        self.feed(ground, Input::Reload(Box::new(reload)));
+        self.feed(cx, Input::Reload(Box::new(reload)));
     }
 }

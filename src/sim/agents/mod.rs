@@ -69,7 +69,7 @@ pub(super) struct Condition {
 /// A machine with an agent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machine {
-    pub(super) site: HostNumber,
+    pub(super) host: HostNumber,
     pub(super) node: NodeNumber,
     /// The current condition.
     pub(super) now: Condition,
@@ -90,7 +90,7 @@ impl Machine {
             Program { service, port, tags, probe, is_configured: true, is_running: true, hangs: false }
         };
         Machine {
-            site: options.servers + options.spares + nth,
+            host: options.servers + options.spares + nth,
             node: options.nodes + options.silent_nodes + nth,
             now: Condition { is_on: true, programs: (0..3).map(program).collect(), ..Condition::default() },
             before: Vec::new(),
@@ -104,7 +104,7 @@ impl Machine {
 
     /// Returns the machine's IP address.
     pub(super) fn address(&self) -> std::net::IpAddr {
-        [10, 0, 0, (self.site + 1) as u8].into()
+        [10, 0, 0, (self.host + 1) as u8].into()
     }
 
     /// Begins a new condition, which is equal to the current one until the caller changes it.
@@ -140,7 +140,7 @@ impl Machine {
             cpu_cores: 2,
             cpu_mhz: 4000,
             memory_mib: 1024,
-            boot_id: format!("boot-{}-{}", self.site, self.now.boots),
+            boot_id: format!("boot-{}-{}", self.host, self.now.boots),
             service_token: None,
             intro_token: None,
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
@@ -181,15 +181,15 @@ impl Machines {
         self.all.iter().any(|machine| machine.node == node)
     }
 
-    fn on_host(&self, site: HostNumber) -> Option<&Machine> {
-        self.all.iter().find(|machine| machine.site == site)
+    fn on_host(&self, host: HostNumber) -> Option<&Machine> {
+        self.all.iter().find(|machine| machine.host == host)
     }
 }
 
 impl SimContext {
     /// Returns the configuration of a host's agent, if it has one.
-    fn node_setup(&self, site: HostNumber) -> Option<NodeSetup> {
-        let machine = self.history.machines.on_host(site)?;
+    fn node_setup(&self, host: HostNumber) -> Option<NodeSetup> {
+        let machine = self.history.machines.on_host(host)?;
         Some(machine.setup(self.fleet.get(machine.node)?))
     }
 }
@@ -198,8 +198,16 @@ impl Options {
     /// Derives the options of a cluster of any kind with machines that publish services, and with few other clients.
     pub fn with_services(seed: u64) -> Options {
         let losing = |usual: Options| {
-            let drill = [None, Some(Scenario::KillLeader), Some(Scenario::Blackout)][(seed / 7 % 3) as usize];
-            Options { drill, nemeses: 0, bad_wires: 0, pool_full: 0, spares: 0, busy: Duration::from_secs(70), ..usual }
+            let scenario = [None, Some(Scenario::KillLeader), Some(Scenario::Blackout)][(seed / 7 % 3) as usize];
+            Options {
+                drill: scenario,
+                nemeses: 0,
+                bad_wires: 0,
+                pool_full: 0,
+                spares: 0,
+                busy: Duration::from_secs(70),
+                ..usual
+            }
         };
         let usual = match seed % 7 {
             0 => losing(Options::relayed(seed)),

@@ -13,7 +13,7 @@ use super::Case;
 /// The difference from the clock that servers tolerate, and a margin for drift, in nanoseconds.
 const TOLERANCE: i64 = 1_100_000_000;
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let history = case.history;
     let dates: BTreeMap<u64, i64> = case.steps.iter().map(|step| (step.index, step.date)).collect();
     for operation in history.operations.iter().filter(|one| matches!(one.asked, Request::Var(_))) {
@@ -28,14 +28,14 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
         let leaders = led.filter_map(|reign| history.lives.get(reign.life));
         if !leaders.flat_map(|life| offsets(history, life.site, operation)).any(|by| right.contains(&(date - by))) {
             let off = (date - wall(operation.invoked)) / 1_000_000;
-            wrongs.push(format!("dated {off} ms from its time, which no leader's clock showed: {operation:?}"));
+            violations.push(format!("dated {off} ms from its time, which no leader's clock showed: {operation:?}"));
         }
     }
 }
 
 /// Returns the offsets that a host's wall clock had during an operation.
-fn offsets(history: &History, site: HostNumber, operation: &Operation) -> Vec<i64> {
-    let settings = history.calendars.iter().filter(|(host, at, _)| *host == site && *at <= operation.returned);
+fn offsets(history: &History, host: HostNumber, operation: &Operation) -> Vec<i64> {
+    let settings = history.calendars.iter().filter(|(other, at, _)| *other == host && *at <= operation.returned);
     let (before, during): (Vec<_>, Vec<_>) =
         settings.map(|(_, at, by)| (*at, *by)).partition(|(at, _)| *at < operation.invoked);
     during.into_iter().map(|(_, by)| by).chain([before.last().map_or(0, |(_, by)| *by)]).collect()

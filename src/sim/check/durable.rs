@@ -16,7 +16,7 @@ use crate::sim::oracle::Step;
 /// An additional error after which a write may still have taken effect.
 const UNSURE: &str = "node not found";
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let by_index: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
     let mut by_nonce: BTreeMap<u64, Vec<&Step>> = BTreeMap::new();
     for step in case.steps {
@@ -26,20 +26,20 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
     for (nonce, steps) in by_nonce.iter().filter(|(_, steps)| steps.len() > 1) {
         let indexes: Vec<u64> = steps.iter().map(|step| step.index).collect();
-        wrongs.push(format!("the write with the nonce {nonce} was applied at {indexes:?}"));
+        violations.push(format!("the write with the nonce {nonce} was applied at {indexes:?}"));
     }
     for operation in case.history.operations.iter().filter(|operation| operation.asked.writes()) {
         match &operation.outcome {
             Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) if *index > 0 => {
                 let there = by_index.get(index).is_some_and(|step| is_of(case, operation, step));
                 if !there {
-                    wrongs.push(format!("an acknowledged write is lost: {operation:?}"));
+                    violations.push(format!("an acknowledged write is lost: {operation:?}"));
                 }
             }
             Outcome::Refused(text) if !is_unsure(text) && !text.starts_with(UNSURE) => {
                 let steps = operation.asked.nonce().and_then(|nonce| by_nonce.get(&nonce));
                 if steps.is_some_and(|steps| steps.iter().any(|step| did_something(step))) {
-                    wrongs.push(format!("a refused write happened: {operation:?}"));
+                    violations.push(format!("a refused write happened: {operation:?}"));
                 }
             }
             _ => {}

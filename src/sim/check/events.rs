@@ -10,34 +10,34 @@ use crate::sim::clients::subscriber::hash_of;
 /// The events of each log index: kind, key and payload hash.
 type LogEvents = BTreeMap<u64, Vec<(String, String, u64)>>;
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
-    let mut told = LogEvents::new();
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
+    let mut logged = LogEvents::new();
     for step in case.steps.iter().filter(|step| !step.events.is_empty()) {
         let one = |event: &crate::state::events::Event| {
             let payload: Option<serde_json::Value> = serde_json::from_str(&event.payload.json()).ok();
             (event.kind.to_owned(), event.key.to_string(), hash_of(payload.as_ref()))
         };
-        told.insert(step.index, step.events.iter().map(one).collect());
+        logged.insert(step.index, step.events.iter().map(one).collect());
     }
     for subscription in &case.history.subscriptions {
-        if let Err(what) = check_one(case, &told, subscription) {
+        if let Err(what) = check_one(case, &logged, subscription) {
             let Subscription { client, life, node, from, ended, .. } = subscription;
             let topic = if subscription.of_services { "services".to_owned() } else { format!("node {node:?}") };
-            wrongs.push(format!("client {client} life {life} {topic} from {from} ended {ended:?}: {what}"));
+            violations.push(format!("client {client} life {life} {topic} from {from} ended {ended:?}: {what}"));
         }
     }
 }
 
-fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> Result<(), String> {
+fn check_one(case: &Case<'_>, logged: &LogEvents, subscription: &Subscription) -> Result<(), String> {
     let id = subscription.node.and_then(|node| case.history.nodes.get(node));
     let wanted = |index: u64| -> Vec<&(String, String, u64)> {
-        let events = told.get(&index).map_or(&[][..], Vec::as_slice);
+        let events = logged.get(&index).map_or(&[][..], Vec::as_slice);
         let events = events.iter().filter(|(kind, ..)| !subscription.of_services || kind.starts_with("Service"));
         events.filter(|(_, key, _)| id.is_none_or(|id| id == key)).collect()
     };
     // Indexes jump at a restore, so only those with events are looked at.
     let missing = |after: u64, before: u64| {
-        let between = told.range(after + 1..).map(|(index, _)| *index).take_while(|index| *index < before);
+        let between = logged.range(after + 1..).map(|(index, _)| *index).take_while(|index| *index < before);
         between.into_iter().find(|index| !wanted(*index).is_empty())
     };
     // Everything up to here came, or was announced to be missing.

@@ -13,14 +13,14 @@ pub(in crate::sim) fn check(history: &History) -> Vec<String> {
         _ => None,
     });
     let granted: Vec<_> = granted.collect();
-    let mut wrongs = Vec::new();
+    let mut violations = Vec::new();
     for (operation, write, fence) in &granted {
         let mut others =
             granted.iter().filter(|(_, other, _)| other.path == write.path && other.lock_id != write.lock_id);
         let clash = others.find(|(other, _, at)| at == fence || at > fence && other.returned < operation.invoked);
         if let Some((other, _, at)) = clash {
-            wrongs.push(format!("the fence {fence} after {at}: {operation:?} and {other:?}"));
+            violations.push(format!("the fence {fence} after {at}: {operation:?} and {other:?}"));
         }
     }
-    wrongs
+    violations
 }

@@ -22,7 +22,7 @@ fn is_write(operation: &Operation) -> Option<bool> {
         Request::Ping | Request::CallNode { .. } | Request::Transfer { .. } | Request::Remove { .. } => None,
         Request::Var(VarRequest::Glance { .. }) | Request::Key(_) => None,
         Request::Session(_) => Some(true),
-        asked => Some(asked.writes()),
+        request => Some(request.writes()),
     }
 }
 
@@ -52,7 +52,7 @@ fn process_of(history: &History, operation: &Operation) -> Option<usize> {
 /// Returns the time since which a process had been running and reporting no condition at `at`.
 fn green_since(history: &History, life: &ProcessRecord, at: Instant) -> Instant {
     let unwell = life.unwell.iter().map(|(from, to)| (*from, to.unwrap_or(at)));
-    let pauses = history.pauses.iter().filter(|(site, ..)| *site == life.site).map(|(_, from, to)| (*from, *to));
+    let pauses = history.pauses.iter().filter(|(host, ..)| *host == life.site).map(|(_, from, to)| (*from, *to));
     unwell.chain(pauses).filter(|(from, _)| *from <= at).map(|(_, to)| to.min(at)).fold(life.started, Instant::max)
 }
 
@@ -64,7 +64,7 @@ struct Calls {
     outage: Option<(Instant, Instant)>,
 }
 
-pub(super) fn check(history: &History, wrongs: &mut Vec<String>) {
+pub(super) fn check(history: &History, violations: &mut Vec<String>) {
     let mut operations: Vec<&Operation> = history.operations.iter().collect();
     operations.sort_by_key(|operation| operation.returned);
     let mut all: BTreeMap<(usize, bool), Calls> = BTreeMap::new();
@@ -88,9 +88,9 @@ pub(super) fn check(history: &History, wrongs: &mut Vec<String>) {
         let Some(life) = history.lives.get(process) else { continue };
         let since = since.max(green_since(history, life, at));
         if at.since(since) >= LIMIT {
-            let (site, outcome) = (life.site, &operation.outcome);
-            wrongs.push(format!(
-                "server {site} reports no condition while calls fail from {since:?} to {at:?}: {outcome:?}"
+            let (host, outcome) = (life.site, &operation.outcome);
+            violations.push(format!(
+                "server {host} reports no condition while calls fail from {since:?} to {at:?}: {outcome:?}"
             ));
             return;
         }
@@ -116,9 +116,9 @@ mod tests {
             let operation = history.ask(0, 0, at(from), Request::Deregister { node: 0 });
             history.end(operation, at(to), outcome);
         }
-        let mut wrongs = Vec::new();
-        check(&history, &mut wrongs);
-        !wrongs.is_empty()
+        let mut violations = Vec::new();
+        check(&history, &mut violations);
+        !violations.is_empty()
     }
 
     #[test]

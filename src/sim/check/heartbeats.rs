@@ -25,27 +25,27 @@ struct Reset {
     sure: bool,
 }
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     if case.history.is_cluster {
-        return check_cluster(case, wrongs);
+        return check_cluster(case, violations);
     }
     for life in 0..case.history.lives.len() {
         for node in 0..case.history.nodes.len() {
-            check_node(case, life, node, wrongs);
+            check_node(case, life, node, violations);
         }
     }
 }
 
 /// Checks that a leader marks no node down whose heartbeat it received in time, and none soon after taking over, since
 /// it does not know of the heartbeats to its predecessor.
-fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
+fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
     let expiries = case.history.operations.iter().filter(|one| one.client == SERVER);
     let is_recorded = |node| !case.history.machines.has_node(node);
     for expiry in expiries.filter(|one| matches!(one.asked, Request::Expire { node, .. } if is_recorded(node))) {
         let (node, at) = (expiry.asked.node(), expiry.invoked);
         let reigns = case.history.reigns.iter().filter(|reign| reign.life == expiry.life && reign.from <= at);
         let Some(began) = reigns.map(|reign| reign.from).max() else {
-            wrongs.push(format!("node {node:?} was down by a server that does not lead at t={at}"));
+            violations.push(format!("node {node:?} was down by a server that does not lead at t={at}"));
             continue;
         };
         // A leader that continues into the next term without a break keeps the timers of the previous one.
@@ -63,17 +63,18 @@ fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
         };
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {
-                wrongs.push(format!("node {node:?} was down at t={at}, heard at t={} for {:?}", last.from, last.least));
+                violations
+                    .push(format!("node {node:?} was down at t={at}, heard at t={} for {:?}", last.from, last.least));
             }
             None if at + SKEW < began + FAILOVER_TTL && !unsure(began) => {
-                wrongs.push(format!("node {node:?} was down at t={at}, the leader began at t={began}"));
+                violations.push(format!("node {node:?} was down at t={at}, the leader began at t={began}"));
             }
             _ => {}
         }
     }
 }
 
-fn check_node(case: &Case<'_>, life: usize, node: NodeNumber, wrongs: &mut Vec<String>) {
+fn check_node(case: &Case<'_>, life: usize, node: NodeNumber, violations: &mut Vec<String>) {
     let Some(of_life) = case.history.lives.get(life) else { return };
     let of_node = || case.history.operations.iter().filter(|one| one.asked.node() == Some(node));
     let resets: Vec<Reset> = of_node().filter_map(|one| reset_in(one, life, of_life)).collect();
@@ -90,10 +91,10 @@ fn check_node(case: &Case<'_>, life: usize, node: NodeNumber, wrongs: &mut Vec<S
         if let Some(least) = least.into_iter().chain(failover).min()
             && at < least
         {
-            wrongs.push(format!("node {node} was down at t={at}, heard until t={least}"));
+            violations.push(format!("node {node} was down at t={at}, heard until t={least}"));
         }
     }
-    check_downs(case, life, node, &resets, wrongs);
+    check_downs(case, life, node, &resets, violations);
 }
 
 fn reset(operation: &Operation) -> Option<Reset> {
@@ -124,7 +125,7 @@ fn reset_in(operation: &Operation, number: usize, life: &ProcessRecord) -> Optio
 }
 
 /// Checks that a node stayed up only while its timer had been reset recently.
-fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset], wrongs: &mut Vec<String>) {
+fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset], violations: &mut Vec<String>) {
     let (Some(of_life), Some(id)) = (case.history.lives.get(life), case.history.nodes.get(node)) else { return };
     let Some(ready) = of_life.ready else { return };
     let end = of_life.ended.unwrap_or(case.end).min(of_life.stopping.unwrap_or(case.end));
@@ -150,7 +151,7 @@ fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset],
             let of_resets = resets.iter().filter(|reset| reset.from <= at).map(|reset| reset.to + reset.most + GRACE);
             let latest = of_resets.chain([failover]).max().unwrap_or(failover) + WRITE_SLACK;
             if at > latest {
-                wrongs.push(format!("node {node} was up at t={at}, heard for the last time until t={latest}"));
+                violations.push(format!("node {node} was up at t={at}, heard for the last time until t={latest}"));
                 return;
             }
         }
@@ -171,7 +172,7 @@ mod tests {
 
     /// Returns the violations for a node that gets a TTL of 12 s during `heard` and is marked down at `down`. One
     /// process ends at 10 s and the next starts at 12 s.
-    fn wrongs(life: usize, heard: (u64, u64), down: u64) -> Vec<String> {
+    fn violations(life: usize, heard: (u64, u64), down: u64) -> Vec<String> {
         let beat = Operation {
             client: 0,
             life,
@@ -180,30 +181,30 @@ mod tests {
             returned: at(heard.1),
             outcome: Outcome::Done(Reply::Heard(0, 12_000_000_000)),
         };
-        let asked = Request::Expire { node: 0, expected: 1 };
-        let expiry = Operation { client: SERVER, life: 1, asked, invoked: at(down), ..beat.clone() };
+        let request = Request::Expire { node: 0, expected: 1 };
+        let expiry = Operation { client: SERVER, life: 1, asked: request, invoked: at(down), ..beat.clone() };
         let lives = vec![
             ProcessRecord { ended: Some(at(10)), ..ProcessRecord::default() },
             ProcessRecord { started: at(12), ready: Some(at(12)), ..ProcessRecord::default() },
         ];
         let history =
             History { nodes: vec!["n".to_owned()], operations: vec![beat, expiry], lives, ..History::default() };
-        let mut wrongs = Vec::new();
-        check(&Case { history: &history, steps: &[], end: at(200) }, &mut wrongs);
-        wrongs
+        let mut violations = Vec::new();
+        check(&Case { history: &history, steps: &[], end: at(200) }, &mut violations);
+        violations
     }
 
     #[test]
     fn a_node_that_is_down_before_its_time_is_told() {
-        assert_eq!(wrongs(1, (13, 14), 29).len(), 1);
-        assert_eq!(wrongs(1, (13, 14), 31), Vec::<String>::new());
-        assert_eq!(wrongs(0, (3, 4), 31).len(), 1, "nobody is missed so soon after the start");
-        assert_eq!(wrongs(0, (3, 4), 43), Vec::<String>::new());
+        assert_eq!(violations(1, (13, 14), 29).len(), 1);
+        assert_eq!(violations(1, (13, 14), 31), Vec::<String>::new());
+        assert_eq!(violations(0, (3, 4), 31).len(), 1, "nobody is missed so soon after the start");
+        assert_eq!(violations(0, (3, 4), 43), Vec::<String>::new());
     }
 
     #[test]
     fn who_leads_on_keeps_the_time_of_its_nodes() {
-        let wrongs = |led: Vec<(Instant, Option<Instant>)>, down| {
+        let violations = |led: Vec<(Instant, Option<Instant>)>, down| {
             let beat = Operation {
                 client: 0,
                 life: 0,
@@ -212,8 +213,8 @@ mod tests {
                 returned: at(6),
                 outcome: Outcome::Done(Reply::Heard(0, 12_000_000_000)),
             };
-            let asked = Request::Expire { node: 0, expected: 1 };
-            let expiry = Operation { client: SERVER, asked, invoked: at(down), ..beat.clone() };
+            let request = Request::Expire { node: 0, expected: 1 };
+            let expiry = Operation { client: SERVER, asked: request, invoked: at(down), ..beat.clone() };
             let reigns = vec![
                 Reign { life: 0, term: 1, from: at(1), to: Some(at(10)) },
                 Reign { life: 0, term: 2, from: at(10), to: None },
@@ -226,18 +227,22 @@ mod tests {
                 is_cluster: true,
                 ..History::default()
             };
-            let mut wrongs = Vec::new();
-            check(&Case { history: &history, steps: &[], end: at(200) }, &mut wrongs);
-            wrongs.len()
+            let mut violations = Vec::new();
+            check(&Case { history: &history, steps: &[], end: at(200) }, &mut violations);
+            violations.len()
         };
-        assert_eq!(wrongs(vec![(at(1), None)], 23), 0);
-        assert_eq!(wrongs(vec![(at(1), None)], 20), 1);
-        assert_eq!(wrongs(vec![(at(1), Some(at(9))), (at(10), None)], 23), 1, "another may have heard it in between");
+        assert_eq!(violations(vec![(at(1), None)], 23), 0);
+        assert_eq!(violations(vec![(at(1), None)], 20), 1);
+        assert_eq!(
+            violations(vec![(at(1), Some(at(9))), (at(10), None)], 23),
+            1,
+            "another may have heard it in between"
+        );
     }
 
     #[test]
     fn a_heartbeat_that_was_asked_before_the_start_may_be_the_first() {
-        assert_eq!(wrongs(0, (9, 13), 30), Vec::<String>::new());
-        assert_eq!(wrongs(0, (9, 13), 28).len(), 1);
+        assert_eq!(violations(0, (9, 13), 30), Vec::<String>::new());
+        assert_eq!(violations(0, (9, 13), 28).len(), 1);
     }
 }

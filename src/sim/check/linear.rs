@@ -14,15 +14,17 @@ use super::{Case, is_unsure};
 /// unknown outcome are tried first.
 const TRIES: [(usize, bool); 3] = [(400_000, false), (400_000, true), (6_000_000, false)];
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     for (node, id) in case.history.nodes.iter().enumerate().filter(|(node, _)| !case.history.machines.has_node(*node)) {
         let operations = of_node(&case.history.operations, node, id);
         let mut verdicts = TRIES.iter().map(|(most, lost_first)| search(&operations, node, *most, *lost_first));
         let verdict = verdicts.find(|verdict| !matches!(verdict, Verdict::TooLarge)).unwrap_or(Verdict::TooLarge);
         match verdict {
             Verdict::Fits => {}
-            Verdict::TooLarge => wrongs.push(format!("too many orders of the operations on node {node}: unsure")),
-            Verdict::Wrong(stuck) => wrongs.push(format!("no order of the operations on node {node} fits: {stuck}")),
+            Verdict::TooLarge => violations.push(format!("too many orders of the operations on node {node}: unsure")),
+            Verdict::Violation(stuck) => {
+                violations.push(format!("no order of the operations on node {node} fits: {stuck}"))
+            }
         }
     }
 }
@@ -42,7 +44,7 @@ fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>
     let touches = |operation: &Operation| match &operation.asked {
         Request::List { prefix, .. } => id.starts_with(prefix.as_str()),
         Request::CallNode { .. } | Request::Ping | Request::Var(_) | Request::Stamped(_) | Request::Session(_) => false,
-        asked => asked.node() == Some(node),
+        request => request.node() == Some(node),
     };
     let gone: Vec<(Instant, Instant)> = all
         .iter()
@@ -81,7 +83,7 @@ const NEVER: Instant = Instant::from_nanos(u64::MAX);
 enum Verdict {
     Fits,
     TooLarge,
-    Wrong(String),
+    Violation(String),
 }
 
 /// A search state: the node, and the operations placed so far (all before `first`, then one bit each).
@@ -189,7 +191,7 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
             }
         }
     }
-    Verdict::Wrong(stuck.map(|placed| describe(spans, &placed, node)).unwrap_or_default())
+    Verdict::Violation(stuck.map(|placed| describe(spans, &placed, node)).unwrap_or_default())
 }
 
 fn same_effect(a: &Request, b: &Request) -> bool {
@@ -227,9 +229,9 @@ mod tests {
     use super::*;
     use crate::state::node::NodeStatus;
 
-    fn op(asked: Request, times: (u64, u64), outcome: Outcome) -> Operation {
+    fn op(request: Request, times: (u64, u64), outcome: Outcome) -> Operation {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
-        Operation { client: 0, life: 0, asked, invoked: at(times.0), returned: at(times.1), outcome }
+        Operation { client: 0, life: 0, asked: request, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
     fn register(times: (u64, u64), index: u64) -> Operation {

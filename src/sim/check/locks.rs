@@ -34,16 +34,16 @@ pub(super) fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u6
     }
 }
 
-pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
     for path in 0..PATHS.len() {
         let holds = holds(case, path);
-        check_holders(case, &holds, wrongs);
-        check_fences(case, path, &holds, wrongs);
-        check_turns(case, path, wrongs);
-        check_log_time(case, replay, &holds, wrongs);
+        check_holders(case, &holds, violations);
+        check_fences(case, path, &holds, violations);
+        check_turns(case, path, violations);
+        check_log_time(case, replay, &holds, violations);
     }
     for hold in &replay.holds {
-        check_end(case, hold, wrongs);
+        check_end(case, hold, violations);
     }
 }
 
@@ -81,26 +81,26 @@ fn holds<'a>(case: &Case<'a>, path: PathNumber) -> Vec<Held<'a>> {
 
 /// Checks that a lock has one holder at a time, that the next holder waits out the lock delay, and that fences
 /// increase.
-fn check_holders(case: &Case<'_>, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
+fn check_holders(case: &Case<'_>, holds: &[Held<'_>], violations: &mut Vec<String>) {
     for (first, second) in holds.iter().zip(holds.iter().skip(1)) {
-        let told = second.operation.returned;
+        let granted_at = second.operation.returned;
         let least = first.write.ttl + first.write.delay;
-        let early = told + case.skew(least) < first.until + first.write.delay;
-        if first.released.is_none_or(|at| at > told) && early {
-            wrongs.push(format!(
-                "two holders: one until t={} and its delay {:?}, the next at t={told}: {:?} and {:?}",
+        let early = granted_at + case.skew(least) < first.until + first.write.delay;
+        if first.released.is_none_or(|at| at > granted_at) && early {
+            violations.push(format!(
+                "two holders: one until t={} and its delay {:?}, the next at t={granted_at}: {:?} and {:?}",
                 first.until, first.write.delay, first.operation, second.operation
             ));
         }
         if second.fence <= first.fence {
-            wrongs.push(format!("the fence {} after {}: {:?}", second.fence, first.fence, second.operation));
+            violations.push(format!("the fence {} after {}: {:?}", second.fence, first.fence, second.operation));
         }
     }
 }
 
 /// Checks that log time advances no faster than real time while a lock is held. A jump shortens the lock, but only
 /// rarely by enough to show as two holders.
-fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
+fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], violations: &mut Vec<String>) {
     for held in holds {
         let Some(hold) = replay.holds.iter().find(|hold| hold.acquired == held.index) else { continue };
         let tenure = hold.acquired..=hold.ended.unwrap_or(u64::MAX);
@@ -113,7 +113,7 @@ fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], wrongs: 
             (counted > passed + case.skew(passed)).then_some((step.index, counted, passed))
         });
         if let Some((index, counted, passed)) = jump {
-            wrongs.push(format!(
+            violations.push(format!(
                 "log time advanced by {counted:?} in {passed:?}, from the lock of entry {} to entry {index}",
                 held.index
             ));
@@ -122,20 +122,21 @@ fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], wrongs: 
 }
 
 /// Checks that a fenced write fails if another client has acquired the lock since.
-fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
+fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], violations: &mut Vec<String>) {
     for operation in &case.history.operations {
         let Some((write, index, true, _)) = written(operation) else { continue };
         if write.path != path || write.fence == 0 {
             continue;
         }
         if let Some(newer) = holds.iter().find(|held| held.index < index && held.fence > write.fence) {
-            wrongs.push(format!("a write came through with an old fence, {} was given: {operation:?}", newer.fence));
+            violations
+                .push(format!("a write came through with an old fence, {} was given: {operation:?}", newer.fence));
         }
     }
 }
 
 /// Checks that waiters acquire a lock in arrival order.
-fn check_turns(case: &Case<'_>, path: PathNumber, wrongs: &mut Vec<String>) {
+fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) {
     let waits = |operation: &&Operation| match &operation.asked {
         Request::Var(VarRequest::Apply(write)) => {
             write.path == path && write.kind == VarOpKind::LockAcquire && !write.wait.is_zero()
@@ -157,14 +158,14 @@ fn check_turns(case: &Case<'_>, path: PathNumber, wrongs: &mut Vec<String>) {
                 && let Some((_, other, true, _)) = written(second)
                 && (!ok || other < own)
             {
-                wrongs.push(format!("had its turn before {first:?}: {second:?}"));
+                violations.push(format!("had its turn before {first:?}: {second:?}"));
             }
         }
     }
 }
 
 /// Checks that a lock that is not renewed expires in time.
-fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
+fn check_end(case: &Case<'_>, hold: &Hold, violations: &mut Vec<String>) {
     let applied = |index: u64| case.history.lives.iter().filter_map(move |life| life.applied.get(&index)).min();
     let ended = match hold.ended {
         Some(_) if !hold.expired => return,
@@ -184,7 +185,7 @@ fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
     let Some(ready) = ready else { return };
     // An expiry proposed by the previous leader may be applied just after the change.
     if hold.expired && !hold.graced && renewed < ready && ended > ready + SLACK {
-        wrongs.push(format!(
+        violations.push(format!(
             "a lock on {path:?} of index {} ended at t={ended} without a grace, a server began to lead at t={ready}",
             hold.acquired
         ));
@@ -192,7 +193,7 @@ fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
     let time = |nanos: i64| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));
     let latest = renewed.max(ready) + time(hold.ttl) + LOCK_LEADER_GRACE + time(hold.delay) + WRITE_SLACK;
     if ended > latest {
-        wrongs.push(format!("a lock on {path:?} of index {} ended at t={ended}, not by t={latest}", hold.acquired));
+        violations.push(format!("a lock on {path:?} of index {} ended at t={ended}, not by t={latest}", hold.acquired));
     }
 }
 
@@ -226,16 +227,16 @@ mod tests {
 
     fn op(write: VarWrite, times: (u64, u64), index: u64, ok: bool, fence: u64) -> Operation {
         let outcome = Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }));
-        let asked = Request::Var(VarRequest::Apply(write));
-        Operation { client: 0, life: 0, asked, invoked: at(times.0), returned: at(times.1), outcome }
+        let request = Request::Var(VarRequest::Apply(write));
+        Operation { client: 0, life: 0, asked: request, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
-    fn wrongs(operations: Vec<Operation>) -> usize {
+    fn violations(operations: Vec<Operation>) -> usize {
         let history = History { operations, ..History::default() };
         let case = Case { history: &history, steps: &[], end: at(100) };
-        let mut wrongs = Vec::new();
-        check(&case, &Replay::of(&[]), &mut wrongs);
-        wrongs.len()
+        let mut violations = Vec::new();
+        check(&case, &Replay::of(&[]), &mut violations);
+        violations.len()
     }
 
     fn acquire(lock_id: &str, times: (u64, u64), index: u64) -> Operation {
@@ -244,17 +245,21 @@ mod tests {
 
     #[test]
     fn two_holders_at_once_are_told() {
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), acquire("b", (8, 9), 20)]), 0, "its time and delay were over");
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), acquire("b", (3, 4), 20)]), 1);
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), acquire("b", (5, 6), 20)]), 1, "in its delay");
+        assert_eq!(
+            violations(vec![acquire("a", (0, 1), 10), acquire("b", (8, 9), 20)]),
+            0,
+            "its time and delay were over"
+        );
+        assert_eq!(violations(vec![acquire("a", (0, 1), 10), acquire("b", (3, 4), 20)]), 1);
+        assert_eq!(violations(vec![acquire("a", (0, 1), 10), acquire("b", (5, 6), 20)]), 1, "in its delay");
         let release = op(write(VarOpKind::LockRelease, "a", 0, 0), (2, 3), 15, true, 10);
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), release, acquire("b", (3, 4), 20)]), 0);
-        let asked = Request::Var(VarRequest::Renew { path: 4, lock_id: "a".to_owned() });
+        assert_eq!(violations(vec![acquire("a", (0, 1), 10), release, acquire("b", (3, 4), 20)]), 0);
+        let request = Request::Var(VarRequest::Renew { path: 4, lock_id: "a".to_owned() });
         let outcome = Outcome::Done(Reply::Var(VarReply::Renewed));
-        let renewal = Operation { client: 0, life: 0, asked, invoked: at(4), returned: at(5), outcome };
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), renewal, acquire("b", (8, 9), 20)]), 1, "it was renewed");
+        let renewal = Operation { client: 0, life: 0, asked: request, invoked: at(4), returned: at(5), outcome };
+        assert_eq!(violations(vec![acquire("a", (0, 1), 10), renewal, acquire("b", (8, 9), 20)]), 1, "it was renewed");
         let again = op(write(VarOpKind::LockAcquire, "b", 0, 0), (8, 9), 20, true, 10);
-        assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), again]), 1, "the fence did not rise");
+        assert_eq!(violations(vec![acquire("a", (0, 1), 10), again]), 1, "the fence did not rise");
     }
 
     #[test]
@@ -292,9 +297,9 @@ mod tests {
                 graced,
             });
             let case = Case { history: &history, steps: &[step(10, 100), step(11, seconds)], end: at(100) };
-            let mut wrongs = Vec::new();
-            check_log_time(&case, &replay, &holds(&case, 4), &mut wrongs);
-            assert_eq!(wrongs.len(), expected, "{seconds} {ended:?}");
+            let mut violations = Vec::new();
+            check_log_time(&case, &replay, &holds(&case, 4), &mut violations);
+            assert_eq!(violations.len(), expected, "{seconds} {ended:?}");
         }
     }
 
@@ -304,7 +309,7 @@ mod tests {
         let holds = || vec![acquire("a", (0, 1), 10), acquire("b", (8, 9), 20)];
         for (fence, ok, expected) in [(10, true, 1), (10, false, 0), (20, true, 0), (0, true, 0)] {
             let operations = holds().into_iter().chain([late(fence, ok)]).collect();
-            assert_eq!(wrongs(operations), expected, "fence {fence} done {ok}");
+            assert_eq!(violations(operations), expected, "fence {fence} done {ok}");
         }
     }
 
@@ -312,8 +317,8 @@ mod tests {
     fn a_turn_out_of_order_is_told() {
         let wait =
             |lock_id: &str, times, index| op(write(VarOpKind::LockAcquire, lock_id, 0, 60), times, index, true, index);
-        assert_eq!(wrongs(vec![wait("a", (0, 30), 10), wait("b", (10, 40), 20)]), 0);
-        assert_eq!(wrongs(vec![wait("a", (0, 40), 20), wait("b", (10, 30), 10)]), 1);
-        assert_eq!(wrongs(vec![wait("a", (9, 40), 20), wait("b", (10, 30), 10)]), 0, "nobody knows who was first");
+        assert_eq!(violations(vec![wait("a", (0, 30), 10), wait("b", (10, 40), 20)]), 0);
+        assert_eq!(violations(vec![wait("a", (0, 40), 20), wait("b", (10, 30), 10)]), 1);
+        assert_eq!(violations(vec![wait("a", (9, 40), 20), wait("b", (10, 30), 10)]), 0, "nobody knows who was first");
     }
 }

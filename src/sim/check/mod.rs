@@ -45,7 +45,7 @@ pub(crate) fn is_unsure(text: &str) -> bool {
 }
 
 /// Returns whether the operation failed with an error that leaves its outcome unknown.
-pub(crate) fn is_told_unsure(operation: &Operation) -> bool {
+pub(crate) fn has_unsure_reply(operation: &Operation) -> bool {
     matches!(&operation.outcome, Outcome::Refused(text) if is_unsure(text))
 }
 
@@ -79,24 +79,24 @@ impl Case<'_> {
 }
 
 /// Runs all checkers. Returns a description of each violation.
-pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
-    let steps = truth.replay();
-    let history = &*restores::as_clients_see_it(history, truth, &steps);
+pub fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<String> {
+    let steps = oracle.replay();
+    let history = &*restores::as_clients_see_it(history, oracle, &steps);
     let case = Case { history, steps: &steps, end };
-    let mut wrongs = Vec::new();
-    health::check(history, &mut wrongs);
-    durable::check(&case, &mut wrongs);
-    dates::check(&case, &mut wrongs);
-    linear::check(&case, &mut wrongs);
-    queries::check(&case, &mut wrongs);
-    events::check(&case, &mut wrongs);
-    heartbeats::check(&case, &mut wrongs);
+    let mut violations = Vec::new();
+    health::check(history, &mut violations);
+    durable::check(&case, &mut violations);
+    dates::check(&case, &mut violations);
+    linear::check(&case, &mut violations);
+    queries::check(&case, &mut violations);
+    events::check(&case, &mut violations);
+    heartbeats::check(&case, &mut violations);
     let replay = rules::Replay::of(&steps);
-    vars::check(&case, &replay, &mut wrongs);
-    locks::check(&case, &replay, &mut wrongs);
-    stale::check(&case, &replay, &mut wrongs);
-    sessions::check(&case, &replay, &mut wrongs);
-    kv::check(&case, &mut wrongs);
-    services::check(&case, truth, &mut wrongs);
-    wrongs
+    vars::check(&case, &replay, &mut violations);
+    locks::check(&case, &replay, &mut violations);
+    stale::check(&case, &replay, &mut violations);
+    sessions::check(&case, &replay, &mut violations);
+    kv::check(&case, &mut violations);
+    services::check(&case, oracle, &mut violations);
+    violations
 }

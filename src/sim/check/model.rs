@@ -52,9 +52,11 @@ impl Node {
             }
             (Request::List { .. }, Outcome::Done(Reply::Nodes(_, nodes))) => self.is_seen(nodes.get(&node)),
             (_, Outcome::Done(Reply::Written(0) | Reply::Heard(0, _))) => self.unchanged(&operation.asked),
-            (asked, Outcome::Done(Reply::Written(index) | Reply::Heard(index, _))) => self.change(asked, Some(*index)),
-            (asked, Outcome::Refused(text)) => self.refused(asked, text),
-            (asked, _) => self.change(asked, None),
+            (request, Outcome::Done(Reply::Written(index) | Reply::Heard(index, _))) => {
+                self.change(request, Some(*index))
+            }
+            (request, Outcome::Refused(text)) => self.refused(request, text),
+            (request, _) => self.change(request, None),
         }
     }
 
@@ -77,8 +79,8 @@ impl Node {
     }
 
     /// Applies a write that reported no change. Returns `None` if it should have changed the node.
-    fn unchanged(self, asked: &Request) -> Option<Node> {
-        let is_so = match asked {
+    fn unchanged(self, request: &Request) -> Option<Node> {
+        let is_so = match request {
             Request::Status { status, .. } => self.status == *status,
             Request::Eligibility { eligible, .. } => self.eligible == *eligible,
             _ => false,
@@ -86,8 +88,8 @@ impl Node {
         (self.there && is_so).then_some(self)
     }
 
-    fn refused(self, asked: &Request, text: &str) -> Option<Node> {
-        let may = match (asked, text) {
+    fn refused(self, request: &Request, text: &str) -> Option<Node> {
+        let may = match (request, text) {
             (Request::DrainComplete { .. } | Request::Expire { .. }, _) => true,
             (_, "node not found") => !self.there,
             (Request::Eligibility { .. }, text) if text.starts_with("can not set node's") => {
@@ -98,11 +100,11 @@ impl Node {
         may.then_some(self)
     }
 
-    fn change(mut self, asked: &Request, index: Option<u64>) -> Option<Node> {
-        if !self.there && !matches!(asked, Request::Register { .. }) {
+    fn change(mut self, request: &Request, index: Option<u64>) -> Option<Node> {
+        if !self.there && !matches!(request, Request::Register { .. }) {
             return None;
         }
-        match asked {
+        match request {
             Request::Register { .. } => {
                 if !self.there {
                     self = Node { there: true, index: None, last: self.last, ..Node::nothing() };

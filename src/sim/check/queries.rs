@@ -17,19 +17,19 @@ use crate::sim::oracle::Step;
 /// Tolerance for rounding before a reply counts as early.
 const EARLY: Duration = Duration::from_millis(1);
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
-    check_order(case, wrongs);
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
+    check_order(case, violations);
     let acknowledged = acknowledged(case);
     for operation in &case.history.operations {
         if operation.outcome == Outcome::TimedOut {
-            wrongs.push(format!("never answered: {operation:?}"));
+            violations.push(format!("never answered: {operation:?}"));
         }
         let Some((min, wait_nanos)) = operation.asked.query() else { continue };
         if let Some(index) = index_of(operation) {
             let wait = Duration::from_nanos(wait_nanos);
-            check_answer(case, operation, (min, wait, index), wrongs);
+            check_answer(case, operation, (min, wait, index), violations);
             if let Some(change) = passed_over(case, &acknowledged, operation, (min, wait, index)) {
-                wrongs.push(format!("its last answer is older than entry {change}: {operation:?}"));
+                violations.push(format!("its last answer is older than entry {change}: {operation:?}"));
             }
         }
     }
@@ -55,12 +55,12 @@ enum Object {
     Services,
 }
 
-fn object_of(asked: &Request) -> Object {
-    match asked {
+fn object_of(request: &Request) -> Object {
+    match request {
         Request::Var(VarRequest::Read { path, .. }) => Object::Var(*path),
         Request::Var(VarRequest::List { prefix, .. }) => Object::Vars(prefix),
         Request::Service(_) => Object::Services,
-        asked => asked.node().map_or(Object::Nodes, Object::Node),
+        request => request.node().map_or(Object::Nodes, Object::Node),
     }
 }
 
@@ -68,7 +68,7 @@ fn object_of(asked: &Request) -> Object {
 type Moment = (Instant, bool, u64, usize);
 
 /// Checks that a read never returns a lower index than a reply that preceded its request.
-fn check_order(case: &Case<'_>, wrongs: &mut Vec<String>) {
+fn check_order(case: &Case<'_>, violations: &mut Vec<String>) {
     let mut by_object: BTreeMap<Object, Vec<Moment>> = BTreeMap::new();
     for (at, operation) in case.history.operations.iter().enumerate() {
         let Some(index) = index_of(operation) else { continue };
@@ -78,22 +78,22 @@ fn check_order(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
     for mut times in by_object.into_values() {
         times.sort_unstable();
-        let mut told = 0;
-        let mut asked_at = BTreeMap::new();
+        let mut highest = 0;
+        let mut highest_at = BTreeMap::new();
         for (_, is_answer, index, at) in times {
             if !is_answer {
-                asked_at.insert(at, told);
-            } else if asked_at.get(&at).is_some_and(|before| index < *before) {
-                wrongs.push(format!("the index went back: {:?}", case.history.operations.get(at)));
+                highest_at.insert(at, highest);
+            } else if highest_at.get(&at).is_some_and(|before| index < *before) {
+                violations.push(format!("the index went back: {:?}", case.history.operations.get(at)));
             } else {
-                told = told.max(index);
+                highest = highest.max(index);
             }
         }
     }
 }
 
-fn check_answer(case: &Case<'_>, operation: &Operation, asked: (u64, Duration, u64), wrongs: &mut Vec<String>) {
-    let (min, wait, index) = asked;
+fn check_answer(case: &Case<'_>, operation: &Operation, request: (u64, Duration, u64), violations: &mut Vec<String>) {
+    let (min, wait, index) = request;
     let took = operation.returned - operation.invoked;
     let drained = match case.history.is_cluster {
         true => case.is_stopping(operation.invoked, operation.returned),
@@ -104,21 +104,21 @@ fn check_answer(case: &Case<'_>, operation: &Operation, asked: (u64, Duration, u
     };
     let well = !case.history.is_cluster || case.is_steady(operation.invoked, operation.returned);
     if index == 0 {
-        wrongs.push(format!("answered with the index 0: {operation:?}"));
+        violations.push(format!("answered with the index 0: {operation:?}"));
     }
     if min > 0 && index <= min && took + EARLY + case.skew(wait) < wait && !drained {
-        wrongs.push(format!("answered after {took:?} with nothing new: {operation:?}"));
+        violations.push(format!("answered after {took:?} with nothing new: {operation:?}"));
     }
     let longest = if min > 0 { wait + wait / 16 } else { Duration::ZERO } + HOLD_TIMEOUT + SLACK;
     if took > longest && well {
-        wrongs.push(format!("answered after {took:?}, {longest:?} is the most: {operation:?}"));
+        violations.push(format!("answered after {took:?}, {longest:?} is the most: {operation:?}"));
     }
     if let Some(change) = change_at(case, operation, min)
         && well
         && operation.returned > change.max(operation.invoked) + SLACK + HOLD_TIMEOUT / 5
         && min > 0
     {
-        wrongs.push(format!("slept past a write at t={change}: {operation:?}"));
+        violations.push(format!("slept past a write at t={change}: {operation:?}"));
     }
 }
 
@@ -144,9 +144,9 @@ fn passed_over(
     case: &Case<'_>,
     acknowledged: &BTreeMap<u64, Instant>,
     operation: &Operation,
-    asked: (u64, Duration, u64),
+    request: (u64, Duration, u64),
 ) -> Option<u64> {
-    let (min, wait, index) = asked;
+    let (min, wait, index) = request;
     if min == 0 || index > min || case.is_stopping(operation.invoked, operation.returned) {
         return None;
     }
@@ -160,7 +160,7 @@ fn passed_over(
 fn concerns(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
     match (&operation.asked, id) {
-        (Request::Var(asked), _) => step.vars.iter().any(|path| asked.reads(path)),
+        (Request::Var(request), _) => step.vars.iter().any(|path| request.reads(path)),
         (Request::Service(ServiceRequest::Read { name, .. }), _) => {
             step.services.iter().any(|changed| name.is_none_or(|name| name == changed))
         }

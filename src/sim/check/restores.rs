@@ -10,11 +10,11 @@ use crate::state::node::Node;
 
 /// Returns the history with API indexes in place of log indexes, and with an operation for each node that a restore
 /// changed.
-pub(super) fn as_clients_see_it<'a>(history: &'a History, truth: &Oracle, steps: &[Step]) -> Cow<'a, History> {
+pub(super) fn as_clients_see_it<'a>(history: &'a History, oracle: &Oracle, steps: &[Step]) -> Cow<'a, History> {
     if steps.iter().all(|step| step.restored.is_none()) {
         return Cow::Borrowed(history);
     }
-    let api_index: BTreeMap<u64, u64> = truth.indexes().zip(steps.iter().map(|step| step.index)).collect();
+    let api_index: BTreeMap<u64, u64> = oracle.indexes().zip(steps.iter().map(|step| step.index)).collect();
     let mut history = history.clone();
     for life in &mut history.lives {
         life.applied = life.applied.iter().filter_map(|(index, at)| Some((*api_index.get(index)?, *at))).collect();
@@ -26,8 +26,8 @@ pub(super) fn as_clients_see_it<'a>(history: &'a History, truth: &Oracle, steps:
         for id in &step.touched {
             let Some(node) = history.number(id) else { continue };
             let outcome = Outcome::Done(Reply::Node(step.index, state.node(id).map(|node| seen(node))));
-            let asked = Request::Restore { node };
-            history.operations.push(Operation { client: SERVER, life: 0, asked, invoked, returned, outcome });
+            let request = Request::Restore { node };
+            history.operations.push(Operation { client: SERVER, life: 0, asked: request, invoked, returned, outcome });
         }
     }
     Cow::Owned(history)

@@ -40,16 +40,16 @@ impl Version<'_> {
 
 type Check = fn(&Case<'_>, &[Version<'_>]) -> Result<(), String>;
 
-pub(super) fn check(case: &Case<'_>, truth: &Oracle, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<String>) {
     if case.history.machines.all.is_empty() {
         return;
     }
     let checks: [Check; 8] = [nodes, events, replies, streams, steady_instances, deaths, convergence, silence];
-    let versions = versions(case, truth);
-    wrongs.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
+    let versions = versions(case, oracle);
+    violations.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
 }
 
-fn versions<'a>(case: &Case<'a>, truth: &Oracle) -> Vec<Version<'a>> {
+fn versions<'a>(case: &Case<'a>, oracle: &Oracle) -> Vec<Version<'a>> {
     let history = case.history;
     let drains = history.operations.iter().filter_map(|one| match (&one.asked, &one.outcome) {
         (Request::Drain { node, .. }, Outcome::Done(Reply::Written(index))) => {
@@ -59,7 +59,7 @@ fn versions<'a>(case: &Case<'a>, truth: &Oracle) -> Vec<Version<'a>> {
     });
     let acknowledged_drains: BTreeMap<u64, &String> = drains.collect();
     let mut versions: Vec<Version<'a>> = Vec::new();
-    for (step, state) in case.steps.iter().zip(truth.states()) {
+    for (step, state) in case.steps.iter().zip(oracle.states()) {
         let base = at_index(&versions, step.restored.as_ref().map_or(step.index, |(saved, _)| *saved));
         let mut drained = base.map(|base| base.drained.clone()).unwrap_or_default();
         drained.extend(state.nodes_from("").filter(|node| node.drain.is_some()).map(|node| node.id.to_string()));
@@ -127,12 +127,12 @@ fn events(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
 /// Checks that each reply shows the registry at the reply's index.
 fn replies(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     for operation in &case.history.operations {
-        let (Request::Service(asked), Outcome::Done(Reply::Service(reply))) = (&operation.asked, &operation.outcome)
+        let (Request::Service(request), Outcome::Done(Reply::Service(reply))) = (&operation.asked, &operation.outcome)
         else {
             continue;
         };
         let listed = |index: u64| at_index(versions, index).into_iter().flat_map(|version| &version.listed);
-        let is_right = match (asked, reply) {
+        let is_right = match (request, reply) {
             (ServiceRequest::Read { name: Some(name), .. }, ServiceReply::Instances(index, instances)) => {
                 listed(*index).filter(|(_, one)| one.service == *name).eq(instances)
             }

@@ -115,7 +115,7 @@ impl Sessions {
     }
 }
 
-pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
     let mut sessions = Sessions::default();
     for step in case.steps {
         let right = match (sessions.expected(step), &step.result) {
@@ -126,17 +126,17 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
             (Some(Expected::Repeated(_)), _) => false,
         };
         if !right {
-            wrongs.push(format!("an entry has another place than its session says: {step:?}"));
+            violations.push(format!("an entry has another place than its session says: {step:?}"));
         }
         sessions.follow(step);
     }
     let first_applied = first_applied(case);
     let tries = tries(case);
     for (place, tries) in &tries {
-        check_tries(case, replay, (place, tries), wrongs);
+        check_tries(case, replay, (place, tries), violations);
     }
-    check_told(case, &sessions, &first_applied, wrongs);
-    check_ends(case, &sessions, &first_applied, &tries, wrongs);
+    check_replies(case, &sessions, &first_applied, violations);
+    check_ends(case, &sessions, &first_applied, &tries, violations);
 }
 
 /// Returns the time at which any server first applied each entry.
@@ -176,7 +176,7 @@ fn check_tries(
     case: &Case<'_>,
     replay: &Replay,
     (place, tries): (&(u64, u64), &Vec<(&Operation, &Stamped)>),
-    wrongs: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) {
     let mut answers = tries.iter().filter_map(|(operation, stamped)| Some((*operation, *stamped, written(operation)?)));
     let done_in_log = |operation: &Operation| {
@@ -192,21 +192,26 @@ fn check_tries(
             matches!(&operation.outcome, Outcome::Refused(text) if Class::of_text(text) == Class::Refused)
         });
         if all_refused && tries.first().is_some_and(|(operation, _)| done_in_log(operation)) {
-            wrongs.push(format!("a refused write happened: {:?}", tries.first()));
+            violations.push(format!("a refused write happened: {:?}", tries.first()));
         }
         return;
     };
     if let Err(why) = check_written(case, replay, &stamped.write, first) {
-        wrongs.push(format!("{why}: {operation:?}"));
+        violations.push(format!("{why}: {operation:?}"));
     }
     if let Some((other, _, _)) = answers.find(|(_, _, answer)| *answer != first) {
-        wrongs.push(format!("the write at {place:?} was answered in two ways: {operation:?}, {other:?}"));
+        violations.push(format!("the write at {place:?} was answered in two ways: {operation:?}, {other:?}"));
     }
 }
 
 /// Checks that no live session was reported as expired, no correct key was refused and no wrong one accepted, and no
 /// stored reply was dropped before its acknowledgement.
-fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64, Instant>, wrongs: &mut Vec<String>) {
+fn check_replies(
+    case: &Case<'_>,
+    sessions: &Sessions,
+    first_applied: &BTreeMap<u64, Instant>,
+    violations: &mut Vec<String>,
+) {
     // For each session, the time at which each `acknowledged_below` was first sent.
     let mut acknowledged: BTreeMap<u64, BTreeMap<u64, Instant>> = BTreeMap::new();
     for operation in &case.history.operations {
@@ -223,17 +228,17 @@ fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64
         };
         let stranger = stamped.is_some_and(|stamped| stamped.stranger);
         if stranger && matches!(operation.outcome, Outcome::Done(_)) {
-            wrongs.push(format!("a stranger wrote in a session: {operation:?}"));
+            violations.push(format!("a stranger wrote in a session: {operation:?}"));
         }
         let Outcome::Refused(text) = &operation.outcome else { continue };
         if Class::of_text(text) == Class::SessionExpired {
             let over = sessions.ended.get(&id).and_then(|(index, _)| first_applied.get(index));
             if over.is_none_or(|over| *over > operation.returned) {
-                wrongs.push(format!("a session that lives was told to be over: {operation:?}"));
+                violations.push(format!("a session that lives was told to be over: {operation:?}"));
             }
         }
         if text.contains("session key is wrong") && !stranger {
-            wrongs.push(format!("the right key was refused: {operation:?}"));
+            violations.push(format!("the right key was refused: {operation:?}"));
         }
         if text.contains("was acknowledged")
             && let Some(stamped) = stamped
@@ -241,7 +246,7 @@ fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64
             let of = acknowledged.get(&id);
             let above = of.map(|of| of.range(stamped.stamp.sequence + 1..));
             if !above.is_some_and(|mut above| above.any(|(_, sent)| *sent <= operation.returned)) {
-                wrongs.push(format!("an answer that nobody acknowledged is gone: {operation:?}"));
+                violations.push(format!("an answer that nobody acknowledged is gone: {operation:?}"));
             }
         }
     }
@@ -253,7 +258,7 @@ fn check_ends(
     sessions: &Sessions,
     first_applied: &BTreeMap<u64, Instant>,
     tries: &Attempts<'_>,
-    wrongs: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) {
     let mut closed: BTreeMap<u64, Instant> = BTreeMap::new();
     // Answered calls that kept each session alive: their log index and the earliest time they were sent.
@@ -288,15 +293,15 @@ fn check_ends(
         let Some(at) = first_applied.get(index) else { continue };
         let Some(ttl) = ttls.get(id) else { continue };
         match how {
-            End::Closed if closed.get(id).is_none_or(|asked| asked > at) => {
-                wrongs.push(format!("session {id} was closed by nobody, at entry {index}"));
+            End::Closed if closed.get(id).is_none_or(|request| request > at) => {
+                violations.push(format!("session {id} was closed by nobody, at entry {index}"));
             }
             End::Expired => {
                 let least = *ttl - case.skew(*ttl);
                 let of = signs.get(id).into_iter().flatten();
                 if let Some((sign, given)) = of.filter(|(sign, _)| sign < index).find(|(_, given)| *given + least > *at)
                 {
-                    wrongs.push(format!(
+                    violations.push(format!(
                         "session {id} ended at t={at}, entry {index}: entry {sign} was a sign of life at t={given}, {ttl:?} are its time"
                     ));
                 }

@@ -12,9 +12,9 @@ use super::rules::Replay;
 use super::vars::{check_index, meet};
 use crate::sim::clients::variables::{SeenVar, VarReply, VarRequest};
 
-pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
     // For each process and path, the time and index of every reply.
-    let mut told: BTreeMap<(usize, usize), Vec<(Instant, u64)>> = BTreeMap::new();
+    let mut replies: BTreeMap<(usize, usize), Vec<(Instant, u64)>> = BTreeMap::new();
     for operation in &case.history.operations {
         let (Request::Var(VarRequest::Glance { path }), Outcome::Done(Reply::Var(answered))) =
             (&operation.asked, &operation.outcome)
@@ -37,18 +37,18 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
         let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
         let spans = meet(&replay.spans(*path, |version| version.seen == expected), &[(0, most)]);
         if spans.is_empty() {
-            wrongs.push(format!("nothing like it was ever there up to {most}: {operation:?}"));
+            violations.push(format!("nothing like it was ever there up to {most}: {operation:?}"));
         } else if let Err(why) = check_index(replay, *index, seen.map(|seen| seen.modify_index), &spans) {
-            wrongs.push(format!("{why}: {operation:?}"));
+            violations.push(format!("{why}: {operation:?}"));
         }
-        if began_before && !was_heard(case, operation, life, *last_contact) {
-            wrongs.push(format!("it had not heard its leader {last_contact:?} before: {operation:?}"));
+        if began_before && !had_contact(case, operation, life, *last_contact) {
+            violations.push(format!("it had not heard its leader {last_contact:?} before: {operation:?}"));
         }
         if began_before {
-            told.entry((operation.life, *path)).or_default().push((operation.returned, *index));
-            let before = told.get(&(operation.life, *path)).map_or(&[][..], Vec::as_slice);
+            replies.entry((operation.life, *path)).or_default().push((operation.returned, *index));
+            let before = replies.get(&(operation.life, *path)).map_or(&[][..], Vec::as_slice);
             if before.iter().any(|(at, before)| *at < operation.invoked && before > index) {
-                wrongs.push(format!("a server went back: {operation:?}"));
+                violations.push(format!("a server went back: {operation:?}"));
             }
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
 
 /// Returns whether the server heard from its presumed leader, or was the leader, `before` its reply. The reply was made
 /// at some moment between the call's start and return; the check allows for clock drift.
-fn was_heard(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, before: Duration) -> bool {
+fn had_contact(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, before: Duration) -> bool {
     let skew = case.skew(before);
     let back = |from: Instant, by: Duration| Some(Instant::ZERO + from.since(Instant::ZERO).checked_sub(by)?);
     let Some(to) = back(operation.returned + skew, before) else {

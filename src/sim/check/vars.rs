@@ -19,32 +19,34 @@ use super::{Case, is_unsure};
 use crate::sim::clients::variables::{PATHS, SeenVar, VarReply, VarRequest, VarWrite, sealed_nonce};
 use crate::sim::oracle::Step;
 
-pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
-    check_state(case, replay, wrongs);
+pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
+    check_state(case, replay, violations);
     let times = Times::of(case);
     for (nonce, first, again) in &replay.doubled {
-        wrongs.push(format!("the write with the nonce {nonce} was done at {first} and at {again}"));
+        violations.push(format!("the write with the nonce {nonce} was done at {first} and at {again}"));
     }
     let by_index: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
     for operation in &case.history.operations {
-        let Request::Var(asked) = &operation.asked else { continue };
+        let Request::Var(request) = &operation.asked else { continue };
         let verdict = match &operation.outcome {
-            Outcome::Done(Reply::Var(answered)) => check_answer(&times, replay, &by_index, operation, asked, answered),
+            Outcome::Done(Reply::Var(answered)) => {
+                check_answer(&times, replay, &by_index, operation, request, answered)
+            }
             Outcome::Refused(text) if !is_unsure(text) => {
                 let happened =
-                    asked.all_writes().iter().any(|one| one.nonce > 0 && replay.done.contains_key(&one.nonce));
+                    request.all_writes().iter().any(|one| one.nonce > 0 && replay.done.contains_key(&one.nonce));
                 if happened { Err("a refused write happened".to_owned()) } else { Ok(()) }
             }
             _ => Ok(()),
         };
         if let Err(why) = verdict {
-            wrongs.push(format!("{why}: {operation:?}"));
+            violations.push(format!("{why}: {operation:?}"));
         }
     }
 }
 
 /// Checks that the state machine gave each write the same result as the model.
-fn check_state(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
+fn check_state(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
     for step in case.steps {
         let Some((expected, _)) = replay.results.get(&step.index) else { continue };
         let done = match &step.result {
@@ -53,7 +55,7 @@ fn check_state(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
             _ => false,
         };
         if done != *expected {
-            wrongs.push(format!("the rules say {expected} to {:?}, the state {:?}", step.command, step.result));
+            violations.push(format!("the rules say {expected} to {:?}, the state {:?}", step.command, step.result));
         }
     }
 }
@@ -124,16 +126,16 @@ fn check_answer(
     replay: &Replay,
     by_index: &BTreeMap<u64, &Step>,
     operation: &Operation,
-    asked: &VarRequest,
+    request: &VarRequest,
     answered: &VarReply,
 ) -> Result<(), String> {
     let (least, most) = times.window(operation);
-    match (asked, answered) {
-        (asked, VarReply::Written { index, ok, fence }) => {
+    match (request, answered) {
+        (request, VarReply::Written { index, ok, fence }) => {
             if *index <= least {
                 return Err(format!("written at an index that is not above {least}"));
             }
-            check_entry(by_index.get(index).copied(), replay, asked, (*index, *ok, *fence))
+            check_entry(by_index.get(index).copied(), replay, request, (*index, *ok, *fence))
         }
         (VarRequest::Read { path, .. }, VarReply::Read(index, seen)) => {
             let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
@@ -165,23 +167,23 @@ fn check_answer(
 pub(super) fn check_written(
     case: &Case<'_>,
     replay: &Replay,
-    asked: &VarRequest,
+    request: &VarRequest,
     answered: &VarReply,
 ) -> Result<(), String> {
     let VarReply::Written { index, ok, fence } = answered else { return Err("no answer to a write".to_owned()) };
-    check_entry(case.steps.iter().find(|step| step.index == *index), replay, asked, (*index, *ok, *fence))
+    check_entry(case.steps.iter().find(|step| step.index == *index), replay, request, (*index, *ok, *fence))
 }
 
 fn check_entry(
     step: Option<&Step>,
     replay: &Replay,
-    asked: &VarRequest,
+    request: &VarRequest,
     (index, ok, fence): (u64, bool, u64),
 ) -> Result<(), String> {
     let Some(Command::VarApply(body)) = step.map(|step| &step.command) else {
         return Err("an acknowledged write is lost".to_owned());
     };
-    let writes = asked.all_writes();
+    let writes = request.all_writes();
     if body.ops.len() != writes.len() || !body.ops.iter().zip(writes).all(|(op, one)| is_of(op, one)) {
         return Err(format!("its entry is another one: {body:?}"));
     }
@@ -207,15 +209,15 @@ pub(super) fn meet(some: &[(u64, u64)], others: &[(u64, u64)]) -> Vec<(u64, u64)
 }
 
 /// Returns whether a write in a log entry is the requested one.
-fn is_of(op: &VarOp, asked: &VarWrite) -> bool {
-    let is_lock = asked.kind == VarOpKind::LockAcquire;
-    op.kind == asked.kind
-        && PATHS.get(asked.path) == Some(&&*op.path)
-        && sealed_nonce(&op.path, op.sealed.as_ref()) == Some(asked.nonce)
-        && op.check_index == asked.check
-        && op.fence == asked.fence
-        && crate::state::secret::is_secret(&asked.lock_id, &op.lock_id)
-        && (!is_lock || (op.ttl, op.lock_delay) == (nanos(asked.ttl), nanos(asked.delay)))
+fn is_of(op: &VarOp, request: &VarWrite) -> bool {
+    let is_lock = request.kind == VarOpKind::LockAcquire;
+    op.kind == request.kind
+        && PATHS.get(request.path) == Some(&&*op.path)
+        && sealed_nonce(&op.path, op.sealed.as_ref()) == Some(request.nonce)
+        && op.check_index == request.check
+        && op.fence == request.fence
+        && crate::state::secret::is_secret(&request.lock_id, &op.lock_id)
+        && (!is_lock || (op.ttl, op.lock_delay) == (nanos(request.ttl), nanos(request.delay)))
 }
 
 fn nanos(duration: std::time::Duration) -> i64 {

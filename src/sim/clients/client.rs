@@ -22,7 +22,7 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// The call, event stream or restore in progress on a lane.
 #[derive(Debug)]
 pub(in crate::sim) enum InFlight {
-    Call { operation: OperationId, asked: Request, stream: u32, seq: u64 },
+    Call { operation: OperationId, request: Request, stream: u32, seq: u64 },
     Events { subscription: usize, stream: u32, acked: bool },
     Restore { stream: u32, acked: bool },
 }
@@ -56,7 +56,7 @@ pub(in crate::sim) struct Connection {
 pub struct Client {
     pub(in crate::sim) number: usize,
     /// The server that it calls, or called last.
-    pub(in crate::sim) site: HostNumber,
+    pub(in crate::sim) host: HostNumber,
     kinds: Vec<FirstByte>,
     pub(in crate::sim) lanes: Vec<Lane>,
     pub(in crate::sim) connection: Option<Connection>,
@@ -74,7 +74,7 @@ impl Client {
         let lanes = roles.into_iter().map(|role| Lane { role, busy: None, stream: None }).collect();
         Client {
             number,
-            site: number,
+            host: number,
             kinds: kinds.to_vec(),
             lanes,
             connection: None,
@@ -92,13 +92,13 @@ impl Client {
     }
 
     /// Queues a request on the administrator lane, for the server `at` or for any server.
-    pub fn administer(&mut self, ground: &mut SimContext, asked: Request, at: Option<HostNumber>) {
+    pub fn administer(&mut self, cx: &mut SimContext, request: Request, at: Option<HostNumber>) {
         let Some(Role::Administrator(administrator)) = self.lanes.first_mut().map(|lane| &mut lane.role) else {
             return;
         };
-        administrator.asks.push_back(asked);
+        administrator.asks.push_back(request);
         if at.is_some() {
-            self.hang_up(ground);
+            self.hang_up(cx);
             self.aim = at;
         }
     }
@@ -110,155 +110,155 @@ impl Client {
     }
 
     /// Starts the next action of an idle lane.
-    pub fn act(&mut self, ground: &mut SimContext, lane: usize) {
-        if (ground.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
+    pub fn act(&mut self, cx: &mut SimContext, lane: usize) {
+        if (cx.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
             return;
         }
-        let Some(next) = self.lanes.get_mut(lane).map(|lane| lane.role.next(ground)) else { return };
+        let Some(next) = self.lanes.get_mut(lane).map(|lane| lane.role.next(cx)) else { return };
         match next {
-            LaneAction::Sleep(wait) => self.act_after(ground, lane, wait),
-            LaneAction::Restore => self.restore(ground, lane),
-            LaneAction::Noise => self.make_noise(ground, lane),
-            LaneAction::Ask(asked) => self.ask(ground, lane, asked),
-            LaneAction::Subscribe { node, from } => self.subscribe(ground, lane, node, false, from),
-            LaneAction::SubscribeToServices(from) => self.subscribe(ground, lane, None, true, from),
+            LaneAction::Sleep(wait) => self.act_after(cx, lane, wait),
+            LaneAction::Restore => self.restore(cx, lane),
+            LaneAction::Noise => self.make_noise(cx, lane),
+            LaneAction::Ask(request) => self.ask(cx, lane, request),
+            LaneAction::Subscribe { node, from } => self.subscribe(cx, lane, node, false, from),
+            LaneAction::SubscribeToServices(from) => self.subscribe(cx, lane, None, true, from),
         }
     }
 
-    pub(super) fn act_after(&mut self, ground: &mut SimContext, lane: usize, wait: Duration) {
+    pub(super) fn act_after(&mut self, cx: &mut SimContext, lane: usize, wait: Duration) {
         let wait = wait + Duration::from_micros(50);
-        ground.after(wait, Event::Lane(self.number, lane));
+        cx.after(wait, Event::Lane(self.number, lane));
     }
 
-    pub(in crate::sim) fn dial(&mut self, ground: &mut SimContext) {
+    pub(in crate::sim) fn dial(&mut self, cx: &mut SimContext) {
         if self.connection.is_some() {
             return;
         }
-        let kind = self.kinds.get(ground.rng.below(self.kinds.len() as u64) as usize).copied();
+        let kind = self.kinds.get(cx.rng.below(self.kinds.len() as u64) as usize).copied();
         let kind = kind.unwrap_or(FirstByte::Rpc);
         let mut fate = LinkFailure::default();
-        let (bad, silent) = (ground.rng.chance(ground.options.bad_wires, 100), ground.rng.chance(1, 3));
-        let after = Some(ground.rng.below(12_000));
-        match (bad && !ground.quiet, silent) {
+        let (bad, silent) = (cx.rng.chance(cx.options.bad_wires, 100), cx.rng.chance(1, 3));
+        let after = Some(cx.rng.below(12_000));
+        match (bad && !cx.quiet, silent) {
             (false, _) => {}
             (true, false) => fate.reset_after = after,
             (true, true) => fate.silent_after = after,
         }
-        let site = self.any_site(ground);
-        let link = ground.dial(Party::Client(self.number), site, fate);
-        let transport = Transport::new(kind, ground.options.mux(), ground.now);
+        let host = self.any_host(cx);
+        let link = cx.dial(Party::Client(self.number), host, fate);
+        let transport = Transport::new(kind, cx.options.mux(), cx.now);
         self.connections += 1;
         self.connection = Some(Connection { link, number: self.connections, transport });
     }
 
     /// Picks the server to dial: the requested one, the relay, or else the previous or a random server.
-    fn any_site(&mut self, ground: &mut SimContext) -> HostNumber {
-        let servers = ground.options.servers;
-        if let Some(site) = self.aim.take() {
-            self.site = site;
-            return site;
+    fn any_host(&mut self, cx: &mut SimContext) -> HostNumber {
+        let servers = cx.options.servers;
+        if let Some(host) = self.aim.take() {
+            self.host = host;
+            return host;
         }
-        if ground.options.relays > 0 {
-            self.site = ground.sites.len() - 1;
-            return self.site;
+        if cx.options.relays > 0 {
+            self.host = cx.sites.len() - 1;
+            return self.host;
         }
-        if servers > 1 && (self.site >= servers || ground.rng.chance(1, 2)) {
-            self.site = ground.rng.below(servers as u64) as usize;
+        if servers > 1 && (self.host >= servers || cx.rng.chance(1, 2)) {
+            self.host = cx.rng.below(servers as u64) as usize;
         }
-        self.site = self.site.min(servers - 1);
-        self.site
+        self.host = self.host.min(servers - 1);
+        self.host
     }
 
-    fn ask(&mut self, ground: &mut SimContext, lane: usize, asked: Request) {
-        self.dial(ground);
-        let now = ground.now;
+    fn ask(&mut self, cx: &mut SimContext, lane: usize, request: Request) {
+        self.dial(cx);
+        let now = cx.now;
         let others_busy = self.lanes.iter().any(|lane| lane.busy.is_some());
         let held = self.lanes.get_mut(lane).and_then(|lane| lane.stream.take());
         let Some(connection) = &mut self.connection else { return };
         let transport = &mut connection.transport;
         if others_busy && !transport.is_mux() {
-            return self.act_after(ground, lane, Duration::from_millis(20));
+            return self.act_after(cx, lane, Duration::from_millis(20));
         }
         let stream = if transport.takes_calls() { held.or_else(|| transport.open(now)) } else { None };
         let Some(stream) = stream else {
-            self.hang_up(ground);
-            return self.act_after(ground, lane, Duration::from_millis(100));
+            self.hang_up(cx);
+            return self.act_after(cx, lane, Duration::from_millis(100));
         };
         self.seq += 1;
-        let (method, body) = requests::request(&asked, &ground.fleet);
+        let (method, body) = requests::request(&request, &cx.fleet);
         transport.call(stream, self.seq, method, &body);
-        let life = ground.life_at(self.site);
-        let operation = ground.history.ask(self.number, life, now, asked.clone());
-        ground.after(asked.wait() + PATIENCE, Event::Patience(self.number, operation));
+        let life = cx.life_at(self.host);
+        let operation = cx.history.ask(self.number, life, now, request.clone());
+        cx.after(request.wait() + PATIENCE, Event::Patience(self.number, operation));
         if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(InFlight::Call { operation, asked, stream, seq: self.seq });
+            lane.busy = Some(InFlight::Call { operation, request, stream, seq: self.seq });
         }
-        self.flush(ground);
+        self.flush(cx);
     }
 
     /// Sends random bytes or a truncated message on a separate connection.
-    fn make_noise(&mut self, ground: &mut SimContext, lane: usize) {
+    fn make_noise(&mut self, cx: &mut SimContext, lane: usize) {
         for old in std::mem::take(&mut self.noise) {
-            match ground.rng.below(3) {
-                0 => ground.close(old, Side::Client),
-                1 => ground.abort(old, Side::Client),
-                _ => ground.vanish(old),
+            match cx.rng.below(3) {
+                0 => cx.close(old, Side::Client),
+                1 => cx.abort(old, Side::Client),
+                _ => cx.vanish(old),
             }
         }
-        let site = self.any_site(ground);
-        let link = ground.dial(Party::Client(self.number), site, LinkFailure::default());
-        ground.set_reading(link, Side::Client, false);
-        let mut bytes: Vec<u8> = match ground.rng.below(4) {
+        let host = self.any_host(cx);
+        let link = cx.dial(Party::Client(self.number), host, LinkFailure::default());
+        cx.set_reading(link, Side::Client, false);
+        let mut bytes: Vec<u8> = match cx.rng.below(4) {
             0 => b"\x06\x00\x01\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00".to_vec(),
             1 => b"\x01\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping".to_vec(),
             2 => b"\x05\x81\xa6Method\xacEvent.Stream".to_vec(),
             _ => Vec::new(),
         };
-        let junk = ground.rng.below(40);
-        bytes.extend((0..junk).map(|_| ground.rng.below(256) as u8));
+        let junk = cx.rng.below(40);
+        bytes.extend((0..junk).map(|_| cx.rng.below(256) as u8));
         if !bytes.is_empty() {
-            ground.write(link, Side::Client, &bytes);
+            cx.write(link, Side::Client, &bytes);
         }
         self.noise.push(link);
-        let wait = ground.rng.jitter(Duration::from_secs(8));
-        self.act_after(ground, lane, wait);
+        let wait = cx.rng.jitter(Duration::from_secs(8));
+        self.act_after(cx, lane, wait);
     }
 
     // Network events.
 
     /// Reads from the client's end of a link and handles the result.
-    pub fn read(&mut self, ground: &mut SimContext, link: LinkId) {
+    pub fn read(&mut self, cx: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_none_or(|connection| connection.link != link) {
-            ground.read(link, Side::Client);
+            cx.read(link, Side::Client);
             return;
         }
-        match ground.read(link, Side::Client) {
+        match cx.read(link, Side::Client) {
             ReadResult::Nothing => {}
             ReadResult::Eof => {
-                ground.close(link, Side::Client);
-                self.lost(ground);
+                cx.close(link, Side::Client);
+                self.lost(cx);
             }
             ReadResult::Bytes(bytes) => {
-                ground.trace.step("client read", &[self.number as u64]);
-                let now = ground.now;
-                let heard = match &mut self.connection {
+                cx.trace.step("client read", &[self.number as u64]);
+                let now = cx.now;
+                let events = match &mut self.connection {
                     Some(connection) => connection.transport.handle_bytes(now, &bytes),
                     None => return,
                 };
-                self.hear_all(ground, heard);
+                self.on_transport_events(cx, events);
             }
         }
     }
 
     /// Handles a reset of a link.
-    pub fn broken(&mut self, ground: &mut SimContext, link: LinkId) {
+    pub fn broken(&mut self, cx: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_some_and(|connection| connection.link == link) {
-            self.lost(ground);
+            self.lost(cx);
         }
     }
 
     /// Writes pending output to the link and schedules the connection's timer.
-    pub fn flush(&mut self, ground: &mut SimContext) {
+    pub fn flush(&mut self, cx: &mut SimContext) {
         let Some(connection) = &mut self.connection else { return };
         let link = connection.link;
         loop {
@@ -266,136 +266,136 @@ impl Client {
             if out.is_empty() {
                 break;
             }
-            match ground.write(link, Side::Client, out) {
+            match cx.write(link, Side::Client, out) {
                 WriteResult::Took(taken) => drop(out.drain(..taken)),
                 WriteResult::Blocked => break,
-                WriteResult::Gone => return self.lost(ground),
+                WriteResult::Gone => return self.lost(cx),
             }
         }
         let deadline = connection.transport.poll_timeout();
         if let Some(at) = deadline.filter(|at| self.timer.is_none_or(|set| *at < set)) {
             self.timer = Some(at);
-            ground.queue.push(at.max(ground.now), Event::ClientTimer(self.number));
+            cx.queue.push(at.max(cx.now), Event::ClientTimer(self.number));
         }
     }
 
     /// Handles the connection's expired timers.
-    pub fn timeout(&mut self, ground: &mut SimContext) {
+    pub fn timeout(&mut self, cx: &mut SimContext) {
         self.timer = None;
-        let now = ground.now;
+        let now = cx.now;
         let Some(connection) = &mut self.connection else { return };
-        let heard = connection.transport.handle_timeout(now);
-        self.hear_all(ground, heard);
+        let events = connection.transport.handle_timeout(now);
+        self.on_transport_events(cx, events);
     }
 
-    fn hear_all(&mut self, ground: &mut SimContext, heard: Vec<TransportEvent>) {
-        for one in heard {
-            self.hear(ground, one);
+    fn on_transport_events(&mut self, cx: &mut SimContext, events: Vec<TransportEvent>) {
+        for one in events {
+            self.on_transport_event(cx, one);
         }
-        self.flush(ground);
+        self.flush(cx);
     }
 
-    fn hear(&mut self, ground: &mut SimContext, heard: TransportEvent) {
-        match heard {
+    fn on_transport_event(&mut self, cx: &mut SimContext, event: TransportEvent) {
+        match event {
             TransportEvent::GoAway => {}
             TransportEvent::Over(why) => {
                 // Only our own timeouts on a silent link are not the server's fault.
                 if !why.contains("KeepaliveTimeout") && !why.contains("OpenTimeout") {
-                    ground.wrong(format!("client {}: the session ended: {why}", self.number));
+                    cx.wrong(format!("client {}: the session ended: {why}", self.number));
                 }
-                self.hang_up(ground);
+                self.hang_up(cx);
             }
-            TransportEvent::Data(stream) => self.on_data(ground, stream),
+            TransportEvent::Data(stream) => self.on_data(cx, stream),
             TransportEvent::Finished(stream) => {
                 if let Some(connection) = &mut self.connection {
-                    connection.transport.finish(ground.now, stream);
+                    connection.transport.finish(cx.now, stream);
                 }
-                self.stream_ended(ground, stream);
+                self.stream_ended(cx, stream);
             }
-            TransportEvent::Gone(stream) => self.stream_ended(ground, stream),
+            TransportEvent::Gone(stream) => self.stream_ended(cx, stream),
         }
     }
 
-    fn on_data(&mut self, ground: &mut SimContext, stream: u32) {
+    fn on_data(&mut self, cx: &mut SimContext, stream: u32) {
         let Some(connection) = &mut self.connection else { return };
         if connection.transport.is_incoming(stream) {
-            return self.on_request(ground, stream);
+            return self.on_request(cx, stream);
         }
         let lane = self.lanes.iter().position(|lane| lane.busy.as_ref().is_some_and(|busy| busy.stream() == stream));
         let Some(lane) = lane else {
             // A stream that was given up may still bring its answer; a plain connection has nothing else on it.
             if !connection.transport.is_mux() {
-                ground.wrong(format!("client {}: bytes that nobody asked for", self.number));
-                self.hang_up(ground);
+                cx.wrong(format!("client {}: bytes that nobody asked for", self.number));
+                self.hang_up(cx);
             }
             return;
         };
         match self.lanes.get(lane).and_then(|lane| lane.busy.as_ref()) {
-            Some(InFlight::Call { .. }) => self.on_reply(ground, lane),
-            Some(InFlight::Events { .. }) => self.on_events(ground, lane),
-            Some(InFlight::Restore { .. }) => self.on_restored(ground, lane),
+            Some(InFlight::Call { .. }) => self.on_reply(cx, lane),
+            Some(InFlight::Events { .. }) => self.on_events(cx, lane),
+            Some(InFlight::Restore { .. }) => self.on_restored(cx, lane),
             None => {}
         }
     }
 
-    fn on_reply(&mut self, ground: &mut SimContext, lane: usize) {
+    fn on_reply(&mut self, cx: &mut SimContext, lane: usize) {
         let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
-        let Some(InFlight::Call { operation, asked, stream, seq }) = &held.busy else { return };
+        let Some(InFlight::Call { operation, request, stream, seq }) = &held.busy else { return };
         let (operation, stream) = (*operation, *stream);
         let (head, body) = match connection.transport.take_reply(stream) {
             Ok(None) => return,
             Ok(Some(reply)) => reply,
-            Err(why) => return self.garbled(ground, &why),
+            Err(why) => return self.garbled(cx, &why),
         };
-        let (method, _) = requests::request(asked, &[]);
+        let (method, _) = requests::request(request, &[]);
         if head.seq != *seq || head.service_method != method {
             let why = format!("asked {seq} {method}, answered {} {}", head.seq, head.service_method);
-            return self.garbled(ground, &why);
+            return self.garbled(cx, &why);
         }
         let outcome = if head.error.is_empty() {
-            match requests::answer(asked, &body, &ground.fleet) {
+            match requests::answer(request, &body, &cx.fleet) {
                 Ok(answered) => Outcome::Done(answered),
-                Err(why) => return self.garbled(ground, &why),
+                Err(why) => return self.garbled(cx, &why),
             }
         } else {
             // A server that forwarded the call adds this prefix.
             Outcome::Refused(head.error.trim_start_matches("rpc error: ").to_owned())
         };
-        if ground.options.keep_log {
-            ground.note(&format!("client {} {asked:?} -> {outcome:?}", self.number));
+        if cx.options.keep_log {
+            cx.note(&format!("client {} {request:?} -> {outcome:?}", self.number));
         }
-        ground.history.end(operation, ground.now, outcome.clone());
-        let wait = held.role.learn(ground, asked, &outcome);
+        cx.history.end(operation, cx.now, outcome.clone());
+        let wait = held.role.learn(cx, request, &outcome);
         held.busy = None;
-        if connection.transport.is_mux() && ground.rng.chance(1, 2) {
-            connection.transport.finish(ground.now, stream);
+        if connection.transport.is_mux() && cx.rng.chance(1, 2) {
+            connection.transport.finish(cx.now, stream);
         } else {
             held.stream = Some(stream);
         }
-        if ground.rng.chance(ground.options.bad_wires, 2000) {
-            self.abandon_connection(ground);
+        if cx.rng.chance(cx.options.bad_wires, 2000) {
+            self.abandon_connection(cx);
         }
-        self.act_after(ground, lane, wait);
+        self.act_after(cx, lane, wait);
     }
 
     /// Abandons the connection by a close, a reset or silence, chosen at random.
-    fn abandon_connection(&mut self, ground: &mut SimContext) {
+    fn abandon_connection(&mut self, cx: &mut SimContext) {
         let Some(link) = self.connection.as_ref().map(|connection| connection.link) else { return };
-        match ground.rng.below(3) {
-            0 => ground.close(link, Side::Client),
-            1 => ground.abort(link, Side::Client),
-            _ => ground.vanish(link),
+        match cx.rng.below(3) {
+            0 => cx.close(link, Side::Client),
+            1 => cx.abort(link, Side::Client),
+            _ => cx.vanish(link),
         }
-        self.lost(ground);
+        self.lost(cx);
     }
 
-    pub(super) fn garbled(&mut self, ground: &mut SimContext, why: &str) {
-        ground.wrong(format!("client {}: {why}", self.number));
-        self.hang_up(ground);
+    pub(super) fn garbled(&mut self, cx: &mut SimContext, why: &str) {
+        cx.wrong(format!("client {}: {why}", self.number));
+        self.hang_up(cx);
     }
 
-    pub(super) fn stream_ended(&mut self, ground: &mut SimContext, stream: u32) {
-        let now = ground.now;
+    pub(super) fn stream_ended(&mut self, cx: &mut SimContext, stream: u32) {
+        let now = cx.now;
         let mut ended = Vec::new();
         for (number, lane) in self.lanes.iter_mut().enumerate() {
             if lane.stream == Some(stream) {
@@ -405,9 +405,9 @@ impl Client {
             match busy {
                 None => continue,
                 Some(InFlight::Restore { .. }) => {}
-                Some(InFlight::Call { operation, .. }) => ground.history.end(operation, now, Outcome::Unknown),
+                Some(InFlight::Call { operation, .. }) => cx.history.end(operation, now, Outcome::Unknown),
                 Some(InFlight::Events { subscription, .. }) => {
-                    if let Some(seen) = ground.history.subscriptions.get_mut(subscription) {
+                    if let Some(seen) = cx.history.subscriptions.get_mut(subscription) {
                         seen.ended = Some(now);
                     }
                 }
@@ -415,126 +415,124 @@ impl Client {
             ended.push(number);
         }
         for lane in ended {
-            let wait = ground.rng.jitter(Duration::from_secs(1));
-            self.act_after(ground, lane, wait);
+            let wait = cx.rng.jitter(Duration::from_secs(1));
+            self.act_after(cx, lane, wait);
         }
     }
 
     // Calls of the server's.
 
-    fn on_request(&mut self, ground: &mut SimContext, stream: u32) {
+    fn on_request(&mut self, cx: &mut SimContext, stream: u32) {
         let Some(connection) = &mut self.connection else { return };
         match connection.transport.take_request(stream) {
             Ok(None) => {}
             Ok(Some((head, body))) => {
                 let own = self.lanes.iter().find_map(|lane| match lane.role {
-                    Role::Agent { node, .. } => ground.fleet.get(node),
+                    Role::Agent { node, .. } => cx.fleet.get(node),
                     _ => None,
                 });
-                let Ok((asked, nonce)) = requests::read_call_body(&body) else {
-                    return self.garbled(ground, "a call to a node that is none");
+                let Ok((request, nonce)) = requests::read_call_body(&body) else {
+                    return self.garbled(cx, "a call to a node that is none");
                 };
-                if own.is_none_or(|own| own.id != asked) || head.service_method != "ClientStats.Stats" {
-                    return self.garbled(ground, "a call to another node");
+                if own.is_none_or(|own| own.id != request) || head.service_method != "ClientStats.Stats" {
+                    return self.garbled(cx, "a call to another node");
                 }
                 // Now and then a node does not answer, or ends the stream.
-                match ground.rng.below(12) {
+                match cx.rng.below(12) {
                     0 => connection.transport.reset(stream),
                     1 => {}
                     _ => {
-                        let mut reply = Transport::new(FirstByte::Rpc, ground.options.mux(), ground.now);
+                        let mut reply = Transport::new(FirstByte::Rpc, cx.options.mux(), cx.now);
                         reply.output().clear();
-                        reply.answer(0, &head, &requests::call_body(&asked, nonce));
+                        reply.answer(0, &head, &requests::call_body(&request, nonce));
                         let bytes = std::mem::take(reply.output());
-                        let (number, wait) = (connection.number, ground.rng.jitter(Duration::from_millis(300)));
-                        ground.after(wait, Event::Answer(self.number, number, stream, bytes));
+                        let (number, wait) = (connection.number, cx.rng.jitter(Duration::from_millis(300)));
+                        cx.after(wait, Event::Answer(self.number, number, stream, bytes));
                     }
                 }
             }
-            Err(why) => self.garbled(ground, &why),
+            Err(why) => self.garbled(cx, &why),
         }
     }
 
     /// Answers a call of the server's, if the connection is still the same.
-    pub fn answer(&mut self, ground: &mut SimContext, connection: u64, stream: u32, bytes: &[u8]) {
+    pub fn answer(&mut self, cx: &mut SimContext, connection: u64, stream: u32, bytes: &[u8]) {
         if let Some(held) = self.connection.as_mut().filter(|held| held.number == connection) {
             held.transport.send(stream, bytes);
-            held.transport.finish(ground.now, stream);
+            held.transport.finish(cx.now, stream);
         }
-        self.flush(ground);
+        self.flush(cx);
     }
 
     // The end of a connection.
 
     /// Gives up on an operation if it is still unanswered at its deadline.
-    pub fn lose_patience(&mut self, ground: &mut SimContext, operation: OperationId) {
+    pub fn lose_patience(&mut self, cx: &mut SimContext, operation: OperationId) {
         let waits =
             |lane: &Lane| matches!(lane.busy, Some(InFlight::Call { operation: held, .. }) if held == operation);
         if !self.lanes.iter().any(waits) {
             return;
         }
-        let link = self.connection.as_ref().and_then(|connection| ground.network.link(connection.link));
+        let link = self.connection.as_ref().and_then(|connection| cx.network.link(connection.link));
         // A node may never answer; any other call on an intact link must get a reply.
-        let is_call =
-            matches!(ground.history.operations.get(operation).map(|o| &o.asked), Some(Request::CallNode { .. }));
-        let calm =
-            ground.history.is_calm(Instant::ZERO + (ground.now - Instant::ZERO).saturating_sub(PATIENCE), ground.now);
+        let is_call = matches!(cx.history.operations.get(operation).map(|o| &o.asked), Some(Request::CallNode { .. }));
+        let calm = cx.history.is_calm(Instant::ZERO + (cx.now - Instant::ZERO).saturating_sub(PATIENCE), cx.now);
         let whole = link.is_some_and(|link| !link.silent) && !is_call && calm;
         let outcome = if whole { Outcome::TimedOut } else { Outcome::Unknown };
-        ground.history.end(operation, ground.now, outcome);
-        self.abandon_connection(ground);
+        cx.history.end(operation, cx.now, outcome);
+        self.abandon_connection(cx);
     }
 
     /// Closes the connection gracefully.
-    pub fn hang_up(&mut self, ground: &mut SimContext) {
+    pub fn hang_up(&mut self, cx: &mut SimContext) {
         if let Some(link) = self.connection.as_ref().map(|connection| connection.link) {
-            let whole = ground.network.link(link).is_some_and(|link| !link.silent);
+            let whole = cx.network.link(link).is_some_and(|link| !link.silent);
             for lane in &self.lanes {
                 if let Some(InFlight::Events { subscription, .. }) = &lane.busy
-                    && let Some(seen) = ground.history.subscriptions.get_mut(*subscription)
+                    && let Some(seen) = cx.history.subscriptions.get_mut(*subscription)
                 {
                     seen.whole = whole;
                 }
             }
-            ground.close(link, Side::Client);
+            cx.close(link, Side::Client);
         }
-        self.lost(ground);
+        self.lost(cx);
     }
 
     /// Closes all connections, including those for noise, and drops queued administrator requests.
-    pub fn hang_up_all(&mut self, ground: &mut SimContext) {
+    pub fn hang_up_all(&mut self, cx: &mut SimContext) {
         for link in std::mem::take(&mut self.noise) {
-            ground.close(link, Side::Client);
+            cx.close(link, Side::Client);
         }
         for lane in &mut self.lanes {
             if let Role::Administrator(administrator) = &mut lane.role {
                 administrator.asks.clear();
             }
         }
-        self.hang_up(ground);
+        self.hang_up(cx);
     }
 
-    fn lost(&mut self, ground: &mut SimContext) {
+    fn lost(&mut self, cx: &mut SimContext) {
         self.connection = None;
-        let now = ground.now;
+        let now = cx.now;
         for number in 0..self.lanes.len() {
             let Some(lane) = self.lanes.get_mut(number) else { continue };
             lane.stream = None;
             match lane.busy.take() {
                 None => continue,
                 Some(InFlight::Restore { .. }) => {}
-                Some(InFlight::Call { operation, asked, .. }) => {
-                    ground.history.end(operation, now, Outcome::Unknown);
-                    lane.role.learn(ground, &asked, &Outcome::Unknown);
+                Some(InFlight::Call { operation, request, .. }) => {
+                    cx.history.end(operation, now, Outcome::Unknown);
+                    lane.role.learn(cx, &request, &Outcome::Unknown);
                 }
                 Some(InFlight::Events { subscription, .. }) => {
-                    if let Some(seen) = ground.history.subscriptions.get_mut(subscription) {
+                    if let Some(seen) = cx.history.subscriptions.get_mut(subscription) {
                         seen.ended = Some(now);
                     }
                 }
             }
-            let wait = ground.rng.jitter(Duration::from_millis(800));
-            self.act_after(ground, number, wait);
+            let wait = cx.rng.jitter(Duration::from_millis(800));
+            self.act_after(cx, number, wait);
         }
     }
 

@@ -49,17 +49,17 @@ struct Held {
     stale: bool,
 }
 
-fn pick<T: Copy>(ground: &mut SimContext, from: &[T], or: T) -> T {
-    from.get(ground.rng.below(from.len() as u64) as usize).copied().unwrap_or(or)
+fn pick<T: Copy>(cx: &mut SimContext, from: &[T], or: T) -> T {
+    from.get(cx.rng.below(from.len() as u64) as usize).copied().unwrap_or(or)
 }
 
 /// Builds a write without conditions, with a nonce if its kind has items.
-pub(in crate::sim) fn write(ground: &mut SimContext, kind: VarOpKind, path: PathNumber) -> VarWrite {
+pub(in crate::sim) fn write(cx: &mut SimContext, kind: VarOpKind, path: PathNumber) -> VarWrite {
     let has_items = !matches!(kind, VarOpKind::Delete | VarOpKind::DeleteCas | VarOpKind::LockRelease);
     VarWrite {
         kind,
         path,
-        nonce: if has_items { ground.nonce() } else { 0 },
+        nonce: if has_items { cx.nonce() } else { 0 },
         check: 0,
         lock_id: String::new(),
         ttl: Duration::ZERO,
@@ -72,42 +72,42 @@ pub(in crate::sim) fn write(ground: &mut SimContext, kind: VarOpKind, path: Path
 
 impl Keeper {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         if let Some(path) = self.reads_again.take() {
             return LaneAction::Ask(Request::Var(VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: false }));
         }
-        let path = ground.rng.below(PATHS.len() as u64) as usize;
-        if ground.options.servers > 1 && ground.rng.chance(1, 4) {
+        let path = cx.rng.below(PATHS.len() as u64) as usize;
+        if cx.options.servers > 1 && cx.rng.chance(1, 4) {
             return LaneAction::Ask(Request::Var(VarRequest::Glance { path }));
         }
-        let asked = match ground.rng.below(100) {
-            0..60 => VarRequest::Apply(self.write(ground, path)),
+        let request = match cx.rng.below(100) {
+            0..60 => VarRequest::Apply(self.write(cx, path)),
             60..70 => {
-                let other = (path + 1 + ground.rng.below(PATHS.len() as u64 - 1) as usize) % PATHS.len();
-                VarRequest::Txn(vec![self.write(ground, path), self.write(ground, other)])
+                let other = (path + 1 + cx.rng.below(PATHS.len() as u64 - 1) as usize) % PATHS.len();
+                VarRequest::Txn(vec![self.write(cx, path), self.write(cx, other)])
             }
             roll @ 70..86 => {
-                VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: roll < 80 && ground.options.servers > 1 }
+                VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: roll < 80 && cx.options.servers > 1 }
             }
-            _ => VarRequest::List { prefix: pick(ground, &PREFIXES, ""), min: 0, wait_nanos: 0 },
+            _ => VarRequest::List { prefix: pick(cx, &PREFIXES, ""), min: 0, wait_nanos: 0 },
         };
-        LaneAction::Ask(Request::Var(asked))
+        LaneAction::Ask(Request::Var(request))
     }
 
-    fn write(&self, ground: &mut SimContext, path: PathNumber) -> VarWrite {
+    fn write(&self, cx: &mut SimContext, path: PathNumber) -> VarWrite {
         let seen = self.seen.get(&path).copied().unwrap_or(0);
-        let (kind, check) = match ground.rng.below(10) {
+        let (kind, check) = match cx.rng.below(10) {
             0..4 => (VarOpKind::Set, 0),
             4..7 => (VarOpKind::Cas, seen),
             7..9 => (VarOpKind::Delete, 0),
             _ => (VarOpKind::DeleteCas, seen),
         };
-        VarWrite { check, ..write(ground, kind, path) }
+        VarWrite { check, ..write(cx, kind, path) }
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut SimContext, asked: &VarRequest, outcome: &Outcome) -> Duration {
-        match (asked, outcome) {
+    pub fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
+        match (request, outcome) {
             (VarRequest::Read { path, consistent, .. }, Outcome::Done(Reply::Var(VarReply::Read(_, seen)))) => {
                 self.seen.insert(*path, seen.map_or(0, |seen| seen.modify_index));
                 if *consistent {
@@ -115,22 +115,22 @@ impl Keeper {
                     return Duration::ZERO;
                 }
             }
-            (asked, Outcome::Done(Reply::Var(VarReply::Written { index, ok: true, .. }))) => {
-                for write in asked.all_writes() {
+            (request, Outcome::Done(Reply::Var(VarReply::Written { index, ok: true, .. }))) => {
+                for write in request.all_writes() {
                     self.seen.insert(write.path, if write.nonce > 0 { *index } else { 0 });
                 }
             }
             _ => {}
         }
-        ground.rng.jitter(Duration::from_millis(900))
+        cx.rng.jitter(Duration::from_millis(900))
     }
 }
 
 impl Follower {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
-        let wait_nanos = pick(ground, &[2, 9, 20], 2) * 1_000_000_000;
-        let min = if ground.rng.chance(1, 20) { 0 } else { self.seen };
+    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+        let wait_nanos = pick(cx, &[2, 9, 20], 2) * 1_000_000_000;
+        let min = if cx.rng.chance(1, 20) { 0 } else { self.seen };
         LaneAction::Ask(Request::Var(match self.path {
             Some(path) => VarRequest::Read { path, min, wait_nanos, consistent: false },
             None => VarRequest::List { prefix: self.prefix, min, wait_nanos },
@@ -138,18 +138,18 @@ impl Follower {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut SimContext, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, cx: &mut SimContext, outcome: &Outcome) -> Duration {
         if let Outcome::Done(Reply::Var(VarReply::Read(index, _) | VarReply::List(index, _))) = outcome {
             self.seen = *index;
         }
-        ground.rng.jitter(Duration::from_millis(100))
+        cx.rng.jitter(Duration::from_millis(100))
     }
 
     /// Creates a follower of a random path or prefix.
-    pub fn any(ground: &mut SimContext) -> Follower {
-        let path = ground.rng.below(PATHS.len() as u64) as usize;
-        let prefix = pick(ground, &PREFIXES, "");
-        let one = ground.rng.chance(1, 2);
+    pub fn any(cx: &mut SimContext) -> Follower {
+        let path = cx.rng.below(PATHS.len() as u64) as usize;
+        let prefix = pick(cx, &PREFIXES, "");
+        let one = cx.rng.chance(1, 2);
         Follower { path: one.then_some(path), prefix, seen: 0 }
     }
 }
@@ -161,31 +161,31 @@ impl Locker {
     }
 
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
-        let Some(held) = self.held else { return self.acquire(ground) };
+    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+        let Some(held) = self.held else { return self.acquire(cx) };
         let path = self.path;
-        let under = |ground: &mut SimContext, lock_id: &str| VarWrite {
+        let under = |cx: &mut SimContext, lock_id: &str| VarWrite {
             lock_id: lock_id.to_owned(),
             fence: held.fence,
-            ..write(ground, VarOpKind::Set, path)
+            ..write(cx, VarOpKind::Set, path)
         };
         if held.stale {
             // Act as if the lock were still held, or as a writer that knows only the fence.
-            let what = ground.rng.below(10);
+            let what = cx.rng.below(10);
             self.held = None;
             return LaneAction::Ask(Request::Var(match what {
-                0..6 => VarRequest::Apply(under(ground, "")),
-                6..8 => VarRequest::Apply(under(ground, &self.lock_id)),
+                0..6 => VarRequest::Apply(under(cx, "")),
+                6..8 => VarRequest::Apply(under(cx, &self.lock_id)),
                 8 => VarRequest::Renew { path, lock_id: self.lock_id.clone() },
-                _ => self.release(ground),
+                _ => self.release(cx),
             }));
         }
-        match ground.rng.below(100) {
+        match cx.rng.below(100) {
             0..55 => LaneAction::Ask(Request::Var(VarRequest::Renew { path, lock_id: self.lock_id.clone() })),
-            55..75 => LaneAction::Ask(Request::Var(VarRequest::Apply(under(ground, &self.lock_id)))),
+            55..75 => LaneAction::Ask(Request::Var(VarRequest::Apply(under(cx, &self.lock_id)))),
             75..88 => {
-                let release = self.release(ground);
-                if ground.rng.chance(1, 2) {
+                let release = self.release(cx);
+                if cx.rng.chance(1, 2) {
                     self.held = None;
                 } else {
                     self.held = Some(Held { stale: true, ..held });
@@ -194,33 +194,33 @@ impl Locker {
             }
             88..94 => {
                 self.held = None;
-                LaneAction::Sleep(ground.rng.jitter(held.ttl))
+                LaneAction::Sleep(cx.rng.jitter(held.ttl))
             }
             _ => {
                 self.held = Some(Held { stale: true, ..held });
-                LaneAction::Sleep(2 * held.ttl + ground.rng.jitter(Duration::from_secs(8)))
+                LaneAction::Sleep(2 * held.ttl + cx.rng.jitter(Duration::from_secs(8)))
             }
         }
     }
 
-    fn acquire(&mut self, ground: &mut SimContext) -> LaneAction {
-        self.lock_id = ground.rng.uuid();
-        let ttl = Duration::from_secs(pick(ground, &[2, 3, 5], 2));
-        let delay = Duration::from_millis(pick(ground, &[1, 1000, 2500], 1));
-        let wait = Duration::from_secs(pick(ground, &[0, 0, 6, 20], 0));
+    fn acquire(&mut self, cx: &mut SimContext) -> LaneAction {
+        self.lock_id = cx.rng.uuid();
+        let ttl = Duration::from_secs(pick(cx, &[2, 3, 5], 2));
+        let delay = Duration::from_millis(pick(cx, &[1, 1000, 2500], 1));
+        let wait = Duration::from_secs(pick(cx, &[0, 0, 6, 20], 0));
         let lock_id = self.lock_id.clone();
-        let acquire = VarWrite { lock_id, ttl, delay, wait, ..write(ground, VarOpKind::LockAcquire, self.path) };
+        let acquire = VarWrite { lock_id, ttl, delay, wait, ..write(cx, VarOpKind::LockAcquire, self.path) };
         LaneAction::Ask(Request::Var(VarRequest::Apply(acquire)))
     }
 
-    fn release(&self, ground: &mut SimContext) -> VarRequest {
+    fn release(&self, cx: &mut SimContext) -> VarRequest {
         let lock_id = self.lock_id.clone();
-        VarRequest::Apply(VarWrite { lock_id, ..write(ground, VarOpKind::LockRelease, self.path) })
+        VarRequest::Apply(VarWrite { lock_id, ..write(cx, VarOpKind::LockRelease, self.path) })
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut SimContext, asked: &VarRequest, outcome: &Outcome) -> Duration {
-        let acquired = match asked {
+    pub fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
+        let acquired = match request {
             VarRequest::Apply(write) if write.kind == VarOpKind::LockAcquire => Some(write.ttl),
             _ => None,
         };
@@ -233,15 +233,15 @@ impl Locker {
             _ => {}
         }
         match self.held {
-            Some(held) if held.stale => ground.rng.jitter(Duration::from_secs(10)),
-            Some(held) => held.ttl.mul_f64(0.2) + ground.rng.jitter(held.ttl.mul_f64(0.4)),
-            None => ground.rng.jitter(Duration::from_millis(1500)),
+            Some(held) if held.stale => cx.rng.jitter(Duration::from_secs(10)),
+            Some(held) => held.ttl.mul_f64(0.2) + cx.rng.jitter(held.ttl.mul_f64(0.4)),
+            None => cx.rng.jitter(Duration::from_millis(1500)),
         }
     }
 }
 
 /// Picks one of the two lock paths for a locker.
-pub fn lock_path(ground: &mut SimContext) -> PathNumber {
+pub fn lock_path(cx: &mut SimContext) -> PathNumber {
     // Usually the same path, to create contention.
-    if ground.rng.chance(3, 4) { FIRST_LOCK } else { FIRST_LOCK + 1 }
+    if cx.rng.chance(3, 4) { FIRST_LOCK } else { FIRST_LOCK + 1 }
 }

@@ -7,18 +7,18 @@ use crate::wire::body::query::WriteRequest;
 use crate::wire::msgpack::Msg;
 
 /// Chooses a rotation, or the removal of any older key, whether or not it is still in use.
-pub(super) fn next(ground: &mut SimContext) -> KeyRequest {
-    let state = ground.truth.replay_to(ground.truth.last());
+pub(super) fn next(cx: &mut SimContext) -> KeyRequest {
+    let state = cx.truth.replay_to(cx.truth.last());
     let older = state.signing_keys().split_last().map_or(&[][..], |(_, older)| older);
-    match older.get(ground.rng.below(older.len() as u64 + 1) as usize) {
+    match older.get(cx.rng.below(older.len() as u64 + 1) as usize) {
         Some(key) => KeyRequest::Remove(key.key_id.clone()),
-        None => KeyRequest::Rotate { full: ground.rng.chance(2, 3) },
+        None => KeyRequest::Rotate { full: cx.rng.chance(2, 3) },
     }
 }
 
 /// Returns the method and encoded body of a request.
-pub(super) fn request(asked: &KeyRequest, write: WriteRequest) -> (&'static str, Vec<u8>) {
-    match asked {
+pub(super) fn request(request: &KeyRequest, write: WriteRequest) -> (&'static str, Vec<u8>) {
+    match request {
         KeyRequest::Rotate { full } => {
             ("Keyring.Rotate", KeyringRotateRequest { full: *full, write, ..Default::default() }.to_bytes())
         }

@@ -137,21 +137,22 @@ impl KvRequest {
 
     /// Decodes the reply. The error says why the body is not a valid one.
     pub(super) fn decode_reply(&self, body: &[u8]) -> Result<KvReply, String> {
-        let wrong = |error| format!("the answer to {self:?}: {error}");
+        let undecodable = |error| format!("the answer to {self:?}: {error}");
         Ok(match self {
             KvRequest::Create { .. } => {
-                let reply = KvSessionCreateResponse::from_bytes(body).map_err(wrong)?;
+                let reply = KvSessionCreateResponse::from_bytes(body).map_err(undecodable)?;
                 KvReply::Created { id: reply.id.to_string(), index: reply.meta.index }
             }
-            KvRequest::Renew(_) | KvRequest::Destroy(_) => {
-                KvReply::Written { index: GenericResponse::from_bytes(body).map_err(wrong)?.meta.index, applied: true }
-            }
+            KvRequest::Renew(_) | KvRequest::Destroy(_) => KvReply::Written {
+                index: GenericResponse::from_bytes(body).map_err(undecodable)?.meta.index,
+                applied: true,
+            },
             KvRequest::Write(_) => {
-                let reply = KvWriteResponse::from_bytes(body).map_err(wrong)?;
+                let reply = KvWriteResponse::from_bytes(body).map_err(undecodable)?;
                 KvReply::Written { index: reply.meta.index, applied: reply.applied }
             }
             KvRequest::Read { .. } => {
-                let reply = KvReadResponse::from_bytes(body).map_err(wrong)?;
+                let reply = KvReadResponse::from_bytes(body).map_err(undecodable)?;
                 if let Some(entry) =
                     reply.entries.iter().find(|entry| entry.value.0 != entry.flags.to_string().as_bytes())
                 {
@@ -179,30 +180,29 @@ pub enum KvRole {
     Watcher { key: &'static str, seen: u64 },
 }
 
-fn pick(ground: &mut SimContext, keys: &[&'static str]) -> &'static str {
-    keys.get(ground.rng.below(keys.len() as u64) as usize).copied().unwrap_or_default()
+fn pick(cx: &mut SimContext, keys: &[&'static str]) -> &'static str {
+    keys.get(cx.rng.below(keys.len() as u64) as usize).copied().unwrap_or_default()
 }
 
 impl KvRole {
     /// Returns the roles of one client's lanes.
-    pub(crate) fn of_client(ground: &mut SimContext) -> [KvRole; 2] {
-        let key = pick(ground, &["lock/a", "lock/", "data/a", "data/"]);
+    pub(crate) fn of_client(cx: &mut SimContext) -> [KvRole; 2] {
+        let key = pick(cx, &["lock/a", "lock/", "data/a", "data/"]);
         [KvRole::Holder { session: None, seen: 0 }, KvRole::Watcher { key, seen: 0 }]
     }
 
     /// Chooses the next action.
-    pub(super) fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+    pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         let (session, seen) = match self {
             KvRole::Watcher { key, seen } => return LaneAction::Ask(Request::Kv(KvRequest::Read { key, min: *seen })),
             KvRole::Holder { session, seen } => (session, *seen),
         };
         let Some(id) = session.clone() else {
-            let (ttl, delay) = (Duration::from_secs(2 + ground.rng.below(2)), Duration::from_secs(ground.rng.below(3)));
-            let create =
-                KvRequest::Create { nonce: ground.nonce(), ttl, lock_delay: delay, deletes: ground.rng.chance(1, 2) };
+            let (ttl, delay) = (Duration::from_secs(2 + cx.rng.below(2)), Duration::from_secs(cx.rng.below(3)));
+            let create = KvRequest::Create { nonce: cx.nonce(), ttl, lock_delay: delay, deletes: cx.rng.chance(1, 2) };
             return LaneAction::Ask(Request::Kv(create));
         };
-        let (lock, data, nonce) = (pick(ground, &LOCK_KEYS), pick(ground, &DATA_KEYS), ground.nonce());
+        let (lock, data, nonce) = (pick(cx, &LOCK_KEYS), pick(cx, &DATA_KEYS), cx.nonce());
         let op = |verb: KvVerb, key| KvWrite {
             verb,
             key,
@@ -210,7 +210,7 @@ impl KvRole {
             index: if matches!(verb, KvVerb::Cas | KvVerb::DeleteCas | KvVerb::CheckIndex) { seen } else { 0 },
             session: if verb.takes_session() { id.clone() } else { String::new() },
         };
-        let asked = match ground.rng.below(100) {
+        let request = match cx.rng.below(100) {
             0..25 => KvRequest::Renew(id.clone()),
             25..45 => KvRequest::Write(vec![op(KvVerb::Lock, lock)]),
             45..52 => KvRequest::Write(vec![op(KvVerb::Unlock, lock)]),
@@ -218,33 +218,31 @@ impl KvRole {
             60..63 => KvRequest::Write(vec![op(KvVerb::Set, data), op(KvVerb::CheckIndex, "data/a")]),
             63..69 => KvRequest::Write(vec![op(KvVerb::Cas, "data/a")]),
             // Equal values that are in flight together during a rotation may count as a change.
-            69..74 if !ground.options.rotations => {
-                KvRequest::Write(vec![KvWrite { flags: 0, ..op(KvVerb::Set, data) }])
-            }
+            69..74 if !cx.options.rotations => KvRequest::Write(vec![KvWrite { flags: 0, ..op(KvVerb::Set, data) }]),
             69..74 => KvRequest::Write(vec![op(KvVerb::Set, data)]),
             74..76 => KvRequest::Write(vec![op(KvVerb::Set, lock)]),
             76..79 => KvRequest::Write(vec![op(KvVerb::DeleteCas, "data/a")]),
             79..81 => KvRequest::Write(vec![op(KvVerb::DeleteTree, "data/")]),
-            81..94 => KvRequest::Read { key: pick(ground, &["data/a", "data/a", "data/", "lock/"]), min: 0 },
+            81..94 => KvRequest::Read { key: pick(cx, &["data/a", "data/a", "data/", "lock/"]), min: 0 },
             94..96 => KvRequest::Destroy(id.clone()),
-            _ => return LaneAction::Sleep(ground.rng.jitter(Duration::from_secs(10))),
+            _ => return LaneAction::Sleep(cx.rng.jitter(Duration::from_secs(10))),
         };
         // An unanswered release or destruction may arrive at any later time, so the session is not used again.
-        if asked.gives_up().is_some() {
+        if request.gives_up().is_some() {
             *session = None;
         }
-        LaneAction::Ask(Request::Kv(asked))
+        LaneAction::Ask(Request::Kv(request))
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub(super) fn learn(&mut self, ground: &mut SimContext, asked: &Request, outcome: &Outcome) -> Duration {
-        match (self, asked, outcome) {
+    pub(super) fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
+        match (self, request, outcome) {
             (KvRole::Watcher { seen, .. }, _, Outcome::Done(Reply::Kv(KvReply::Keys { index, .. }))) => *seen = *index,
-            (KvRole::Holder { session, seen }, Request::Kv(asked), Outcome::Done(Reply::Kv(reply))) => match reply {
+            (KvRole::Holder { session, seen }, Request::Kv(request), Outcome::Done(Reply::Kv(reply))) => match reply {
                 KvReply::Created { id, .. } => *session = Some(id.clone()),
                 KvReply::Keys { keys, .. } => *seen = keys.first().map_or(0, |(_, key)| key.modify_index),
                 KvReply::Written { .. } => {
-                    if let Some((id, Some(_))) = asked.gives_up() {
+                    if let Some((id, Some(_))) = request.gives_up() {
                         *session = Some(id.to_owned());
                     }
                 }
@@ -254,7 +252,7 @@ impl KvRole {
             }
             _ => {}
         }
-        ground.rng.jitter(Duration::from_millis(500))
+        cx.rng.jitter(Duration::from_millis(500))
     }
 }
 

@@ -25,7 +25,7 @@ use crate::sim::options::REGION;
 pub const NONCE: &str = "sim.nonce";
 
 /// Returns the method and encoded body of a request.
-pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
+pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
     let none = || Vec::new();
     let of = |node: &NodeNumber| fleet.get(*node);
     let id = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.id.clone());
@@ -33,7 +33,7 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
         |token: String| WriteRequest { region: REGION.to_owned(), auth_token: token, ..WriteRequest::default() };
     let secret = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.secret.clone());
     let meta = |nonce: &u64| BTreeMap::from([(NONCE.to_owned(), nonce.to_string())]);
-    match asked {
+    match request {
         Request::Ping => ("Status.Ping", vec![0x80]),
         Request::Register { node, nonce } => {
             let raw = of(node).map_or_else(none, |node| node_map(node, *nonce));
@@ -114,16 +114,16 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
                 RaftPeerRequest { id: server_id(*to), write: write(String::new()), ..RaftPeerRequest::default() };
             ("Operator.TransferLeadershipToPeer", request.to_bytes())
         }
-        Request::Key(asked) => keys::request(asked, write(String::new())),
-        Request::Remove { site } => {
-            let request = RaftPeerByIdRequest { id: server_id(*site), write: write(String::new()) };
+        Request::Key(request) => keys::request(request, write(String::new())),
+        Request::Remove { site: host } => {
+            let request = RaftPeerByIdRequest { id: server_id(*host), write: write(String::new()) };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
         }
-        Request::Var(asked) => variables::request(asked),
+        Request::Var(request) => variables::request(request),
         Request::Stamped(stamped) => sessions::stamped_request(stamped),
-        Request::Session(asked) => sessions::request(asked),
-        Request::Kv(asked) => asked.encode(),
-        Request::Service(asked) => asked.encode(write(String::new())),
+        Request::Session(request) => sessions::request(request),
+        Request::Kv(request) => request.encode(),
+        Request::Service(request) => request.encode(write(String::new())),
         Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
         Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", none()),
@@ -218,33 +218,33 @@ pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Reply, String> {
-    let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
-    match asked {
+pub fn answer(request: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Reply, String> {
+    let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
+    match request {
         Request::Ping => Ok(Reply::Fine),
         Request::Register { .. } | Request::Status { .. } => {
-            let reply = NodeUpdateResponse::from_bytes(body).map_err(wrong)?;
+            let reply = NodeUpdateResponse::from_bytes(body).map_err(undecodable)?;
             if reply.servers.is_none_or(|servers| servers.is_empty()) {
-                return Err(format!("the answer to {asked:?} names no server"));
+                return Err(format!("the answer to {request:?} names no server"));
             }
             Ok(Reply::Heard(reply.meta.index, u64::try_from(reply.heartbeat_ttl).unwrap_or(0)))
         }
         Request::Deregister { .. } => {
-            NodeUpdateResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
+            NodeUpdateResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(undecodable)
         }
         Request::Drain { .. } | Request::EndDrain { .. } | Request::Eligibility { .. } => {
-            NodeChangeResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
+            NodeChangeResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(undecodable)
         }
         Request::Emit { .. } => {
-            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
+            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(undecodable)
         }
         Request::Get { .. } => {
-            let reply = SingleNodeResponse::from_bytes(body).map_err(wrong)?;
-            let seen = if reply.node.is_nil() { None } else { Some(seen(&reply.node.0).map_err(wrong)?) };
+            let reply = SingleNodeResponse::from_bytes(body).map_err(undecodable)?;
+            let seen = if reply.node.is_nil() { None } else { Some(seen(&reply.node.0).map_err(undecodable)?) };
             Ok(Reply::Node(reply.meta.index, seen))
         }
         Request::List { prefix, .. } => {
-            let reply = NodeListResponse::from_bytes(body).map_err(wrong)?;
+            let reply = NodeListResponse::from_bytes(body).map_err(undecodable)?;
             let mut nodes = BTreeMap::new();
             for stub in reply.nodes {
                 let number = fleet.iter().position(|node| node.id == stub.id && node.id.starts_with(prefix));
@@ -262,20 +262,20 @@ pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result:
             Ok(Reply::Nodes(reply.meta.index, nodes))
         }
         Request::Transfer { to } => {
-            let reply = LeadershipTransferResponse::from_bytes(body).map_err(wrong)?;
+            let reply = LeadershipTransferResponse::from_bytes(body).map_err(undecodable)?;
             let right = reply.to.id == server_id(*to);
-            if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered with {:?}", reply.to)) }
+            if right { Ok(Reply::Fine) } else { Err(format!("{request:?} was answered with {:?}", reply.to)) }
         }
         Request::Remove { .. } | Request::Key(_) => Ok(Reply::Fine),
-        Request::Var(asked) => variables::answer(asked, body).map(Reply::Var),
+        Request::Var(request) => variables::answer(request, body).map(Reply::Var),
         Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
-        Request::Session(asked) => sessions::answer(asked, body),
-        Request::Kv(asked) => asked.decode_reply(body).map(Reply::Kv),
-        Request::Service(asked) => asked.decode_reply(body).map(Reply::Service).map_err(wrong),
+        Request::Session(request) => sessions::answer(request, body),
+        Request::Kv(request) => request.decode_reply(body).map(Reply::Kv),
+        Request::Service(request) => request.decode_reply(body).map(Reply::Service).map_err(undecodable),
         Request::CallNode { node, nonce } => {
-            let (id, answered) = read_call_body(body).map_err(wrong)?;
+            let (id, answered) = read_call_body(body).map_err(undecodable)?;
             let right = fleet.get(*node).is_some_and(|node| node.id == id) && answered == *nonce;
-            if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered by {id} with {answered}")) }
+            if right { Ok(Reply::Fine) } else { Err(format!("{request:?} was answered by {id} with {answered}")) }
         }
         Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => {
             Err("nobody asks this".to_owned())

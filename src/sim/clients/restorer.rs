@@ -17,9 +17,9 @@ use crate::sim::options::REGION;
 const MAX_UNDONE: u64 = 80;
 
 /// Returns the argument and the frames that restore a recent state.
-fn upload(ground: &mut SimContext) -> Vec<u8> {
-    let last = ground.truth.last();
-    let state = ground.truth.replay_to(last - ground.rng.below(last.min(MAX_UNDONE) + 1));
+fn upload(cx: &mut SimContext) -> Vec<u8> {
+    let last = cx.truth.last();
+    let state = cx.truth.replay_to(last - cx.rng.below(last.min(MAX_UNDONE) + 1));
     let meta = Meta { index: state.api_index().0, ..Meta::default() };
     let pieces = archive::write(meta, || snapshot::write(&state)).map(|archive| archive.pieces).unwrap_or_default();
     let eof = StreamError { message: "EOF".to_owned(), code: None };
@@ -27,7 +27,7 @@ fn upload(ground: &mut SimContext) -> Vec<u8> {
     let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
     let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     // The snapshot may need a key that has been removed since.
-    let argument = match ground.options.rotations {
+    let argument = match cx.options.rotations {
         true => SnapshotRestoreRequest { force: true, write }.to_bytes(),
         false => write.to_bytes(),
     };
@@ -36,40 +36,40 @@ fn upload(ground: &mut SimContext) -> Vec<u8> {
 
 impl Client {
     /// Starts a restore on the client's only lane.
-    pub(super) fn restore(&mut self, ground: &mut SimContext, lane: usize) {
-        self.dial(ground);
-        let (bytes, now) = (upload(ground), ground.now);
+    pub(super) fn restore(&mut self, cx: &mut SimContext, lane: usize) {
+        self.dial(cx);
+        let (bytes, now) = (upload(cx), cx.now);
         let Some(connection) = &mut self.connection else { return };
         let Some(stream) = connection.transport.open_streaming(now, "Operator.SnapshotRestore", &bytes) else {
-            self.hang_up(ground);
-            return self.act_after(ground, lane, Duration::from_millis(100));
+            self.hang_up(cx);
+            return self.act_after(cx, lane, Duration::from_millis(100));
         };
         if let Some(lane) = self.lanes.get_mut(lane) {
             lane.busy = Some(InFlight::Restore { stream, acked: false });
         }
-        self.flush(ground);
+        self.flush(cx);
     }
 
     /// Reads the acknowledgement and the result of a restore. The log shows the checkers what it did.
-    pub(super) fn on_restored(&mut self, ground: &mut SimContext, lane: usize) {
+    pub(super) fn on_restored(&mut self, cx: &mut SimContext, lane: usize) {
         loop {
             let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
             let Some(InFlight::Restore { stream, acked }) = &mut held.busy else { return };
             let value = match connection.transport.take_value(*stream) {
                 Ok(None) => return,
                 Ok(Some(value)) => value,
-                Err(why) => return self.garbled(ground, &why),
+                Err(why) => return self.garbled(cx, &why),
             };
             if !std::mem::replace(acked, true) && StreamingAck::from_bytes(&value).is_ok_and(|ack| ack.error.is_empty())
             {
                 continue;
             }
             let reply = SnapshotSaveResponse::from_bytes(&value).unwrap_or_default();
-            ground.note(&format!("client {} restore -> {} {}", self.number, reply.meta.index, reply.error_msg));
+            cx.note(&format!("client {} restore -> {} {}", self.number, reply.meta.index, reply.error_msg));
             if reply.meta.index > 0 {
-                ground.inject("restores");
+                cx.inject("restores");
             }
-            return self.hang_up(ground);
+            return self.hang_up(cx);
         }
     }
 }

@@ -123,34 +123,34 @@ impl ServiceRole {
         SERVICES.into_iter().map(Some).chain([None]).map(|name| ServiceRole::Watcher { name, seen: 0 })
     }
 
-    pub(super) fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+    pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         let read = |name, min, seconds: u64| {
             Request::Service(ServiceRequest::Read { name, min, wait_nanos: seconds * 1_000_000_000 })
         };
         let target = match self {
             ServiceRole::Watcher { name, seen } => {
-                return LaneAction::Ask(read(*name, *seen, 2 + ground.rng.below(19)));
+                return LaneAction::Ask(read(*name, *seen, 2 + cx.rng.below(19)));
             }
             ServiceRole::Operator(target) => target,
         };
-        if let Some(id) = target.take().filter(|_| ground.history.machines.has_restores) {
+        if let Some(id) = target.take().filter(|_| cx.history.machines.has_restores) {
             return LaneAction::Ask(Request::Service(ServiceRequest::Delete(id)));
         }
-        let machine = 1 + ground.rng.below(ground.options.agents.saturating_sub(1).max(1) as u64) as usize;
-        let Some(node) = ground.history.machines.all.get(machine).map(|machine| machine.node) else {
-            return LaneAction::Sleep(ground.options.busy);
+        let machine = 1 + cx.rng.below(cx.options.agents.saturating_sub(1).max(1) as u64) as usize;
+        let Some(node) = cx.history.machines.all.get(machine).map(|machine| machine.node) else {
+            return LaneAction::Sleep(cx.options.busy);
         };
-        LaneAction::Ask(match ground.rng.below(12) {
-            0..3 => Request::Drain { node, nonce: ground.nonce() },
-            3..5 => Request::EndDrain { node, mark: ground.rng.chance(1, 2), nonce: ground.nonce() },
-            5..9 => Request::Eligibility { node, eligible: ground.rng.chance(3, 4) },
+        LaneAction::Ask(match cx.rng.below(12) {
+            0..3 => Request::Drain { node, nonce: cx.nonce() },
+            3..5 => Request::EndDrain { node, mark: cx.rng.chance(1, 2), nonce: cx.nonce() },
+            5..9 => Request::Eligibility { node, eligible: cx.rng.chance(3, 4) },
             9 => Request::Deregister { node },
-            _ => read(SERVICES.get(ground.rng.below(SERVICES.len() as u64) as usize).copied(), 0, 0),
+            _ => read(SERVICES.get(cx.rng.below(SERVICES.len() as u64) as usize).copied(), 0, 0),
         })
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub(super) fn learn(&mut self, ground: &mut SimContext, outcome: &Outcome) -> Duration {
+    pub(super) fn learn(&mut self, cx: &mut SimContext, outcome: &Outcome) -> Duration {
         let reply = match outcome {
             Outcome::Done(Reply::Service(reply)) => Some(reply),
             _ => None,
@@ -160,15 +160,15 @@ impl ServiceRole {
                 if let Some(ServiceReply::Instances(index, _) | ServiceReply::List(index, _)) = reply {
                     *seen = *index;
                 }
-                ground.rng.jitter(Duration::from_millis(300))
+                cx.rng.jitter(Duration::from_millis(300))
             }
             ServiceRole::Operator(target) => {
                 if let Some(ServiceReply::Instances(_, instances)) = reply {
-                    let spared = ground.history.machines.all.first().and_then(|machine| ground.fleet.get(machine.node));
+                    let spared = cx.history.machines.all.first().and_then(|machine| cx.fleet.get(machine.node));
                     let is_spared = |one: &Listed| spared.is_some_and(|node| node.id == one.node_id);
                     *target = instances.iter().find(|(_, one)| !is_spared(one)).map(|(id, _)| id.clone());
                 }
-                ground.rng.jitter(Duration::from_secs(8))
+                cx.rng.jitter(Duration::from_secs(8))
             }
         }
     }

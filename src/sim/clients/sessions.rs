@@ -62,10 +62,10 @@ pub enum SessionOp {
 }
 
 /// Returns the method and encoded body of a session request.
-pub fn request(asked: &SessionOp) -> (&'static str, Vec<u8>) {
+pub fn request(request: &SessionOp) -> (&'static str, Vec<u8>) {
     let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let of = |id: &u64, key: &SessionKey, write| SessionRequest { id: *id, key: key.clone(), write }.to_bytes();
-    match asked {
+    match request {
         SessionOp::Open { ttl } => {
             let ttl = i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX);
             let name = "sim".to_owned();
@@ -87,21 +87,21 @@ pub fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &SessionOp, body: &[u8]) -> Result<Reply, String> {
-    let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
-    match asked {
+pub fn answer(request: &SessionOp, body: &[u8]) -> Result<Reply, String> {
+    let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
+    match request {
         SessionOp::Open { .. } => {
-            let reply = SessionReply::from_bytes(body).map_err(wrong)?;
+            let reply = SessionReply::from_bytes(body).map_err(undecodable)?;
             let right = reply.id == reply.meta.index && reply.key.0.len() == KEY_BYTES;
-            if right { Ok(Reply::Session(reply.id, reply.key)) } else { Err(format!("{asked:?} gave {reply:?}")) }
+            if right { Ok(Reply::Session(reply.id, reply.key)) } else { Err(format!("{request:?} gave {reply:?}")) }
         }
         SessionOp::KeepAlive { id, .. } => {
-            let reply = SessionReply::from_bytes(body).map_err(wrong)?;
+            let reply = SessionReply::from_bytes(body).map_err(undecodable)?;
             let right = reply.id == *id && reply.key.0.is_empty();
-            if right { Ok(Reply::Written(reply.meta.index)) } else { Err(format!("{asked:?} gave {reply:?}")) }
+            if right { Ok(Reply::Written(reply.meta.index)) } else { Err(format!("{request:?} gave {reply:?}")) }
         }
         SessionOp::Close { .. } => {
-            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
+            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(undecodable)
         }
     }
 }
@@ -191,20 +191,20 @@ pub enum SessionRole {
 
 impl SessionRole {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         match self {
-            SessionRole::Keep { of } => keep(ground, *of),
-            SessionRole::Write { of, pending } => next_write(ground, *of, pending),
-            SessionRole::Echo => echo(ground),
+            SessionRole::Keep { of } => keep(cx, *of),
+            SessionRole::Write { of, pending } => next_write(cx, *of, pending),
+            SessionRole::Echo => echo(cx),
         }
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut SimContext, asked: &Request, outcome: &Outcome) -> Duration {
-        match (self, asked) {
-            (SessionRole::Keep { of }, Request::Session(asked)) => {
-                let Some(holder) = ground.holders.get_mut(*of) else { return LOOKS };
-                match (asked, outcome) {
+    pub fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
+        match (self, request) {
+            (SessionRole::Keep { of }, Request::Session(request)) => {
+                let Some(holder) = cx.holders.get_mut(*of) else { return LOOKS };
+                match (request, outcome) {
                     (_, Outcome::Done(Reply::Session(id, key))) => holder.begin(*id, key.clone()),
                     // Nobody may count on a session that was perhaps closed.
                     (SessionOp::Close { id, .. }, _) => holder.end(*id),
@@ -212,13 +212,13 @@ impl SessionRole {
                     _ => {}
                 }
                 let third = holder.ttl / 3;
-                ground.rng.jitter(third)
+                cx.rng.jitter(third)
             }
             (SessionRole::Write { of, pending }, Request::Stamped(_)) => {
-                learn_write(ground, *of, pending, outcome);
-                ground.rng.jitter(Duration::from_millis(400))
+                learn_write(cx, *of, pending, outcome);
+                cx.rng.jitter(Duration::from_millis(400))
             }
-            _ => ground.rng.jitter(Duration::from_millis(600)),
+            _ => cx.rng.jitter(Duration::from_millis(600)),
         }
     }
 }
@@ -227,9 +227,9 @@ fn is_over(text: &str) -> bool {
     Class::of_text(text) == Class::SessionExpired
 }
 
-fn keep(ground: &mut SimContext, of: usize) -> LaneAction {
-    let (now, draw, many) = (ground.now, ground.rng.below(100), ground.rng.below(4));
-    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+fn keep(cx: &mut SimContext, of: usize) -> LaneAction {
+    let (now, draw, many) = (cx.now, cx.rng.below(100), cx.rng.below(4));
+    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
         return LaneAction::Sleep(left);
     }
@@ -247,27 +247,27 @@ fn keep(ground: &mut SimContext, of: usize) -> LaneAction {
     }
 }
 
-fn a_write(ground: &mut SimContext) -> VarRequest {
-    let path = ground.rng.below(FIRST_LOCK as u64) as usize;
-    let one = |ground: &mut SimContext, path| {
-        let (kind, check) = match ground.rng.below(10) {
+fn a_write(cx: &mut SimContext) -> VarRequest {
+    let path = cx.rng.below(FIRST_LOCK as u64) as usize;
+    let one = |cx: &mut SimContext, path| {
+        let (kind, check) = match cx.rng.below(10) {
             0..6 => (VarOpKind::Set, 0),
             // Succeeds only if the variable does not exist, so it usually conflicts.
             6..9 => (VarOpKind::Cas, 0),
             _ => (VarOpKind::Delete, 0),
         };
-        VarWrite { check, ..write(ground, kind, path) }
+        VarWrite { check, ..write(cx, kind, path) }
     };
-    if ground.rng.chance(1, 8) {
+    if cx.rng.chance(1, 8) {
         let other = (path + 1) % FIRST_LOCK;
-        return VarRequest::Txn(vec![one(ground, path), one(ground, other)]);
+        return VarRequest::Txn(vec![one(cx, path), one(cx, other)]);
     }
-    VarRequest::Apply(one(ground, path))
+    VarRequest::Apply(one(cx, path))
 }
 
-fn next_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>) -> LaneAction {
-    let now = ground.now;
-    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+fn next_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>) -> LaneAction {
+    let now = cx.now;
+    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
         return LaneAction::Sleep(left);
     }
@@ -275,8 +275,8 @@ fn next_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped,
     pending.take_if(|(stamped, _)| !holder.is_in(stamped.stamp.id));
     if let Some((stamped, _)) = pending {
         stamped.stamp.acknowledged_below = holder.lowest();
-        if ground.fault(Mutant::NewSequence, 100)
-            && let Some(stamp) = ground.holders.get_mut(of).and_then(ClientSession::stamp)
+        if cx.fault(Mutant::NewSequence, 100)
+            && let Some(stamp) = cx.holders.get_mut(of).and_then(ClientSession::stamp)
         {
             stamped.stamp = stamp;
         }
@@ -285,8 +285,8 @@ fn next_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped,
     if holder.place.is_none() {
         return LaneAction::Sleep(LOOKS);
     }
-    let write = a_write(ground);
-    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+    let write = a_write(cx);
+    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
     let Some(stamp) = holder.stamp() else { return LaneAction::Sleep(LOOKS) };
     let stamped = Stamped { stamp, write, stranger: false };
     holder.sending(&stamped);
@@ -294,9 +294,9 @@ fn next_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped,
     LaneAction::Ask(Request::Stamped(stamped))
 }
 
-fn learn_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>, outcome: &Outcome) {
-    let again = ground.rng.chance(1, 8);
-    let Some(holder) = ground.holders.get_mut(of) else { return };
+fn learn_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>, outcome: &Outcome) {
+    let again = cx.rng.chance(1, 8);
+    let Some(holder) = cx.holders.get_mut(of) else { return };
     let Some((stamped, was_answered)) = pending else { return };
     let settled = match outcome {
         // Some answered writes are sent once more.
@@ -317,21 +317,20 @@ fn learn_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped
     }
 }
 
-fn echo(ground: &mut SimContext) -> LaneAction {
-    let of = ground.rng.below(ground.holders.len().max(1) as u64) as usize;
-    let (nth, is_stranger, ahead) =
-        (ground.rng.below(SENT_KEPT as u64) as usize, ground.rng.chance(1, 4), ground.rng.below(3));
-    let wait = ground.rng.jitter(Duration::from_secs(1));
-    let Some(mut stamped) = ground.holders.get(of).and_then(|holder| holder.sent.get(nth)).cloned() else {
+fn echo(cx: &mut SimContext) -> LaneAction {
+    let of = cx.rng.below(cx.holders.len().max(1) as u64) as usize;
+    let (nth, is_stranger, ahead) = (cx.rng.below(SENT_KEPT as u64) as usize, cx.rng.chance(1, 4), cx.rng.below(3));
+    let wait = cx.rng.jitter(Duration::from_secs(1));
+    let Some(mut stamped) = cx.holders.get(of).and_then(|holder| holder.sent.get(nth)).cloned() else {
         return LaneAction::Sleep(wait);
     };
     if is_stranger {
         stamped.stranger = true;
-        stamped.write = a_write(ground);
+        stamped.write = a_write(cx);
         stamped.stamp.sequence += ahead;
         // Using the real key imitates the mutant: a server that does not check keys.
-        if !ground.fault(Mutant::AnyKey, 100) {
-            let key = ground.rng.next_u64().to_be_bytes();
+        if !cx.fault(Mutant::AnyKey, 100) {
+            let key = cx.rng.next_u64().to_be_bytes();
             stamped.stamp.key = SessionKey([key, key].concat());
         }
     }

@@ -16,25 +16,25 @@ impl Client {
     /// Opens an event stream: of one node, of services, or of everything.
     pub(super) fn subscribe(
         &mut self,
-        ground: &mut SimContext,
+        cx: &mut SimContext,
         lane: usize,
         node: Option<usize>,
         of_services: bool,
         from: i64,
     ) {
-        self.dial(ground);
-        let id = node.and_then(|node| ground.fleet.get(node)).map(|node| node.id.clone());
+        self.dial(cx);
+        let id = node.and_then(|node| cx.fleet.get(node)).map(|node| node.id.clone());
         let argument =
             if of_services { requests::service_stream(from) } else { requests::event_stream(from, id.as_deref()) };
-        let now = ground.now;
+        let now = cx.now;
         let Some(connection) = &mut self.connection else { return };
         let Some(stream) = connection.transport.open_streaming(now, "Event.Stream", &argument) else {
-            self.hang_up(ground);
-            return self.act_after(ground, lane, Duration::from_millis(100));
+            self.hang_up(cx);
+            return self.act_after(cx, lane, Duration::from_millis(100));
         };
-        let life = ground.life_at(self.site);
-        let subscription = ground.history.subscriptions.len();
-        ground.history.subscriptions.push(Subscription {
+        let life = cx.life_at(self.host);
+        let subscription = cx.history.subscriptions.len();
+        cx.history.subscriptions.push(Subscription {
             client: self.number,
             life,
             node,
@@ -49,39 +49,39 @@ impl Client {
         if let Some(lane) = self.lanes.get_mut(lane) {
             lane.busy = Some(InFlight::Events { subscription, stream, acked: false });
         }
-        self.flush(ground);
+        self.flush(cx);
     }
 
     /// Decodes and records the messages received on a lane's event stream.
-    pub(super) fn on_events(&mut self, ground: &mut SimContext, lane: usize) {
+    pub(super) fn on_events(&mut self, cx: &mut SimContext, lane: usize) {
         loop {
             let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
             let Some(InFlight::Events { subscription, stream, acked }) = &mut held.busy else { return };
             let value = match connection.transport.take_value(*stream) {
                 Ok(None) => return,
                 Ok(Some(value)) => value,
-                Err(why) => return self.garbled(ground, &why),
+                Err(why) => return self.garbled(cx, &why),
             };
             let (subscription, stream) = (*subscription, *stream);
             if !std::mem::replace(acked, true) {
                 match StreamingAck::from_bytes(&value) {
                     Ok(ack) if ack.error.is_empty() => continue,
-                    Ok(_) => return self.stream_ended(ground, stream),
-                    Err(why) => return self.garbled(ground, &format!("an ack: {why}")),
+                    Ok(_) => return self.stream_ended(cx, stream),
+                    Err(why) => return self.garbled(cx, &format!("an ack: {why}")),
                 }
             }
             let wrapper = match EventStreamWrapper::from_bytes(&value) {
                 Ok(wrapper) => wrapper,
-                Err(why) => return self.garbled(ground, &format!("an event: {why}")),
+                Err(why) => return self.garbled(cx, &format!("an event: {why}")),
             };
             let Some(event) = wrapper.event.filter(|_| wrapper.error.is_none()) else {
-                return self.stream_ended(ground, stream);
+                return self.stream_ended(cx, stream);
             };
             let Ok(json) = serde_json::from_slice::<serde_json::Value>(&event.data.0) else {
-                return self.garbled(ground, "an event's document is no JSON");
+                return self.garbled(cx, "an event's document is no JSON");
             };
-            let now = ground.now;
-            let Some(seen) = ground.history.subscriptions.get_mut(subscription) else { return };
+            let now = cx.now;
+            let Some(seen) = cx.history.subscriptions.get_mut(subscription) else { return };
             seen.begun.get_or_insert(now);
             if let Some(document) = document(now, &json) {
                 if let Role::Subscriber { from, .. } | Role::ServiceSubscriber { from } = &mut held.role {

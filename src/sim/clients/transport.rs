@@ -189,7 +189,7 @@ impl Transport {
     }
 
     fn events(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
-        let mut heard = Vec::new();
+        let mut events = Vec::new();
         while let Some(event) = self.mux.as_mut().and_then(MuxSession::poll_event) {
             match event {
                 MuxEvent::Opened(stream) => {
@@ -202,16 +202,16 @@ impl Transport {
                     let bytes = bytes.get(range).unwrap_or_default();
                     if let Some(held) = self.streams.get_mut(&stream.0) {
                         held.input.extend(bytes);
-                        heard.push(TransportEvent::Data(stream.0));
+                        events.push(TransportEvent::Data(stream.0));
                     }
                     if let Some(mux) = &mut self.mux {
                         mux.consume(stream, bytes.len());
                     }
                 }
-                MuxEvent::Finished(stream) => heard.push(TransportEvent::Finished(stream.0)),
+                MuxEvent::Finished(stream) => events.push(TransportEvent::Finished(stream.0)),
                 MuxEvent::Reset(stream) | MuxEvent::Refused(stream) | MuxEvent::Closed(stream) => {
                     self.streams.remove(&stream.0);
-                    heard.push(TransportEvent::Gone(stream.0));
+                    events.push(TransportEvent::Gone(stream.0));
                 }
                 MuxEvent::Writable(stream) => {
                     self.push(stream.0);
@@ -221,12 +221,12 @@ impl Transport {
                 }
                 MuxEvent::GoAway => {
                     self.gone_away = true;
-                    heard.push(TransportEvent::GoAway);
+                    events.push(TransportEvent::GoAway);
                 }
-                MuxEvent::Ended(reason) => heard.push(TransportEvent::Over(format!("{reason:?}"))),
+                MuxEvent::Ended(reason) => events.push(TransportEvent::Over(format!("{reason:?}"))),
             }
         }
-        heard
+        events
     }
 
     /// Whether the server opened this stream.

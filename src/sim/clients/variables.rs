@@ -199,7 +199,7 @@ fn variable(write: &VarWrite) -> Variable {
 }
 
 /// Returns the method and encoded body of a request.
-pub fn request(asked: &VarRequest) -> (&'static str, Vec<u8>) {
+pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
     let write = || WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let query = |min: u64, wait_nanos: u64, prefix: &str| QueryOptions {
         region: REGION.to_owned(),
@@ -209,7 +209,7 @@ pub fn request(asked: &VarRequest) -> (&'static str, Vec<u8>) {
         ..QueryOptions::default()
     };
     let path_of = |path: &PathNumber| PATHS.get(*path).copied().unwrap_or_default().to_owned();
-    match asked {
+    match request {
         VarRequest::Apply(one) => {
             let request = VariablesApplyRequest {
                 op: one.kind.as_word().to_owned(),
@@ -253,34 +253,34 @@ pub fn request(asked: &VarRequest) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &VarRequest, body: &[u8]) -> Result<VarReply, String> {
-    let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
-    match asked {
+pub fn answer(request: &VarRequest, body: &[u8]) -> Result<VarReply, String> {
+    let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
+    match request {
         VarRequest::Apply(_) => {
-            let reply = VariablesApplyResponse::from_bytes(body).map_err(wrong)?;
+            let reply = VariablesApplyResponse::from_bytes(body).map_err(undecodable)?;
             Ok(VarReply::Written { index: reply.meta.index, ok: reply.result == "ok", fence: reply.fence })
         }
         VarRequest::Txn(writes) => {
-            let reply = TxnResponse::from_bytes(body).map_err(wrong)?;
+            let reply = TxnResponse::from_bytes(body).map_err(undecodable)?;
             if reply.results.len() != writes.len() {
-                return Err(format!("the answer to {asked:?} has {} results", reply.results.len()));
+                return Err(format!("the answer to {request:?} has {} results", reply.results.len()));
             }
             Ok(VarReply::Written { index: reply.meta.index, ok: reply.result == "ok", fence: 0 })
         }
         VarRequest::Renew { .. } => {
-            VariablesRenewLockResponse::from_bytes(body).map(|_| VarReply::Renewed).map_err(wrong)
+            VariablesRenewLockResponse::from_bytes(body).map(|_| VarReply::Renewed).map_err(undecodable)
         }
         VarRequest::Read { path, .. } => {
-            let reply = VariablesReadResponse::from_bytes(body).map_err(wrong)?;
+            let reply = VariablesReadResponse::from_bytes(body).map_err(undecodable)?;
             Ok(VarReply::Read(reply.meta.index, seen_in(*path, reply.data)?))
         }
         VarRequest::Glance { path } => {
-            let reply = VariablesReadResponse::from_bytes(body).map_err(wrong)?;
+            let reply = VariablesReadResponse::from_bytes(body).map_err(undecodable)?;
             let last_contact = Duration::from_nanos(u64::try_from(reply.meta.last_contact).unwrap_or(0));
             Ok(VarReply::Glanced { index: reply.meta.index, seen: seen_in(*path, reply.data)?, last_contact })
         }
         VarRequest::List { prefix, .. } => {
-            let reply = VariablesListResponse::from_bytes(body).map_err(wrong)?;
+            let reply = VariablesListResponse::from_bytes(body).map_err(undecodable)?;
             let mut vars = BTreeMap::new();
             for var in reply.data {
                 let number = PATHS.iter().position(|path| *path == var.path && path.starts_with(prefix));

@@ -112,24 +112,24 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> Option<T> {
 
 impl Role {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         match self {
             Role::Agent { node, registered, .. } => {
                 let node = *node;
                 if !*registered {
-                    return LaneAction::Ask(Request::Register { node, nonce: ground.nonce() });
+                    return LaneAction::Ask(Request::Register { node, nonce: cx.nonce() });
                 }
-                match ground.rng.below(100) {
+                match cx.rng.below(100) {
                     0..80 => LaneAction::Ask(Request::Status { node, status: NodeStatus::Ready }),
-                    80..91 => LaneAction::Ask(Request::Emit { node, nonce: ground.nonce() }),
-                    91..96 => LaneAction::Ask(Request::Register { node, nonce: ground.nonce() }),
-                    _ => LaneAction::Sleep(ground.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
+                    80..91 => LaneAction::Ask(Request::Emit { node, nonce: cx.nonce() }),
+                    91..96 => LaneAction::Ask(Request::Register { node, nonce: cx.nonce() }),
+                    _ => LaneAction::Sleep(cx.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
                 }
             }
-            Role::Operator => operator(ground),
+            Role::Operator => operator(cx),
             Role::Watcher { node, seen } => {
-                let wait_nanos = pick(&mut ground.rng, &[2, 9, 20]).unwrap_or(2) * 1_000_000_000;
-                let min = match ground.rng.below(20) {
+                let wait_nanos = pick(&mut cx.rng, &[2, 9, 20]).unwrap_or(2) * 1_000_000_000;
+                let min = match cx.rng.below(20) {
                     0 => 0,
                     1 => *seen + 2,
                     _ => *seen,
@@ -140,70 +140,70 @@ impl Role {
                 }
             }
             Role::Subscriber { node, from } => LaneAction::Subscribe { node: *node, from: *from },
-            Role::Registrar { node } => match ground.fleet.get(*node) {
-                Some(_) => LaneAction::Ask(Request::Register { node: *node, nonce: ground.nonce() }),
-                None => LaneAction::Sleep(ground.options.busy),
+            Role::Registrar { node } => match cx.fleet.get(*node) {
+                Some(_) => LaneAction::Ask(Request::Register { node: *node, nonce: cx.nonce() }),
+                None => LaneAction::Sleep(cx.options.busy),
             },
-            Role::Keeper(keeper) => keeper.next(ground),
-            Role::Follower(follower) => follower.next(ground),
-            Role::Locker(locker) => locker.next(ground),
+            Role::Keeper(keeper) => keeper.next(cx),
+            Role::Follower(follower) => follower.next(cx),
+            Role::Locker(locker) => locker.next(cx),
             Role::Noise => LaneAction::Noise,
-            Role::KeyOperator => LaneAction::Ask(Request::Key(super::keys::next(ground))),
+            Role::KeyOperator => LaneAction::Ask(Request::Key(super::keys::next(cx))),
             Role::Restorer(has_paused) => match std::mem::replace(has_paused, !*has_paused) {
                 true => LaneAction::Restore,
-                false => LaneAction::Sleep(ground.rng.jitter(Duration::from_secs(20))),
+                false => LaneAction::Sleep(cx.rng.jitter(Duration::from_secs(20))),
             },
-            Role::Once(once) => once.next(ground),
-            Role::Kv(role) => role.next(ground),
-            Role::Service(role) => role.next(ground),
+            Role::Once(once) => once.next(cx),
+            Role::Kv(role) => role.next(cx),
+            Role::Service(role) => role.next(cx),
             Role::ServiceSubscriber { from } => LaneAction::SubscribeToServices(*from),
             Role::Administrator(administrator) => match administrator.asks.front() {
-                Some(asked) => LaneAction::Ask(asked.clone()),
+                Some(request) => LaneAction::Ask(request.clone()),
                 None => LaneAction::Sleep(ADMINISTRATOR_LOOKS),
             },
         }
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut SimContext, asked: &Request, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
         match self {
-            Role::Agent { registered, ttl, .. } => match (asked, outcome) {
+            Role::Agent { registered, ttl, .. } => match (request, outcome) {
                 (Request::Register { .. }, Outcome::Done(Reply::Heard(..))) => {
                     *registered = true;
-                    ground.rng.jitter(Duration::from_millis(300))
+                    cx.rng.jitter(Duration::from_millis(300))
                 }
-                (Request::Status { .. }, Outcome::Done(Reply::Heard(_, told))) => {
-                    *ttl = Duration::from_nanos(*told);
-                    ttl.mul_f64(0.1) + ground.rng.jitter(ttl.mul_f64(0.7))
+                (Request::Status { .. }, Outcome::Done(Reply::Heard(_, ttl_nanos))) => {
+                    *ttl = Duration::from_nanos(*ttl_nanos);
+                    ttl.mul_f64(0.1) + cx.rng.jitter(ttl.mul_f64(0.7))
                 }
                 (_, Outcome::Refused(_)) => {
                     *registered = false;
-                    ground.rng.jitter(Duration::from_secs(1))
+                    cx.rng.jitter(Duration::from_secs(1))
                 }
-                _ => ground.rng.jitter(Duration::from_millis(500)),
+                _ => cx.rng.jitter(Duration::from_millis(500)),
             },
             Role::Watcher { seen, .. } => {
                 if let Outcome::Done(Reply::Node(index, _) | Reply::Nodes(index, _)) = outcome {
                     *seen = *index;
                 }
-                ground.rng.jitter(Duration::from_millis(100))
+                cx.rng.jitter(Duration::from_millis(100))
             }
             Role::Registrar { node } => {
                 *node += usize::from(matches!(outcome, Outcome::Done(_)));
-                ground.rng.jitter(Duration::from_millis(20))
+                cx.rng.jitter(Duration::from_millis(20))
             }
-            Role::Keeper(keeper) => match asked {
-                Request::Var(asked) => keeper.learn(ground, asked, outcome),
+            Role::Keeper(keeper) => match request {
+                Request::Var(request) => keeper.learn(cx, request, outcome),
                 _ => Duration::ZERO,
             },
-            Role::Follower(follower) => follower.learn(ground, outcome),
-            Role::Locker(locker) => match asked {
-                Request::Var(asked) => locker.learn(ground, asked, outcome),
+            Role::Follower(follower) => follower.learn(cx, outcome),
+            Role::Locker(locker) => match request {
+                Request::Var(request) => locker.learn(cx, request, outcome),
                 _ => Duration::ZERO,
             },
             Role::Administrator(administrator) => {
                 // A removal is asked for until the server is no member: what became of the last try may be unknown.
-                let again = match (asked, outcome) {
+                let again = match (request, outcome) {
                     (_, Outcome::Done(_)) | (Request::Transfer { .. }, _) => false,
                     (_, Outcome::Refused(text)) => !text.contains("was not found"),
                     _ => true,
@@ -212,35 +212,35 @@ impl Role {
                     administrator.asks.pop_front();
                 }
                 // A transfer is not asked for again, whatever became of it.
-                if matches!(asked, Request::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
+                if matches!(request, Request::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
             }
-            Role::Once(once) => once.learn(ground, asked, outcome),
-            Role::Kv(role) => role.learn(ground, asked, outcome),
-            Role::Service(role) => role.learn(ground, outcome),
-            Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
+            Role::Once(once) => once.learn(cx, request, outcome),
+            Role::Kv(role) => role.learn(cx, request, outcome),
+            Role::Service(role) => role.learn(cx, outcome),
+            Role::Operator => cx.rng.jitter(Duration::from_millis(1500)),
             Role::Subscriber { .. }
             | Role::ServiceSubscriber { .. }
             | Role::Noise
             | Role::Restorer(_)
-            | Role::KeyOperator => ground.rng.jitter(Duration::from_secs(3)),
+            | Role::KeyOperator => cx.rng.jitter(Duration::from_secs(3)),
         }
     }
 }
 
-fn operator(ground: &mut SimContext) -> LaneAction {
-    let node = ground.rng.below(ground.options.nodes as u64) as usize;
-    LaneAction::Ask(match ground.rng.below(100) {
-        0..12 => Request::Drain { node, nonce: ground.nonce() },
-        12..22 => Request::EndDrain { node, mark: ground.rng.chance(1, 2), nonce: ground.nonce() },
-        22..37 => Request::Eligibility { node, eligible: ground.rng.chance(1, 2) },
+fn operator(cx: &mut SimContext) -> LaneAction {
+    let node = cx.rng.below(cx.options.nodes as u64) as usize;
+    LaneAction::Ask(match cx.rng.below(100) {
+        0..12 => Request::Drain { node, nonce: cx.nonce() },
+        12..22 => Request::EndDrain { node, mark: cx.rng.chance(1, 2), nonce: cx.nonce() },
+        22..37 => Request::Eligibility { node, eligible: cx.rng.chance(1, 2) },
         37..43 => Request::Deregister { node },
         43..60 => Request::Get { node, min: 0, wait_nanos: 0 },
         60..75 => {
-            let letters = ground.rng.below(3) as usize;
-            let id = ground.fleet.get(node).map_or("", |node| node.id.as_str());
+            let letters = cx.rng.below(3) as usize;
+            let id = cx.fleet.get(node).map_or("", |node| node.id.as_str());
             Request::List { prefix: id.chars().take(letters).collect(), min: 0, wait_nanos: 0 }
         }
-        75..92 => Request::CallNode { node, nonce: ground.nonce() },
+        75..92 => Request::CallNode { node, nonce: cx.nonce() },
         _ => Request::Ping,
     })
 }

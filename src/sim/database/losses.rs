@@ -43,19 +43,19 @@ impl SimContext {
     }
 
     /// Returns the first input of a host's replica, if the host has stored an index.
-    pub(in crate::sim) fn recall(&self, site: HostNumber) -> Option<Input> {
-        let memory = Memory { index: *self.database.losses.seen.get(&site)?, ..Memory::default() };
+    pub(in crate::sim) fn recall(&self, host: HostNumber) -> Option<Input> {
+        let memory = Memory { index: *self.database.losses.seen.get(&host)?, ..Memory::default() };
         Some(Input::Lease(LeaseInput::Recalled(memory)))
     }
 
     /// Performs a request that concerns the data directory. Returns `false` for any other.
-    pub(super) fn remember(&mut self, site: HostNumber, what: LeaseOutput) -> bool {
+    pub(super) fn remember(&mut self, host: HostNumber, what: LeaseOutput) -> bool {
         let forgets = self.options.fault == Some(Mutant::ReuseIndexes);
         match what {
-            LeaseOutput::RememberIndex(index) if !forgets => drop(self.database.losses.seen.insert(site, index)),
+            LeaseOutput::RememberIndex(index) if !forgets => drop(self.database.losses.seen.insert(host, index)),
             LeaseOutput::RememberIndex(_) | LeaseOutput::RememberTimeline(_) => {}
             LeaseOutput::Claim { last, .. } if !self.database.has_lost(last) => {
-                self.database.losses.applied.insert(site, last.index.0);
+                self.database.losses.applied.insert(host, last.index.0);
                 return false;
             }
             _ => return false,
@@ -108,7 +108,7 @@ impl SimContext {
         }
         // Without a promotion, only a server that has seen a lost entry can tell. Each of them may lead next.
         let (servers, losses) = (self.options.servers, &mut database.losses);
-        let have_all_seen = (0..servers).all(|site| losses.applied.get(&site).is_some_and(|at| lost.contains_key(at)));
+        let have_all_seen = (0..servers).all(|host| losses.applied.get(&host).is_some_and(|at| lost.contains_key(at)));
         losses.applied.clear();
         losses.count += 1;
         // A floor is rolled back with the log, which the model leaves out: only the first loss goes without a promotion.
@@ -117,7 +117,7 @@ impl SimContext {
             self.raise_floor(0);
         }
         let aborted = std::mem::take(&mut self.database.open).into_values();
-        let again: Vec<_> = aborted.map(|open| super::Step::Append(open.asker, open.append)).collect();
+        let again: Vec<_> = aborted.map(|open| super::Step::Append(open.requester, open.append)).collect();
         for step in again.into_iter().chain(std::mem::take(&mut self.database.waiting)) {
             self.database(step);
         }

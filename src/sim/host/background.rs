@@ -57,115 +57,115 @@ impl PendingIo {
 
 impl Process {
     /// Performs one of the outputs that are about other servers.
-    pub(super) fn run_errand(&mut self, ground: &mut SimContext, output: ClusterOutput) {
+    pub(super) fn perform_cluster(&mut self, cx: &mut SimContext, output: ClusterOutput) {
         match output {
-            ClusterOutput::Consensus(inputs) => self.on_lane(ground, inputs),
-            ClusterOutput::Dial { ticket, address, timeout } => self.dial(ground, ticket, &address, timeout),
+            ClusterOutput::Consensus(inputs) => self.send_to_consensus(cx, inputs),
+            ClusterOutput::Dial { ticket, address, timeout } => self.dial(cx, ticket, &address, timeout),
             ClusterOutput::KeepCluster(file) => {
-                ground.watch_cluster(&file.cluster_id);
-                let forgets = ground.fault(Mutant::ForgetCluster, 100);
+                cx.watch_cluster(&file.cluster_id);
+                let forgets = cx.fault(Mutant::ForgetCluster, 100);
                 if forgets {
                     self.follow_ups.push_back(Input::ClusterKept);
                     return;
                 }
-                self.after_sync(ground, BackgroundOp::Cluster(file));
+                self.after_sync(cx, BackgroundOp::Cluster(file));
             }
             ClusterOutput::KeepSecret(file) => {
-                let wait = ground.site(self.site).sync_time;
-                ground.after(wait, Event::Process(self.life, ProcessEvent::Done(BackgroundOp::Secret(file))));
+                let wait = cx.site(self.site).sync_time;
+                cx.after(wait, Event::Process(self.life, ProcessEvent::Done(BackgroundOp::Secret(file))));
             }
             ClusterOutput::ReadSnapshot { ticket, state, from } => {
-                let chunks = chunks(&state, ground.options.chunk_bytes);
-                self.errands.reading.insert(ticket, (chunks, from as usize));
+                let chunks = chunks(&state, cx.options.chunk_bytes);
+                self.background.reading.insert(ticket, (chunks, from as usize));
             }
-            ClusterOutput::NextChunk { ticket } => self.after_a_while(ground, BackgroundOp::Chunk(ticket)),
-            ClusterOutput::EndSnapshot { ticket } => drop(self.errands.reading.remove(&ticket)),
+            ClusterOutput::NextChunk { ticket } => self.after_a_while(cx, BackgroundOp::Chunk(ticket)),
+            ClusterOutput::EndSnapshot { ticket } => drop(self.background.reading.remove(&ticket)),
             ClusterOutput::KeepChunk { ticket, number, bytes, last } => {
-                let kept = self.errands.kept.entry(ticket).or_default();
+                let kept = self.background.kept.entry(ticket).or_default();
                 kept.truncate(number as usize);
                 if kept.len() != number as usize {
-                    return ground.wrong(format!("chunk {number} of a snapshot comes after {} others", kept.len()));
+                    return cx.wrong(format!("chunk {number} of a snapshot comes after {} others", kept.len()));
                 }
                 kept.push(bytes);
                 if last {
-                    self.after_a_while(ground, BackgroundOp::Whole(ticket));
+                    self.after_a_while(cx, BackgroundOp::Whole(ticket));
                 }
             }
-            ClusterOutput::ForgetChunks { ticket } => drop(self.errands.kept.remove(&ticket)),
-            ClusterOutput::ReadKeys(ids) => self.after_a_while(ground, BackgroundOp::ReadKeys(ids)),
+            ClusterOutput::ForgetChunks { ticket } => drop(self.background.kept.remove(&ticket)),
+            ClusterOutput::ReadKeys(ids) => self.after_a_while(cx, BackgroundOp::ReadKeys(ids)),
             ClusterOutput::PutBackKeys(key_ids) => {
                 for key_id in key_ids {
-                    let host = ground.site(self.site);
+                    let host = cx.site(self.site);
                     if let Some(seed) = host.deleted_keys.remove(&key_id) {
                         host.signing_keys.insert(key_id, seed);
-                        ground.inject("keys put back");
+                        cx.inject("keys put back");
                     }
                 }
             }
-            ClusterOutput::KeepKey { key_id, secret } => self.after_sync(ground, BackgroundOp::KeepKey(key_id, secret)),
+            ClusterOutput::KeepKey { key_id, secret } => self.after_sync(cx, BackgroundOp::KeepKey(key_id, secret)),
         }
     }
 
     /// Renames the file of a removed key.
-    pub(super) fn set_key_aside(&mut self, ground: &mut SimContext, key_id: &str) {
-        ground.trace.bytes(key_id.as_bytes());
-        ground.inject("keys set aside");
-        if !self.takes_itself_for_leader(ground) && ground.fault(Mutant::KeepRemovedKey, 100) {
+    pub(super) fn set_key_aside(&mut self, cx: &mut SimContext, key_id: &str) {
+        cx.trace.bytes(key_id.as_bytes());
+        cx.inject("keys set aside");
+        if !self.takes_itself_for_leader(cx) && cx.fault(Mutant::KeepRemovedKey, 100) {
             return;
         }
-        if ground.fault(Mutant::DeleteOtherKeys, 100) {
-            let state = self.root.load();
+        if cx.fault(Mutant::DeleteOtherKeys, 100) {
+            let state = self.current_state.load();
             let newest = state.signing_keys().last().map(|key| &key.key_id);
-            ground.site(self.site).signing_keys.retain(|other, _| Some(other) == newest);
+            cx.site(self.site).signing_keys.retain(|other, _| Some(other) == newest);
         }
-        let host = ground.site(self.site);
+        let host = cx.site(self.site);
         host.deleted_keys.extend(host.signing_keys.remove_entry(key_id));
     }
 
-    fn after_a_while(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
-        let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(self.life, ProcessEvent::Done(errand)));
+    fn after_a_while(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
+        let wait = cx.a_while(cx.options.thread_delay);
+        cx.after(wait, Event::Process(self.life, ProcessEvent::Done(operation)));
     }
 
-    fn after_sync(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
-        let wait = ground.site(self.site).sync_time + ground.a_while(Duration::from_millis(50));
-        ground.after(wait, Event::Process(self.life, ProcessEvent::Done(errand)));
+    fn after_sync(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
+        let wait = cx.site(self.site).sync_time + cx.a_while(Duration::from_millis(50));
+        cx.after(wait, Event::Process(self.life, ProcessEvent::Done(operation)));
     }
 
     /// Completes a background operation. Its writes reach the disk only at this point.
-    pub(super) fn errand_done(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
-        let input = match errand {
+    pub(super) fn complete_background(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
+        let input = match operation {
             BackgroundOp::Cluster(file) => {
-                ground.note(&format!("server {} keeps {file:?}", self.site));
-                ground.site(self.site).cluster = file;
+                cx.note(&format!("server {} keeps {file:?}", self.site));
+                cx.site(self.site).cluster = file;
                 Input::ClusterKept
             }
             BackgroundOp::Secret(file) => {
-                ground.site(self.site).secret = file;
+                cx.site(self.site).secret = file;
                 Input::SecretKept
             }
             BackgroundOp::Chunk(ticket) => {
-                let Some((chunks, next)) = self.errands.reading.get_mut(&ticket) else { return };
+                let Some((chunks, next)) = self.background.reading.get_mut(&ticket) else { return };
                 let Some(bytes) = chunks.get(*next).cloned() else { return };
                 let (number, last) = (u32::try_from(*next).unwrap_or(u32::MAX), *next + 1 == chunks.len());
                 *next += 1;
                 Input::SnapshotChunk { ticket, number, bytes, last }
             }
             BackgroundOp::Whole(ticket) => {
-                let Some(kept) = self.errands.kept.get(&ticket) else { return };
+                let Some(kept) = self.background.kept.get(&ticket) else { return };
                 let read = snapshot::read(&kept.concat()).map_err(|error| error.to_string());
-                let result = read.map(|state| Arc::new(self.cluster_mutants.snapshot(ground, state)));
+                let result = read.map(|state| Arc::new(self.cluster_mutants.snapshot(cx, state)));
                 Input::SnapshotWhole { ticket, result }
             }
             BackgroundOp::ReadKeys(ids) => {
-                let keys = &ground.site(self.site).signing_keys;
+                let keys = &cx.site(self.site).signing_keys;
                 let file = |id: String| keys.get(&id).map(|seed| KeyFile(seed.to_vec())).map(|file| (id, file));
                 Input::KeyFiles(ids.into_iter().filter_map(file).collect())
             }
             BackgroundOp::KeepKey(key_id, secret) => {
                 let error = match secret.0.first_chunk::<32>() {
                     Some(seed) => {
-                        ground.site(self.site).signing_keys.insert(key_id.clone(), *seed);
+                        cx.site(self.site).signing_keys.insert(key_id.clone(), *seed);
                         None
                     }
                     None => Some("the key is no key".to_owned()),
@@ -173,66 +173,66 @@ impl Process {
                 Input::KeyKept { key_id, error }
             }
         };
-        self.feed(ground, input);
+        self.feed(cx, input);
     }
 
     // The channel to the consensus thread.
 
-    fn on_lane(&mut self, ground: &mut SimContext, inputs: Vec<consensus::Input>) {
+    fn send_to_consensus(&mut self, cx: &mut SimContext, inputs: Vec<consensus::Input>) {
         let mut inputs = inputs;
-        self.cluster_mutants.inputs(ground, self.site, &mut inputs);
+        self.cluster_mutants.inputs(cx, self.site, &mut inputs);
         for input in &inputs {
             if let consensus::Input::Raft(raft::Input::Bootstrap(voters)) = input {
-                ground.watch_bootstrap(voters);
+                cx.watch_bootstrap(voters);
             }
         }
-        ground.trace.step("lane", &[self.site as u64, inputs.len() as u64]);
-        self.writer.channels.send_inputs(ground, self.life, inputs);
+        cx.trace.step("lane", &[self.site as u64, inputs.len() as u64]);
+        self.writer.channels.send_inputs(cx, self.life, inputs);
     }
 
     // Connections to other servers.
 
-    fn dial(&mut self, ground: &mut SimContext, ticket: u64, to: &str, timeout: Duration) {
-        ground.trace.step("dial", &[self.site as u64, ticket]);
-        match site_of(to).filter(|site| *site < ground.sites.len()) {
-            Some(site) => {
-                let link = ground.dial(Party::Site(self.site), site, LinkFailure::default());
-                self.errands.dials.insert(link, (ticket, site));
-                ground.after(timeout, Event::Process(self.life, ProcessEvent::DialTimeout(link)));
+    fn dial(&mut self, cx: &mut SimContext, ticket: u64, to: &str, timeout: Duration) {
+        cx.trace.step("dial", &[self.site as u64, ticket]);
+        match site_of(to).filter(|host| *host < cx.sites.len()) {
+            Some(host) => {
+                let link = cx.dial(Party::Site(self.site), host, LinkFailure::default());
+                self.background.dials.insert(link, (ticket, host));
+                cx.after(timeout, Event::Process(self.life, ProcessEvent::DialTimeout(link)));
             }
             None => self.follow_ups.push_back(dial_failed(ticket, to, "no route to host")),
         }
     }
 
     /// Reports a successful dial to the server.
-    pub(in crate::sim) fn connected(&mut self, ground: &mut SimContext, link: LinkId) {
-        let Some((ticket, to)) = self.errands.dials.remove(&link) else { return };
+    pub(in crate::sim) fn connected(&mut self, cx: &mut SimContext, link: LinkId) {
+        let Some((ticket, to)) = self.background.dials.remove(&link) else { return };
         let conn = ConnId(self.ids.insert(()));
         self.sockets.insert(conn, Socket::new(link, Side::Client));
         self.by_link.insert((link, Side::Client), conn);
         let peer = ([10, 0, 0, (to + 1) as u8], 4647).into();
-        self.feed(ground, Input::Dialled { ticket, conn, peer });
+        self.feed(cx, Input::Dialled { ticket, conn, peer });
     }
 
     /// Reports a failed dial to the server. Returns false if the link has no pending dial.
-    pub(super) fn dial_broken(&mut self, ground: &mut SimContext, link: LinkId, why: &str) -> bool {
-        let Some((ticket, to)) = self.errands.dials.remove(&link) else { return false };
-        self.feed(ground, dial_failed(ticket, &address(to), why));
+    pub(super) fn dial_broken(&mut self, cx: &mut SimContext, link: LinkId, why: &str) -> bool {
+        let Some((ticket, to)) = self.background.dials.remove(&link) else { return false };
+        self.feed(cx, dial_failed(ticket, &address(to), why));
         true
     }
 
     /// Fails a dial that is still pending at its deadline.
-    pub(super) fn dial_timeout(&mut self, ground: &mut SimContext, link: LinkId) {
-        if self.errands.dials.contains_key(&link) {
-            ground.abort(link, Side::Client);
-            self.dial_broken(ground, link, "i/o timeout");
+    pub(super) fn dial_timeout(&mut self, cx: &mut SimContext, link: LinkId) {
+        if self.background.dials.contains_key(&link) {
+            cx.abort(link, Side::Client);
+            self.dial_broken(cx, link, "i/o timeout");
         }
     }
 
     /// Aborts the pending dials of a process that has ended.
-    pub(super) fn end_errands(&mut self, ground: &mut SimContext) {
-        for link in std::mem::take(&mut self.errands).dials.into_keys() {
-            ground.abort(link, Side::Client);
+    pub(super) fn abort_dials(&mut self, cx: &mut SimContext) {
+        for link in std::mem::take(&mut self.background).dials.into_keys() {
+            cx.abort(link, Side::Client);
         }
     }
 }

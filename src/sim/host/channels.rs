@@ -26,26 +26,26 @@ impl Channels {
     }
 
     /// Sends inputs to the consensus thread of the process `life`.
-    pub(super) fn send_inputs(&mut self, ground: &mut SimContext, life: usize, inputs: Vec<Input>) {
-        let wait = ground.a_while(ground.options.thread_delay);
-        self.last_input_at = (ground.now + wait).max(self.last_input_at);
-        ground.queue.push(self.last_input_at, Event::Process(life, ProcessEvent::Lane(inputs)));
+    pub(super) fn send_inputs(&mut self, cx: &mut SimContext, life: usize, inputs: Vec<Input>) {
+        let wait = cx.a_while(cx.options.thread_delay);
+        self.last_input_at = (cx.now + wait).max(self.last_input_at);
+        cx.queue.push(self.last_input_at, Event::Process(life, ProcessEvent::Lane(inputs)));
     }
 
     /// Returns a function that sends proposals to the consensus thread of the process `life`.
     pub(super) fn sender(
         &mut self,
-        ground: &mut SimContext,
+        cx: &mut SimContext,
         life: usize,
     ) -> impl FnMut(Instant, Vec<Proposal>) -> SendResult {
         move |since, proposals| {
-            if self.command_count() >= ground.options.commands_max {
+            if self.command_count() >= cx.options.commands_max {
                 return Err(proposals);
             }
-            let wait = ground.a_while(ground.options.thread_delay);
-            self.last_command_at = (ground.now + wait).max(self.last_command_at).max(self.last_input_at);
+            let wait = cx.a_while(cx.options.thread_delay);
+            self.last_command_at = (cx.now + wait).max(self.last_command_at).max(self.last_input_at);
             self.commands_in_flight += 1;
-            ground.queue.push(self.last_command_at, Event::Process(life, ProcessEvent::Commands(since, proposals)));
+            cx.queue.push(self.last_command_at, Event::Process(life, ProcessEvent::Commands(since, proposals)));
             Ok(())
         }
     }

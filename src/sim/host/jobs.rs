@@ -15,27 +15,27 @@ use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::mutants::fault::Mutant;
 
 /// Number of past states kept for the mutant that reads old ones.
-const OLD_ROOTS: usize = 4;
+const OLD_STATES: usize = 4;
 
 /// Jobs that wait for a thread.
 #[derive(Default)]
 pub struct Jobs {
     waiting: BTreeMap<u64, Job>,
     next: u64,
-    old_roots: VecDeque<Arc<State>>,
+    old_states: VecDeque<Arc<State>>,
     held_back: Option<(CallId, JobOutcome)>,
 }
 
 impl Jobs {
     /// Queues a job. If the queue is simulated as full, returns its ID with the outcome `Overloaded`.
-    pub fn take(&mut self, ground: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
-        if ground.rng.chance(ground.options.pool_full, 100) {
+    pub fn take(&mut self, cx: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
+        if cx.rng.chance(cx.options.pool_full, 100) {
             return Some((job.id, JobOutcome::Overloaded));
         }
         self.next += 1;
         self.waiting.insert(self.next, job);
-        let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(life, ProcessEvent::RunJob(self.next)));
+        let wait = cx.a_while(cx.options.thread_delay);
+        cx.after(wait, Event::Process(life, ProcessEvent::RunJob(self.next)));
         None
     }
 
@@ -45,47 +45,47 @@ impl Jobs {
     }
 
     /// Remembers a newly published state.
-    pub fn published(&mut self, root: &Arc<State>) {
-        self.old_roots.push_back(Arc::clone(root));
-        if self.old_roots.len() > OLD_ROOTS {
-            self.old_roots.pop_front();
+    pub fn published(&mut self, current_state: &Arc<State>) {
+        self.old_states.push_back(Arc::clone(current_state));
+        if self.old_states.len() > OLD_STATES {
+            self.old_states.pop_front();
         }
     }
 
     /// Runs a queued job and schedules the delivery of its outcome.
-    pub fn run(&mut self, ground: &mut SimContext, life: usize, key: u64, root: &ArcSwap<State>) {
+    pub fn run(&mut self, cx: &mut SimContext, life: usize, key: u64, current_state: &ArcSwap<State>) {
         let Some(job) = self.waiting.remove(&key) else { return };
-        let mut state = root.load_full();
-        if ground.fault(Mutant::OldRoot, 30)
-            && let Some(old) = self.old_roots.front()
+        let mut state = current_state.load_full();
+        if cx.fault(Mutant::OldRoot, 30)
+            && let Some(old) = self.old_states.front()
         {
             state = Arc::clone(old);
         }
         let outcome = run_job(&job, &state);
-        if ground.fault(Mutant::LoseOutcome, 10) {
+        if cx.fault(Mutant::LoseOutcome, 10) {
             return;
         }
         let (mut id, mut outcome) = (job.id, outcome);
-        if matches!(outcome, JobOutcome::Call(_)) && ground.fault(Mutant::SwapOutcomes, 100) {
+        if matches!(outcome, JobOutcome::Call(_)) && cx.fault(Mutant::SwapOutcomes, 100) {
             match self.held_back.take() {
                 None => {
                     self.held_back = Some((id, outcome));
                     return;
                 }
                 Some((other_id, other)) => {
-                    self.tell(ground, life, id, other);
+                    self.send_outcome(cx, life, id, other);
                     (id, outcome) = (other_id, outcome);
                 }
             }
         }
         if let JobOutcome::Panicked(text) = &mut outcome {
-            ground.wrong(format!("a handler panicked: {text}"));
+            cx.wrong(format!("a handler panicked: {text}"));
         }
-        self.tell(ground, life, id, outcome);
+        self.send_outcome(cx, life, id, outcome);
     }
 
-    fn tell(&mut self, ground: &mut SimContext, life: usize, job: CallId, outcome: JobOutcome) {
-        let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(life, ProcessEvent::Ran(job, Box::new(outcome))));
+    fn send_outcome(&mut self, cx: &mut SimContext, life: usize, job: CallId, outcome: JobOutcome) {
+        let wait = cx.a_while(cx.options.thread_delay);
+        cx.after(wait, Event::Process(life, ProcessEvent::Ran(job, Box::new(outcome))));
     }
 }

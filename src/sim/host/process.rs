@@ -45,7 +45,7 @@ use crate::sim::options::ELECTION_TIMEOUT;
 /// Duration of an event loop iteration that only reads.
 const TURN: Duration = Duration::from_micros(100);
 /// Interval at which the process samples its own statistics.
-const FACTS_EVERY: Duration = Duration::from_secs(10);
+const STATS_EVERY: Duration = Duration::from_secs(10);
 
 /// A simulated server or relay process.
 pub struct Process {
@@ -55,7 +55,7 @@ pub struct Process {
     pub site: HostNumber,
     /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
-    pub(in crate::sim) root: Arc<ArcSwap<State>>,
+    pub(in crate::sim) current_state: Arc<ArcSwap<State>>,
     pub(in crate::sim) writer: ConsensusThread,
     pub(in crate::sim) jobs: Jobs,
     pub(in crate::sim) sockets: BTreeMap<ConnId, Socket>,
@@ -77,15 +77,15 @@ pub struct Process {
     /// Start of the current one-second window, and the number of timeouts in it.
     pub(in crate::sim) timeouts: (Instant, u32),
     pub(super) last_notices_at: Instant,
-    pub(in crate::sim) errands: PendingIo,
+    pub(in crate::sim) background: PendingIo,
     pub(in crate::sim) var_mutants: VarMutants,
     pub(in crate::sim) cluster_mutants: ClusterMutants,
     pub(in crate::sim) session_mutants: SessionMutants,
     pub(in crate::sim) relay_mutants: RelayMutants,
     /// A state whose publication a mutant has delayed.
-    pub(super) late_root: Option<Arc<State>>,
+    pub(super) late_state: Option<Arc<State>>,
     /// The leader last reported to the event loop.
-    told_leader: Option<ReplicaId>,
+    reported_leader: Option<ReplicaId>,
     /// The last status line.
     pub(in crate::sim) status: String,
 }
@@ -95,30 +95,30 @@ impl Process {
     ///
     /// # Errors
     /// Fails if the recovered data is invalid or differs from what was written.
-    pub fn start(ground: &mut SimContext, site: HostNumber, life: usize) -> Result<Process, String> {
-        let recovered = ground.site(site).disk.recover()?;
-        ground.site(site).log.recover(&recovered)?;
-        ground.truth.check_snapshot(&recovered)?;
-        let seed = ground.rng.next_u64();
-        let (now, shown, wall) = (ground.now, ground.clock(site), ground.wall(site));
+    pub fn start(cx: &mut SimContext, host: HostNumber, life: usize) -> Result<Process, String> {
+        let recovered = cx.site(host).disk.recover()?;
+        cx.site(host).log.recover(&recovered)?;
+        cx.truth.check_snapshot(&recovered)?;
+        let seed = cx.rng.next_u64();
+        let (now, shown, wall) = (cx.now, cx.clock(host), cx.wall(host));
         // Mutant: backdate the replica's start, so that it does not wait before voting.
-        let since = if ground.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
+        let since = if cx.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
-        let identity = ground.identity(site);
-        let mut writer = ConsensusThread::new(&ground.options, identity, seed, recovered, began)?;
-        writer.channels.inputs.extend(ground.recall(site).map(|input| vec![input]));
-        let root = Arc::new(ArcSwap::from(writer.replica_root()));
-        let cluster = ground.site(site).cluster.clone();
-        let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
-        let (server_id, replica) = (server_id(identity), ground.options.replica_id(identity));
-        let settings = Settings { belonging, server_id, replica, ..ground.options.settings(site, life, cluster) };
-        let server = Box::new(Server::new(ground.with_agent(site, settings), Arc::clone(&root), shown, wall));
-        ground.trace.step("start", &[life as u64, root.load().index().0]);
+        let identity = cx.identity(host);
+        let mut writer = ConsensusThread::new(&cx.options, identity, seed, recovered, began)?;
+        writer.channels.inputs.extend(cx.recall(host).map(|input| vec![input]));
+        let current_state = Arc::new(ArcSwap::from(writer.replica_root()));
+        let cluster = cx.site(host).cluster.clone();
+        let secrets = ClusterSecrets { kept: cx.site(host).secret.clone(), ..cx.options.belonging() };
+        let (server_id, replica) = (server_id(identity), cx.options.replica_id(identity));
+        let settings = Settings { belonging: secrets, server_id, replica, ..cx.options.settings(host, life, cluster) };
+        let server = Box::new(Server::new(cx.with_agent(host, settings), Arc::clone(&current_state), shown, wall));
+        cx.trace.step("start", &[life as u64, current_state.load().index().0]);
         let mut process = Process {
             life,
-            site,
+            site: host,
             server,
-            root,
+            current_state,
             writer,
             jobs: Jobs::default(),
             sockets: BTreeMap::new(),
@@ -135,43 +135,43 @@ impl Process {
             paused_until: Instant::ZERO,
             timeouts: (now, 0),
             last_notices_at: now,
-            errands: PendingIo::default(),
+            background: PendingIo::default(),
             var_mutants: VarMutants::default(),
             cluster_mutants: ClusterMutants::default(),
             session_mutants: SessionMutants::default(),
             relay_mutants: RelayMutants::default(),
-            late_root: None,
-            told_leader: None,
+            late_state: None,
+            reported_leader: None,
             status: String::new(),
         };
-        process.inner(ground, ProcessEvent::Facts);
-        process.measure_disk(ground, true);
-        process.turn_writer(ground);
+        process.inner(cx, ProcessEvent::Facts);
+        process.measure_disk(cx, true);
+        process.turn_writer(cx);
         Ok(process)
     }
 
     /// Returns the virtual time of the process's next timer.
-    pub fn next_at(&self, ground: &SimContext) -> Option<Instant> {
+    pub fn next_at(&self, cx: &SimContext) -> Option<Instant> {
         let late =
-            if ground.options.fault == Some(Mutant::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
+            if cx.options.fault == Some(Mutant::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
         let server = self.server.poll_timeout().map(|at| if at == Instant::ZERO { at } else { at + late });
-        let server = server.map(|at| match self.unskewed(ground, at) {
+        let server = server.map(|at| match self.unskewed(cx, at) {
             // What came before the deadline is read first.
-            due if due <= ground.now && at > self.heard(ground) => ground.now + TURN,
+            due if due <= cx.now && at > self.heard(cx) => cx.now + TURN,
             due => due,
         });
-        let is_relay = ground.options.is_relay(self.site);
-        let writer = self.writer.next_at().filter(|_| !is_relay).map(|at| ground.when(self.site, at));
+        let is_relay = cx.options.is_relay(self.site);
+        let writer = self.writer.next_at().filter(|_| !is_relay).map(|at| cx.when(self.site, at));
         let at = [server, writer].into_iter().flatten().min()?;
         Some(at.max(self.paused_until))
     }
 
     /// Reads the event loop's clock, which one mutant makes jump with the wall clock.
-    pub(in crate::sim) fn loop_now(&self, ground: &SimContext) -> Instant {
-        let shown = ground.clock(self.site);
-        match ground.options.fault {
+    pub(in crate::sim) fn loop_now(&self, cx: &SimContext) -> Instant {
+        let shown = cx.clock(self.site);
+        match cx.options.fault {
             Some(Mutant::SkewedTimers) => {
-                let offset = ground.sites.get(self.site).map_or(0, |site| site.calendar_offset);
+                let offset = cx.sites.get(self.site).map_or(0, |host| host.calendar_offset);
                 shown + Duration::from_nanos(offset.clamp(0, 3_600_000_000_000).unsigned_abs())
             }
             _ => shown,
@@ -179,97 +179,96 @@ impl Process {
     }
 
     /// Returns the virtual time at which the event loop's clock reads `at`.
-    fn unskewed(&self, ground: &SimContext, at: Instant) -> Instant {
-        let skew = self.loop_now(ground).since(ground.clock(self.site));
+    fn unskewed(&self, cx: &SimContext, at: Instant) -> Instant {
+        let skew = self.loop_now(cx).since(cx.clock(self.site));
         let shown = at.as_nanos().saturating_sub(u64::try_from(skew.as_nanos()).unwrap_or(0));
-        ground.when(self.site, Instant::from_nanos(shown))
+        cx.when(self.site, Instant::from_nanos(shown))
     }
 
     /// Returns the time up to which all input has been read, on the event loop's clock.
-    pub(in crate::sim) fn heard(&self, ground: &SimContext) -> Instant {
-        let unread = ground.now.since(ground.heard_at(self.site));
-        let shown = self.loop_now(ground).as_nanos();
+    pub(in crate::sim) fn heard(&self, cx: &SimContext) -> Instant {
+        let unread = cx.now.since(cx.heard_at(self.site));
+        let shown = self.loop_now(cx).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
     }
 
     /// Passes an input to the server and performs its outputs, including all follow-up inputs.
-    pub fn feed(&mut self, ground: &mut SimContext, input: Input<'_>) {
-        self.feed_one(ground, input);
+    pub fn feed(&mut self, cx: &mut SimContext, input: Input<'_>) {
+        self.feed_one(cx, input);
         while let Some(input) = self.follow_ups.pop_front() {
-            self.feed_one(ground, input);
+            self.feed_one(cx, input);
         }
     }
 
-    pub(super) fn feed_one(&mut self, ground: &mut SimContext, input: Input<'_>) {
-        trace_input(ground, &input);
-        let (now, wall) = (self.loop_now(ground), ground.wall(self.site));
+    pub(super) fn feed_one(&mut self, cx: &mut SimContext, input: Input<'_>) {
+        trace_input(cx, &input);
+        let (now, wall) = (self.loop_now(cx), cx.wall(self.site));
         self.server.handle_input(now, wall, input);
-        self.drain_outputs(ground);
+        self.drain_outputs(cx);
     }
 
-    pub(in crate::sim) fn drain_outputs(&mut self, ground: &mut SimContext) {
+    pub(in crate::sim) fn drain_outputs(&mut self, cx: &mut SimContext) {
         while let Some(output) = self.server.poll_output() {
-            self.perform(ground, output);
+            self.perform(cx, output);
         }
     }
 
-    fn perform(&mut self, ground: &mut SimContext, output: Output) {
+    fn perform(&mut self, cx: &mut SimContext, output: Output) {
         match output {
             Output::Flush(conn) => {
-                ground.trace.step("flush", &[conn.0]);
+                cx.trace.step("flush", &[conn.0]);
                 self.dirty.insert(conn);
                 if !std::mem::replace(&mut self.flush_queued, true) {
-                    let wait = ground.a_while(Duration::from_micros(200));
-                    ground.after(wait, Event::Process(self.life, ProcessEvent::Flush));
+                    let wait = cx.a_while(Duration::from_micros(200));
+                    cx.after(wait, Event::Process(self.life, ProcessEvent::Flush));
                 }
             }
-            Output::Close { conn, linger, abort } => self.close(ground, conn, linger, abort),
+            Output::Close { conn, linger, abort } => self.close(cx, conn, linger, abort),
             Output::Read { conn, on } => {
-                ground.trace.step("read", &[conn.0, u64::from(on)]);
+                cx.trace.step("read", &[conn.0, u64::from(on)]);
                 if let Some(socket) = self.sockets.get(&conn).filter(|socket| socket.lingering.is_none()) {
-                    ground.set_reading(socket.link, socket.side, on);
+                    cx.set_reading(socket.link, socket.side, on);
                 }
             }
-            Output::Cluster(output) => self.run_errand(ground, output),
-            Output::Run(job)
-                if matches!(job.work, Work::Reseal { .. }) && ground.fault(Mutant::LoseReencryption, 100) => {}
+            Output::Cluster(output) => self.perform_cluster(cx, output),
+            Output::Run(job) if matches!(job.work, Work::Reseal { .. }) && cx.fault(Mutant::LoseReencryption, 100) => {}
             Output::Run(job) => {
-                ground.trace.step("run", &[job.id.0]);
-                if let Some((job, outcome)) = self.jobs.take(ground, self.life, job) {
+                cx.trace.step("run", &[job.id.0]);
+                if let Some((job, outcome)) = self.jobs.take(cx, self.life, job) {
                     self.follow_ups.push_back(Input::Ran { job, outcome });
                 }
             }
-            Output::Propose(proposals) => self.propose(ground, proposals),
+            Output::Propose(proposals) => self.propose(cx, proposals),
             Output::MakeSigningKey { key_id, fresh } => {
-                let wait = ground.a_while(Duration::from_millis(50));
-                ground.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
+                let wait = cx.a_while(Duration::from_millis(50));
+                cx.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
             }
-            Output::ForgetKey { key_id } => self.set_key_aside(ground, &key_id),
+            Output::ForgetKey { key_id } => self.set_key_aside(cx, &key_id),
             Output::Log { text, .. } => {
-                ground.trace.bytes(text.as_bytes());
-                ground.note(&format!("server {}: {text}", self.site));
+                cx.trace.bytes(text.as_bytes());
+                cx.note(&format!("server {}: {text}", self.site));
             }
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
-            Output::Node(output) => self.serve_agent(ground, output),
-            Output::Audit(line) => ground.trace.bytes(line.as_bytes()),
+            Output::Node(output) => self.serve_agent(cx, output),
+            Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
-            Output::Reload => ground.trace.step("reload", &[]),
-            Output::Monitor(_) => ground.trace.step("monitor", &[]),
+            Output::Reload => cx.trace.step("reload", &[]),
+            Output::Monitor(_) => cx.trace.step("monitor", &[]),
             Output::StopAccepting => {
-                ground.trace.step("stop accepting", &[]);
+                cx.trace.step("stop accepting", &[]);
                 self.accepting = false;
             }
-            Output::Status(text) => self.note_status(ground, &text),
+            Output::Status(text) => self.note_status(cx, &text),
             Output::Ready => {
-                let now = ground.now;
-                ground.trace.step("ready", &[now.as_nanos()]);
-                if let Some(life) = ground.history.lives.get_mut(self.life) {
+                let now = cx.now;
+                cx.trace.step("ready", &[now.as_nanos()]);
+                if let Some(life) = cx.history.lives.get_mut(self.life) {
                     life.ready = Some(now);
                 }
             }
             Output::Exit { status } => {
-                ground.trace.step("exit", &[u64::from(status)]);
+                cx.trace.step("exit", &[u64::from(status)]);
                 self.exit = Some(status);
             }
         }
@@ -277,59 +276,59 @@ impl Process {
 
     // Proposals.
 
-    fn propose(&mut self, ground: &mut SimContext, mut proposals: Vec<Proposal>) {
-        self.var_mutants.proposals(ground, self.site, &self.root.load(), &mut proposals);
-        self.session_mutants.proposals(ground, self.site, &self.root.load(), &mut proposals);
+    fn propose(&mut self, cx: &mut SimContext, mut proposals: Vec<Proposal>) {
+        self.var_mutants.proposals(cx, self.site, &self.current_state.load(), &mut proposals);
+        self.session_mutants.proposals(cx, self.site, &self.current_state.load(), &mut proposals);
         for proposal in &proposals {
-            ground.trace.step("propose", &[proposal.id.0]);
-            self.note_own(ground, proposal);
-            self.check_expiry(ground, proposal);
+            cx.trace.step("propose", &[proposal.id.0]);
+            self.note_own(cx, proposal);
+            self.check_expiry(cx, proposal);
         }
-        let now = ground.clock(self.site);
-        let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(ground, self.life));
-        self.after_enqueue(ground, refused);
+        let now = cx.clock(self.site);
+        let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(cx, self.life));
+        self.after_enqueue(cx, refused);
     }
 
-    fn note_own(&mut self, ground: &mut SimContext, proposal: &Proposal) {
-        let asked = match &proposal.command {
+    fn note_own(&mut self, cx: &mut SimContext, proposal: &Proposal) {
+        let request = match &proposal.command {
             Command::NodeUpdateStatus { node_id, expected_modify_index: Some(expected), .. } => {
-                ground.history.number(node_id).map(|node| Request::Expire { node, expected: *expected })
+                cx.history.number(node_id).map(|node| Request::Expire { node, expected: *expected })
             }
             Command::NodeDrainComplete { node_id } => {
-                ground.history.number(node_id).map(|node| Request::DrainComplete { node })
+                cx.history.number(node_id).map(|node| Request::DrainComplete { node })
             }
             _ => None,
         };
-        if let Some(asked) = asked {
-            let operation = ground.history.ask(SERVER, self.life, ground.now, asked);
+        if let Some(request) = request {
+            let operation = cx.history.ask(SERVER, self.life, cx.now, request);
             self.own.insert(proposal.id, operation);
         }
     }
 
     /// Reports the proposals that the queue has refused, and schedules a retry of those that wait.
-    fn after_enqueue(&mut self, ground: &mut SimContext, refused: Vec<CallId>) {
+    fn after_enqueue(&mut self, cx: &mut SimContext, refused: Vec<CallId>) {
         self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
-        if let Some(at) = self.proposals.next_retry(ground.clock(self.site))
+        if let Some(at) = self.proposals.next_retry(cx.clock(self.site))
             && !std::mem::replace(&mut self.retry_queued, true)
         {
-            ground.queue.push(ground.when(self.site, at), Event::Process(self.life, ProcessEvent::RetryProposals));
+            cx.queue.push(cx.when(self.site, at), Event::Process(self.life, ProcessEvent::RetryProposals));
         }
     }
 
     /// Records leadership changes and contacts with the leader in the history.
-    fn note_leadership(&mut self, ground: &mut SimContext, notices: &[Notice]) {
-        let now = ground.now;
+    fn note_leadership(&mut self, cx: &mut SimContext, notices: &[Notice]) {
+        let now = cx.now;
         for notice in notices {
             if let Notice::Heard(at) = notice {
-                let heard = ground.when(self.site, *at);
-                if let Some(life) = ground.history.lives.get_mut(self.life) {
+                let heard = cx.when(self.site, *at);
+                if let Some(life) = cx.history.lives.get_mut(self.life) {
                     let place = life.heard.partition_point(|at| *at <= heard);
                     life.heard.insert(place, heard);
                 }
             }
             let Notice::Leadership(known) = notice else { continue };
-            self.told_leader = known.leader;
-            let Some(life) = ground.history.lives.get_mut(self.life) else { continue };
+            self.reported_leader = known.leader;
+            let Some(life) = cx.history.lives.get_mut(self.life) else { continue };
             let open = life.led.last_mut().filter(|(_, to)| to.is_none());
             match (known.is_self, open) {
                 (true, None) => life.led.push((now, None)),
@@ -340,25 +339,25 @@ impl Process {
     }
 
     /// Whether the loop takes itself for the leader.
-    pub(super) fn takes_itself_for_leader(&self, ground: &SimContext) -> bool {
-        self.told_leader == Some(replica_id(ground.identity(self.site)))
+    pub(super) fn takes_itself_for_leader(&self, cx: &SimContext) -> bool {
+        self.reported_leader == Some(replica_id(cx.identity(self.site)))
     }
 
     /// Records a contact in the history if the bytes about to be read come from the presumed leader.
-    pub(super) fn note_heard(&self, ground: &mut SimContext, from: HostNumber) {
-        let now = ground.now;
+    pub(super) fn note_contact(&self, cx: &mut SimContext, from: HostNumber) {
+        let now = cx.now;
         // Bytes may still be in flight from the server that the host ran before a wipe.
-        let identity = ground.identity(from);
+        let identity = cx.identity(from);
         let mut senders = [identity].into_iter().chain(identity.checked_sub(GENERATION));
-        if senders.any(|sender| self.told_leader == Some(replica_id(sender)))
-            && let Some(life) = ground.history.lives.get_mut(self.life)
+        if senders.any(|sender| self.reported_leader == Some(replica_id(sender)))
+            && let Some(life) = cx.history.lives.get_mut(self.life)
         {
             life.heard.push(now);
         }
     }
 
     /// Records the results of the server's own proposals in the history.
-    fn note_resolved(&mut self, ground: &mut SimContext, notices: &[Notice]) {
+    fn note_resolved(&mut self, cx: &mut SimContext, notices: &[Notice]) {
         for notice in notices {
             let Notice::Resolved { id, resolution } = notice else { continue };
             let Some(operation) = self.own.remove(id) else { continue };
@@ -371,62 +370,61 @@ impl Process {
                 Resolution::Unknown => Outcome::Unknown,
                 other => Outcome::Refused(format!("{other:?}")),
             };
-            ground.history.end(operation, ground.now, outcome);
+            cx.history.end(operation, cx.now, outcome);
         }
     }
 
     /// Handles a message from another thread, or an internal timer.
-    pub fn inner(&mut self, ground: &mut SimContext, inner: ProcessEvent) {
+    pub fn inner(&mut self, cx: &mut SimContext, inner: ProcessEvent) {
         match inner {
             ProcessEvent::Commands(since, proposals) => {
                 self.writer.channels.on_proposals(since, proposals);
-                self.turn_writer(ground);
+                self.turn_writer(cx);
             }
             ProcessEvent::Lane(inputs) => {
                 self.writer.channels.inputs.push_back(inputs);
-                self.turn_writer(ground);
+                self.turn_writer(cx);
             }
-            ProcessEvent::Done(errand) => self.errand_done(ground, errand),
-            ProcessEvent::DialTimeout(link) => self.dial_timeout(ground, link),
+            ProcessEvent::Done(operation) => self.complete_background(cx, operation),
+            ProcessEvent::DialTimeout(link) => self.dial_timeout(cx, link),
             ProcessEvent::RetryProposals => {
                 self.retry_queued = false;
-                let late =
-                    self.proposals.retry(ground.clock(self.site), self.writer.channels.sender(ground, self.life));
-                self.after_enqueue(ground, late);
+                let late = self.proposals.retry(cx.clock(self.site), self.writer.channels.sender(cx, self.life));
+                self.after_enqueue(cx, late);
                 while let Some(input) = self.follow_ups.pop_front() {
-                    self.feed_one(ground, input);
+                    self.feed_one(cx, input);
                 }
             }
             ProcessEvent::LateRoot => {
-                if let Some(root) = self.late_root.take() {
-                    self.root.store(root);
+                if let Some(current_state) = self.late_state.take() {
+                    self.current_state.store(current_state);
                 }
             }
-            ProcessEvent::MeasureDisk(is_periodic) => self.measure_disk(ground, is_periodic),
-            ProcessEvent::Synced => self.synced(ground),
-            ProcessEvent::SnapshotWritten(index) => self.snapshot_written(ground, index),
+            ProcessEvent::MeasureDisk(is_periodic) => self.measure_disk(cx, is_periodic),
+            ProcessEvent::Synced => self.synced(cx),
+            ProcessEvent::SnapshotWritten(index) => self.snapshot_written(cx, index),
             ProcessEvent::Notices(notices) => {
-                self.note_resolved(ground, &notices);
-                self.note_leadership(ground, &notices);
-                self.feed(ground, Input::Notices(notices));
+                self.note_resolved(cx, &notices);
+                self.note_leadership(cx, &notices);
+                self.feed(cx, Input::Notices(notices));
             }
-            ProcessEvent::RunJob(key) => self.jobs.run(ground, self.life, key, &self.root),
-            ProcessEvent::Ran(job, outcome) => self.feed(ground, Input::Ran { job, outcome: *outcome }),
-            ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(ground, wanted, fresh),
-            ProcessEvent::Node(input) => self.feed(ground, Input::Node(input)),
-            ProcessEvent::ReloadAgent => self.reload_agent(ground),
-            ProcessEvent::Flush => self.flush(ground),
-            ProcessEvent::Parting(link, side) => self.end_linger(ground, link, side),
+            ProcessEvent::RunJob(key) => self.jobs.run(cx, self.life, key, &self.current_state),
+            ProcessEvent::Ran(job, outcome) => self.feed(cx, Input::Ran { job, outcome: *outcome }),
+            ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(cx, wanted, fresh),
+            ProcessEvent::Node(input) => self.feed(cx, Input::Node(input)),
+            ProcessEvent::ReloadAgent => self.reload_agent(cx),
+            ProcessEvent::Flush => self.flush(cx),
+            ProcessEvent::Parting(link, side) => self.end_linger(cx, link, side),
             ProcessEvent::Facts => {
-                let facts = ProcessStats { handler_queue: self.jobs.waiting(), ..ProcessStats::default() };
-                self.feed(ground, Input::Process(facts));
-                ground.after(FACTS_EVERY, Event::Process(self.life, ProcessEvent::Facts));
+                let stats = ProcessStats { handler_queue: self.jobs.waiting(), ..ProcessStats::default() };
+                self.feed(cx, Input::Process(stats));
+                cx.after(STATS_EVERY, Event::Process(self.life, ProcessEvent::Facts));
             }
         }
     }
 
-    fn signing_key(&mut self, ground: &mut SimContext, wanted: Option<String>, fresh: bool) {
-        let keys = &ground.site(self.site).signing_keys;
+    fn signing_key(&mut self, cx: &mut SimContext, wanted: Option<String>, fresh: bool) {
+        let keys = &cx.site(self.site).signing_keys;
         let known = match wanted {
             Some(id) => Some(id).filter(|id| keys.contains_key(id)),
             None => keys.keys().next().cloned(),
@@ -434,50 +432,50 @@ impl Process {
         let id = match known.filter(|_| !fresh) {
             Some(id) => id,
             None => {
-                let id = ground.rng.uuid();
+                let id = cx.rng.uuid();
                 let mut seed = [0; 32];
                 for part in seed.chunks_exact_mut(8) {
-                    part.copy_from_slice(&ground.rng.next_u64().to_le_bytes());
+                    part.copy_from_slice(&cx.rng.next_u64().to_le_bytes());
                 }
-                ground.site(self.site).signing_keys.insert(id.clone(), seed);
+                cx.site(self.site).signing_keys.insert(id.clone(), seed);
                 id
             }
         };
-        let keys = &ground.site(self.site).signing_keys;
+        let keys = &cx.site(self.site).signing_keys;
         let signer = keys.get(&id).and_then(pkcs8).and_then(|bytes| Signer::new(&id, &bytes).ok());
         match signer {
             Some(signer) => {
                 let keys = keys.keys().filter_map(|id| EncryptionKey::derive(id, id.as_bytes()).ok());
-                let sealer = VariableCipher::new(keys.collect(), &id);
-                if let Some(sealer) = sealer {
-                    self.feed(ground, Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) });
+                let cipher = VariableCipher::new(keys.collect(), &id);
+                if let Some(cipher) = cipher {
+                    self.feed(cx, Input::Keys { signer: Arc::new(signer), sealer: Arc::new(cipher) });
                 }
             }
-            None => ground.wrong("a signing key cannot be made".to_owned()),
+            None => cx.wrong("a signing key cannot be made".to_owned()),
         }
     }
 
     /// Cleans up after the process has ended. Lingering sockets close gracefully; the others close or reset at random.
-    pub fn end(&mut self, ground: &mut SimContext) {
+    pub fn end(&mut self, cx: &mut SimContext) {
         for (conn, socket) in std::mem::take(&mut self.sockets) {
             let _ = conn;
-            if socket.lingering.is_some() || ground.rng.chance(1, 2) {
-                ground.close(socket.link, socket.side);
+            if socket.lingering.is_some() || cx.rng.chance(1, 2) {
+                cx.close(socket.link, socket.side);
             } else {
-                ground.abort(socket.link, socket.side);
+                cx.abort(socket.link, socket.side);
             }
         }
-        self.end_errands(ground);
-        self.end_writer(ground);
-        ground.watch_end(self.site, self.life);
+        self.abort_dials(cx);
+        self.end_writer(cx);
+        cx.watch_end(self.site, self.life);
         for operation in std::mem::take(&mut self.own).into_values() {
-            ground.history.end(operation, ground.now, Outcome::Unknown);
+            cx.history.end(operation, cx.now, Outcome::Unknown);
         }
     }
 
     /// The state that readers see.
     pub fn published_root(&self) -> Arc<State> {
-        self.root.load_full()
+        self.current_state.load_full()
     }
 
     /// Sockets that are open.
@@ -486,22 +484,22 @@ impl Process {
     }
 }
 
-fn trace_input(ground: &mut SimContext, input: &Input<'_>) {
-    let now = ground.now.as_nanos();
+fn trace_input(cx: &mut SimContext, input: &Input<'_>) {
+    let now = cx.now.as_nanos();
     match input {
-        Input::Accepted { conn, .. } => ground.trace.step("accepted", &[now, conn.0]),
+        Input::Accepted { conn, .. } => cx.trace.step("accepted", &[now, conn.0]),
         Input::Received { conn, bytes } => {
-            ground.trace.step("received", &[now, conn.0]);
-            ground.trace.bytes(bytes);
+            cx.trace.step("received", &[now, conn.0]);
+            cx.trace.bytes(bytes);
         }
-        Input::Eof { conn } => ground.trace.step("eof", &[now, conn.0]),
-        Input::Failed { conn, .. } => ground.trace.step("failed", &[now, conn.0]),
-        Input::Ran { job, .. } => ground.trace.step("ran", &[now, job.0]),
-        Input::Notices(notices) => ground.trace.step("notices", &[now, notices.len() as u64]),
-        Input::NotEnqueued { id } => ground.trace.step("not enqueued", &[now, id.0]),
-        Input::Timeout => ground.trace.step("timeout", &[now]),
-        Input::Stop => ground.trace.step("stop", &[now]),
-        _ => ground.trace.step("other", &[now]),
+        Input::Eof { conn } => cx.trace.step("eof", &[now, conn.0]),
+        Input::Failed { conn, .. } => cx.trace.step("failed", &[now, conn.0]),
+        Input::Ran { job, .. } => cx.trace.step("ran", &[now, job.0]),
+        Input::Notices(notices) => cx.trace.step("notices", &[now, notices.len() as u64]),
+        Input::NotEnqueued { id } => cx.trace.step("not enqueued", &[now, id.0]),
+        Input::Timeout => cx.trace.step("timeout", &[now]),
+        Input::Stop => cx.trace.step("stop", &[now]),
+        _ => cx.trace.step("other", &[now]),
     }
 }
 

@@ -92,28 +92,28 @@ pub struct Host {
 }
 
 /// The server's id.
-pub fn server_id(site: HostNumber) -> String {
-    format!("00000000-0000-4000-8000-{:012x}", site + 1)
+pub fn server_id(host: HostNumber) -> String {
+    format!("00000000-0000-4000-8000-{:012x}", host + 1)
 }
 
 /// Number of hosts whose replica IDs are cached; more than any simulation has.
 const KEPT_IDS: usize = 16;
 
 /// Returns the raft ID of a host's server in a cluster: the first bytes of the SHA-256 of its server ID.
-pub fn replica_id(site: HostNumber) -> ReplicaId {
+pub fn replica_id(host: HostNumber) -> ReplicaId {
     static IDS: LazyLock<[ReplicaId; KEPT_IDS]> = LazyLock::new(|| std::array::from_fn(made_replica_id));
-    IDS.get(site).copied().unwrap_or_else(|| made_replica_id(site))
+    IDS.get(host).copied().unwrap_or_else(|| made_replica_id(host))
 }
 
-fn made_replica_id(site: HostNumber) -> ReplicaId {
-    let hash = digest(&SHA256, server_id(site).as_bytes());
+fn made_replica_id(host: HostNumber) -> ReplicaId {
+    let hash = digest(&SHA256, server_id(host).as_bytes());
     let number = hash.as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     ReplicaId(number.max(1))
 }
 
 /// Returns the RPC address of a host's server.
-pub fn address(site: HostNumber) -> String {
-    format!("10.0.0.{}:4647", site + 1)
+pub fn address(host: HostNumber) -> String {
+    format!("10.0.0.{}:4647", host + 1)
 }
 
 /// Returns the host with this RPC address.
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn addresses_lead_back_to_their_sites() {
-        assert_eq!((0..9).map(|site| site_of(&address(site)).unwrap()).collect::<Vec<_>>(), (0..9).collect::<Vec<_>>());
+        assert_eq!((0..9).map(|host| site_of(&address(host)).unwrap()).collect::<Vec<_>>(), (0..9).collect::<Vec<_>>());
         assert!(["", "10.0.0.0:4647", "10.0.0.x:4647", "10.0.0.1:4646"].iter().all(|text| site_of(text).is_none()));
         assert_ne!(replica_id(0), replica_id(1));
     }

@@ -34,78 +34,78 @@ impl Socket {
 
 impl Process {
     /// Accepts an incoming connection, or resets it if the server has stopped accepting.
-    pub fn accept(&mut self, ground: &mut SimContext, link: LinkId) {
-        let Some(from) = ground.network.link(link).map(|link| link.from) else { return };
+    pub fn accept(&mut self, cx: &mut SimContext, link: LinkId) {
+        let Some(from) = cx.network.link(link).map(|link| link.from) else { return };
         if !self.accepting {
-            ground.abort(link, Side::Server);
+            cx.abort(link, Side::Server);
             return;
         }
-        let host = match from {
+        let ip = match from {
             Party::Client(client) => [10, 0, 1, (client % 250) as u8],
-            Party::Site(site) => {
-                let wait = ground.latency_of(link);
-                ground.after(wait, Event::Net(NetEvent::Connected(link)));
-                [10, 0, 0, (site + 1) as u8]
+            Party::Site(host) => {
+                let wait = cx.latency_of(link);
+                cx.after(wait, Event::Net(NetEvent::Connected(link)));
+                [10, 0, 0, (host + 1) as u8]
             }
         };
-        ground.accepted(link);
+        cx.accepted(link);
         let conn = ConnId(self.ids.insert(()));
         self.sockets.insert(conn, Socket::new(link, Side::Server));
         self.by_link.insert((link, Side::Server), conn);
-        let peer = (host, 40_000 + (link % 20_000) as u16).into();
-        self.feed(ground, Input::Accepted { conn, listener: Listener::Rpc, peer });
+        let peer = (ip, 40_000 + (link % 20_000) as u16).into();
+        self.feed(cx, Input::Accepted { conn, listener: Listener::Rpc, peer });
     }
 
     /// Reads from the process's end of a link and passes the result to the server.
-    pub fn read(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
+    pub fn read(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
         let Some(conn) = self.by_link.get(&(link, side)).copied() else { return };
-        let got = ground.read(link, side);
+        let got = cx.read(link, side);
         if self.sockets.get(&conn).is_none_or(|socket| socket.lingering.is_some()) {
             return;
         }
         match got {
             ReadResult::Nothing => {}
             ReadResult::Bytes(bytes) => {
-                if let Some(Party::Site(from)) = ground.network.link(link).map(|link| link.place(side.other())) {
-                    self.note_heard(ground, from);
+                if let Some(Party::Site(from)) = cx.network.link(link).map(|link| link.place(side.other())) {
+                    self.note_contact(cx, from);
                 }
-                if side == Side::Server && self.relay_mutants.loses(ground, &bytes) {
+                if side == Side::Server && self.relay_mutants.loses(cx, &bytes) {
                     return;
                 }
-                self.feed(ground, Input::Received { conn, bytes: &bytes });
+                self.feed(cx, Input::Received { conn, bytes: &bytes });
             }
             ReadResult::Eof => {
                 if side == Side::Client {
-                    self.relay_mutants.server_lost(ground, self.site);
+                    self.relay_mutants.server_lost(cx, self.site);
                 }
-                if !ground.fault(Mutant::LoseEof, 100) {
-                    self.feed(ground, Input::Eof { conn });
+                if !cx.fault(Mutant::LoseEof, 100) {
+                    self.feed(cx, Input::Eof { conn });
                 }
             }
         }
     }
 
     /// Handles a reset at the process's end of a link.
-    pub fn broken(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
-        if side == Side::Client && self.dial_broken(ground, link, "connect: connection refused") {
+    pub fn broken(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
+        if side == Side::Client && self.dial_broken(cx, link, "connect: connection refused") {
             return;
         }
         let Some(conn) = self.by_link.get(&(link, side)).copied() else { return };
-        let told = self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_none());
+        let is_open = self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_none());
         self.forget(conn);
         if side == Side::Client {
-            self.relay_mutants.server_lost(ground, self.site);
+            self.relay_mutants.server_lost(cx, self.site);
         }
-        if told {
-            self.feed(ground, Input::Failed { conn, error: "connection reset by peer".to_owned() });
+        if is_open {
+            self.feed(cx, Input::Failed { conn, error: "connection reset by peer".to_owned() });
         }
     }
 
     /// Resumes writing to a socket that has become writable.
-    pub fn writable(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
+    pub fn writable(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied() {
             self.dirty.insert(conn);
-            self.flush(ground);
+            self.flush(cx);
         }
     }
 
@@ -116,87 +116,85 @@ impl Process {
         }
     }
 
-    pub(in crate::sim) fn flush(&mut self, ground: &mut SimContext) {
+    pub(in crate::sim) fn flush(&mut self, cx: &mut SimContext) {
         self.flush_queued = false;
         for conn in std::mem::take(&mut self.dirty) {
-            self.write(ground, conn);
+            self.write(cx, conn);
         }
         while let Some(input) = self.follow_ups.pop_front() {
-            self.feed_one(ground, input);
+            self.feed_one(cx, input);
         }
     }
 
-    fn write(&mut self, ground: &mut SimContext, conn: ConnId) {
-        self.tell_written(ground, conn);
-        let leads = self.takes_itself_for_leader(ground);
+    fn write(&mut self, cx: &mut SimContext, conn: ConnId) {
+        self.report_written(cx, conn);
+        let leads = self.takes_itself_for_leader(cx);
         loop {
             let Some(socket) = self.sockets.get_mut(&conn) else { return };
             let (link, side) = (socket.link, socket.side);
             if socket.lingering.is_some() {
-                return self.continue_linger(ground, conn);
+                return self.continue_linger(cx, conn);
             }
             let bytes = self.server.to_send(conn);
             if bytes.is_empty() {
                 return;
             }
             let mut to = (link, side);
-            if ground.fault(Mutant::WrongSocket, 3) {
+            if cx.fault(Mutant::WrongSocket, 3) {
                 to = self.by_link.keys().copied().find(|other| *other != to).unwrap_or(to);
             }
             let whole = bytes.len();
-            let said = match side {
-                Side::Server if !leads => {
-                    says_just_heard(ground, bytes).or_else(|| self.relay_mutants.torn(ground, bytes))
-                }
+            let output = match side {
+                Side::Server if !leads => says_just_heard(cx, bytes).or_else(|| self.relay_mutants.torn(cx, bytes)),
                 Side::Server => None,
                 Side::Client => {
-                    self.session_mutants.restamped(ground, bytes).or_else(|| self.relay_mutants.altered(ground, bytes))
+                    self.session_mutants.restamped(cx, bytes).or_else(|| self.relay_mutants.altered(cx, bytes))
                 }
             };
-            let written = ground.write(to.0, to.1, said.as_deref().unwrap_or(bytes));
+            let written = cx.write(to.0, to.1, output.as_deref().unwrap_or(bytes));
             match written {
                 WriteResult::Took(taken) => {
-                    ground.trace.step("wrote", &[conn.0, taken as u64]);
-                    ground.trace.bytes(self.server.to_send(conn).get(..taken).unwrap_or_default());
-                    if taken == whole && side == Side::Client && ground.fault(Mutant::RetrySentWrite, 100) {
+                    cx.trace.step("wrote", &[conn.0, taken as u64]);
+                    cx.trace.bytes(self.server.to_send(conn).get(..taken).unwrap_or_default());
+                    if taken == whole && side == Side::Client && cx.fault(Mutant::RetrySentWrite, 100) {
                         socket.untold = taken;
                         return;
                     }
-                    let short = taken < whole && ground.fault(Mutant::ForgetShortWrite, 30);
-                    let now = self.loop_now(ground);
+                    let short = taken < whole && cx.fault(Mutant::ForgetShortWrite, 30);
+                    let now = self.loop_now(cx);
                     self.server.sent(now, conn, if short { whole } else { taken });
-                    self.drain_outputs(ground);
+                    self.drain_outputs(cx);
                 }
                 WriteResult::Blocked | WriteResult::Gone => return,
             }
         }
     }
 
-    pub(in crate::sim) fn close(&mut self, ground: &mut SimContext, conn: ConnId, linger: bool, abort: bool) {
-        ground.trace.step("close", &[conn.0, u64::from(linger), u64::from(abort)]);
-        let tail = if linger && !abort { self.take_tail(ground, conn) } else { VecDeque::new() };
-        if ground.fault(Mutant::LeakSocket, 30) {
+    pub(in crate::sim) fn close(&mut self, cx: &mut SimContext, conn: ConnId, linger: bool, abort: bool) {
+        cx.trace.step("close", &[conn.0, u64::from(linger), u64::from(abort)]);
+        let tail = if linger && !abort { self.take_tail(cx, conn) } else { VecDeque::new() };
+        if cx.fault(Mutant::LeakSocket, 30) {
             return;
         }
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let (link, side) = (socket.link, socket.side);
         if !linger || abort {
             self.forget(conn);
-            return ground.abort(link, side);
+            return cx.abort(link, side);
         }
         if socket.lingering.is_none() {
             socket.lingering = Some(tail);
             // What the peer still sends is read and dropped, so that it reads our last bytes.
-            ground.set_reading(link, side, true);
-            ground.after(LINGER_TIMEOUT, Event::Process(self.life, ProcessEvent::Parting(link, side)));
-            self.continue_linger(ground, conn);
+            cx.set_reading(link, side, true);
+            cx.after(LINGER_TIMEOUT, Event::Process(self.life, ProcessEvent::Parting(link, side)));
+            self.continue_linger(cx, conn);
         }
     }
 
     /// Takes all unsent bytes of a connection, so that the server can drop it.
-    fn take_tail(&mut self, ground: &mut SimContext, conn: ConnId) -> VecDeque<u8> {
-        self.tell_written(ground, conn);
-        let now = self.loop_now(ground);
+    fn take_tail(&mut self, cx: &mut SimContext, conn: ConnId) -> VecDeque<u8> {
+        self.report_written(cx, conn);
+        let now = self.loop_now(cx);
         let mut tail = VecDeque::new();
         loop {
             let bytes = self.server.to_send(conn);
@@ -209,28 +207,28 @@ impl Process {
         }
     }
 
-    fn continue_linger(&mut self, ground: &mut SimContext, conn: ConnId) {
+    fn continue_linger(&mut self, cx: &mut SimContext, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let (link, side) = (socket.link, socket.side);
         let Some(tail) = &mut socket.lingering else { return };
         while !tail.is_empty() {
-            match ground.write(link, side, tail.make_contiguous()) {
+            match cx.write(link, side, tail.make_contiguous()) {
                 WriteResult::Took(taken) => drop(tail.drain(..taken)),
                 WriteResult::Blocked => return,
                 WriteResult::Gone => break,
             }
         }
         self.forget(conn);
-        ground.close(link, side);
+        cx.close(link, side);
     }
 
     /// Resets a socket whose lingering close has timed out.
-    pub(super) fn end_linger(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
+    pub(super) fn end_linger(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied()
             && self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_some())
         {
             self.forget(conn);
-            ground.abort(link, side);
+            cx.abort(link, side);
         }
     }
 }

@@ -94,94 +94,94 @@ impl Options {
 
 impl Process {
     /// Returns the bytes that the process and another program occupy, and the size of the disk, if it is limited.
-    fn disk_usage(&self, ground: &mut SimContext) -> Option<(u64, u64)> {
-        let small = ground.options.small_disk.as_ref().filter(|_| !ground.options.is_relay(self.site))?;
-        let (size, now) = (small.bytes, ground.now);
+    fn disk_usage(&self, cx: &mut SimContext) -> Option<(u64, u64)> {
+        let small = cx.options.small_disk.as_ref().filter(|_| !cx.options.is_relay(self.site))?;
+        let (size, now) = (small.bytes, cx.now);
         let is_on = |fill: &&Fill| fill.from <= now && now < fill.to && fill.hosts >> (self.site % 64) & 1 == 1;
         let fill = small.fills.iter().find(is_on).cloned();
-        let host = ground.site(self.site);
-        let files = host.disk.used_bytes() + self.writer.snapshot_file_bytes() + self.errands.received_bytes();
+        let host = cx.site(self.site);
+        let files = host.disk.used_bytes() + self.writer.snapshot_file_bytes() + self.background.received_bytes();
         let own = files + host.space.leaked_bytes;
         let Some(fill) = fill else { return Some((own, size)) };
         if host.space.foreign.is_none_or(|(from, _)| from != fill.from) {
             host.space.foreign = Some((fill.from, size.saturating_sub(own + fill.free_bytes)));
-            ground.inject("filled disks");
-            ground.trouble(fill.to.since(now));
+            cx.inject("filled disks");
+            cx.trouble(fill.to.since(now));
         }
-        Some((own + ground.site(self.site).space.foreign.map_or(0, |(_, bytes)| bytes), size))
+        Some((own + cx.site(self.site).space.foreign.map_or(0, |(_, bytes)| bytes), size))
     }
 
     /// Reads the disk, if its size is limited.
-    fn disk_status(&self, ground: &mut SimContext) -> Option<DiskStatus> {
-        let (used, size) = self.disk_usage(ground)?;
-        let surplus_bytes = ground.site(self.site).disk.older_snapshot_bytes() + self.writer.snapshot_file_bytes();
+    fn disk_status(&self, cx: &mut SimContext) -> Option<DiskStatus> {
+        let (used, size) = self.disk_usage(cx)?;
+        let surplus_bytes = cx.site(self.site).disk.older_snapshot_bytes() + self.writer.snapshot_file_bytes();
         let free_bytes = size.saturating_sub(used);
         Some(DiskStatus { free_bytes, floor_bytes: FLOOR_BYTES, surplus_bytes, ..DiskStatus::default() })
     }
 
     /// Tells the server of its disk: always if the reading `is_periodic`, otherwise only after a marked change.
-    pub(super) fn measure_disk(&mut self, ground: &mut SimContext, is_periodic: bool) {
-        let Some(mut disk) = self.disk_status(ground) else { return };
+    pub(super) fn measure_disk(&mut self, cx: &mut SimContext, is_periodic: bool) {
+        let Some(mut disk) = self.disk_status(cx) else { return };
         if is_periodic {
-            ground.after(MEASURE_EVERY, Event::Process(self.life, ProcessEvent::MeasureDisk(true)));
+            cx.after(MEASURE_EVERY, Event::Process(self.life, ProcessEvent::MeasureDisk(true)));
         }
-        if ground.options.fault == Some(Mutant::OverstateFreeSpace) {
-            ground.faults_done += 1;
+        if cx.options.fault == Some(Mutant::OverstateFreeSpace) {
+            cx.faults_done += 1;
             disk.free_bytes += 4 * FLOOR_BYTES;
         }
-        let now = ground.now;
-        let space = &mut ground.site(self.site).space;
+        let now = cx.now;
+        let space = &mut cx.site(self.site).space;
         if is_periodic || disk.has_moved_from(space.reported_bytes) {
             space.reported_bytes = disk.free_bytes;
             if disk.free_bytes < disk.critical_bytes() {
                 space.critical_since.get_or_insert(now);
             }
-            self.feed(ground, Input::DiskSpace { free_bytes: disk.free_bytes, surplus_bytes: disk.surplus_bytes });
+            self.feed(cx, Input::DiskSpace { free_bytes: disk.free_bytes, surplus_bytes: disk.surplus_bytes });
         }
     }
 
     /// Checks that what was just written has fitted, and lets the event loop notice the change.
-    pub(super) fn on_disk_written(&self, ground: &mut SimContext) {
-        let Some((used, size)) = self.disk_usage(ground) else { return };
+    pub(super) fn on_disk_written(&self, cx: &mut SimContext) {
+        let Some((used, size)) = self.disk_usage(cx) else { return };
         if used > size + PREALLOCATED_BYTES {
-            ground.wrong(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.site));
+            cx.wrong(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.site));
         }
-        ground.after(Duration::ZERO, Event::Process(self.life, ProcessEvent::MeasureDisk(false)));
+        cx.after(Duration::ZERO, Event::Process(self.life, ProcessEvent::MeasureDisk(false)));
     }
 
     /// Compacts the log. On a small disk, this also removes the snapshots that the log no longer reaches back to.
-    pub(super) fn compact_disk(&self, ground: &mut SimContext, up_to: Index) {
-        ground.site(self.site).disk.compact(up_to);
-        if ground.options.small_disk.is_none() {
+    pub(super) fn compact_disk(&self, cx: &mut SimContext, up_to: Index) {
+        cx.site(self.site).disk.compact(up_to);
+        if cx.options.small_disk.is_none() {
             return;
         }
-        let freed = ground.site(self.site).disk.free_before(up_to);
-        if ground.options.fault == Some(Mutant::KeepCompactedFiles) {
-            ground.faults_done += 1;
-            ground.site(self.site).space.leaked_bytes += freed;
+        let freed = cx.site(self.site).disk.free_before(up_to);
+        if cx.options.fault == Some(Mutant::KeepCompactedFiles) {
+            cx.faults_done += 1;
+            cx.site(self.site).space.leaked_bytes += freed;
         }
-        self.on_disk_written(ground);
+        self.on_disk_written(cx);
     }
 
     /// Returns whether a snapshot of `bytes` fits. If not, the replica hears of it as from the snapshot writer.
-    pub(super) fn admit_snapshot(&mut self, ground: &mut SimContext, index: Index, bytes: usize) -> bool {
-        if self.disk_status(ground).is_none_or(|disk| disk.fits(bytes as u64)) {
+    pub(super) fn admit_snapshot(&mut self, cx: &mut SimContext, index: Index, bytes: usize) -> bool {
+        if self.disk_status(cx).is_none_or(|disk| disk.fits(bytes as u64)) {
             return true;
         }
-        ground.inject("snapshots that did not fit");
-        self.writer.channels.send_inputs(ground, self.life, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
+        cx.inject("snapshots that did not fit");
+        self.writer.channels.send_inputs(cx, self.life, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
         false
     }
 
     /// Checks that a server which has no space for renewals expires no lock and no session.
-    pub(super) fn check_expiry(&self, ground: &mut SimContext, proposal: &Proposal) {
-        let disk = DiskStatus { floor_bytes: ground.options.floor_bytes(), ..DiskStatus::default() };
+    pub(super) fn check_expiry(&self, cx: &mut SimContext, proposal: &Proposal) {
+        let disk = DiskStatus { floor_bytes: cx.options.floor_bytes(), ..DiskStatus::default() };
         let is_expiry = matches!(
             proposal.command,
             Command::LocksExpire { .. } | Command::SessionsExpire { .. } | Command::KvSessionsExpire { .. }
         );
-        if is_expiry && ground.site(self.site).space.reported_bytes < disk.critical_bytes() {
-            ground.wrong(format!("server {} refuses renewals and proposes {:?}", self.site, proposal.command));
+        if is_expiry && cx.site(self.site).space.reported_bytes < disk.critical_bytes() {
+            cx.wrong(format!("server {} refuses renewals and proposes {:?}", self.site, proposal.command));
         }
     }
 }

@@ -19,41 +19,41 @@ impl Process {
     /// # Errors
     /// Returns the name of a state machine that asks for timeouts endlessly, which would occupy a core on a real
     /// server.
-    pub fn timeouts(&mut self, ground: &mut SimContext) -> Result<(), &'static str> {
+    pub fn timeouts(&mut self, cx: &mut SimContext) -> Result<(), &'static str> {
         let (since, count) = self.timeouts;
-        let goes_on = ground.now.since(since) < Duration::from_secs(1);
-        self.timeouts = if goes_on { (since, count + 1) } else { (ground.now, 1) };
-        let asks = if count > MOST_TIMEOUTS { Err(self.most_urgent(ground)) } else { Ok(()) };
-        self.hand_in_timeouts(ground);
+        let goes_on = cx.now.since(since) < Duration::from_secs(1);
+        self.timeouts = if goes_on { (since, count + 1) } else { (cx.now, 1) };
+        let asks = if count > MOST_TIMEOUTS { Err(self.most_urgent(cx)) } else { Ok(()) };
+        self.hand_in_timeouts(cx);
         asks
     }
 
     /// Returns the name of the state machine with the earliest deadline.
-    fn most_urgent(&self, ground: &SimContext) -> &'static str {
-        if self.writer.next_at().is_some_and(|at| at <= ground.clock(self.site)) {
+    fn most_urgent(&self, cx: &SimContext) -> &'static str {
+        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.site)) {
             return "consensus";
         }
         let deadlines = self.server.deadlines().into_iter().map(|(name, at)| (at, name));
         deadlines.min().map_or("nobody", |(_, name)| name)
     }
 
-    fn hand_in_timeouts(&mut self, ground: &mut SimContext) {
-        if ground.options.fault == Some(Mutant::IgnoreTimeouts) {
-            ground.faults_done += 1;
+    fn hand_in_timeouts(&mut self, cx: &mut SimContext) {
+        if cx.options.fault == Some(Mutant::IgnoreTimeouts) {
+            cx.faults_done += 1;
             return;
         }
-        if self.writer.next_at().is_some_and(|at| at <= ground.clock(self.site)) {
-            self.turn_writer_timeout(ground);
+        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.site)) {
+            self.turn_writer_timeout(cx);
         }
         // Computing the read progress is slow, so first check that a timer is due at all.
-        let Some(due) = self.server.poll_timeout().filter(|at| *at <= self.loop_now(ground)) else { return };
-        let heard = self.heard(ground);
+        let Some(due) = self.server.poll_timeout().filter(|at| *at <= self.loop_now(cx)) else { return };
+        let heard = self.heard(cx);
         if due <= heard {
-            let real_lease = self.lease_at_deadline(ground);
-            self.feed(ground, Input::Heard(heard));
-            self.feed(ground, Input::Timeout);
+            let real_lease = self.lease_at_deadline(cx);
+            self.feed(cx, Input::Heard(heard));
+            self.feed(cx, Input::Timeout);
             if let Some(lease) = real_lease {
-                self.feed(ground, Input::Notices(vec![Notice::Lease(lease)]));
+                self.feed(cx, Input::Notices(vec![Notice::Lease(lease)]));
             }
         }
     }

@@ -113,11 +113,11 @@ impl ConsensusThread {
     }
 
     /// Passes the work that is ready to the intake. Returns false if there is none.
-    fn select(&mut self, ground: &mut SimContext, now: Instant) -> bool {
+    fn select(&mut self, cx: &mut SimContext, now: Instant) -> bool {
         let Channels { inputs, commands, .. } = &mut self.channels;
         let takes_command = !commands.is_empty() && self.intake.gathers_until(now).is_none();
         // The order of a snapshot and a command is random, as in a real select.
-        if let Some(index) = self.snapshot_done.take_if(|_| !takes_command || ground.rng.chance(1, 2)) {
+        if let Some(index) = self.snapshot_done.take_if(|_| !takes_command || cx.rng.chance(1, 2)) {
             inputs.push_back(vec![Input::SnapshotWritten { index }]);
         }
         let is_ready = takes_command || !inputs.is_empty();
@@ -155,262 +155,262 @@ impl Process {
         self.writer.syncing.is_none() && self.writer.snapshot.is_none() && self.writer.channels.command_count() == 0
     }
 
-    pub(super) fn turn_writer_timeout(&mut self, ground: &mut SimContext) {
+    pub(super) fn turn_writer_timeout(&mut self, cx: &mut SimContext) {
         if !self.writer.waits() && !self.writer.ended {
             self.writer.intake.on_timeout();
-            self.hand_in(ground, Input::Timeout);
-            self.turn_writer(ground);
+            self.hand_in(cx, Input::Timeout);
+            self.turn_writer(cx);
         }
     }
 
     /// Performs the replica's outputs and feeds it queued inputs, until none are left or the thread blocks on the disk.
-    pub(super) fn turn_writer(&mut self, ground: &mut SimContext) {
+    pub(super) fn turn_writer(&mut self, cx: &mut SimContext) {
         // A relay takes no part in consensus.
-        while !self.writer.waits() && !self.writer.ended && !ground.options.is_relay(self.site) {
-            if !self.follow_outputs(ground) {
+        while !self.writer.waits() && !self.writer.ended && !cx.options.is_relay(self.site) {
+            if !self.follow_outputs(cx) {
                 return;
             }
-            let (now, writer) = (ground.clock(self.site), &mut self.writer);
+            let (now, writer) = (cx.clock(self.site), &mut self.writer);
             let commands = from_fn(|| writer.channels.commands.pop_front());
             if let Some(mut input) = writer.intake.poll_input(|| now, commands, &mut writer.pending_notices) {
-                mutate_proposals(ground, now, &mut input);
-                self.hand_in(ground, input);
-            } else if writer.pending_notices.is_empty() && !writer.select(ground, now) {
+                mutate_proposals(cx, now, &mut input);
+                self.hand_in(cx, input);
+            } else if writer.pending_notices.is_empty() && !writer.select(cx, now) {
                 return;
             }
         }
     }
 
-    fn hand_in(&mut self, ground: &mut SimContext, input: Input) {
-        let (shown, wall) = (ground.clock(self.site), ground.wall(self.site));
+    fn hand_in(&mut self, cx: &mut SimContext, input: Input) {
+        let (shown, wall) = (cx.clock(self.site), cx.wall(self.site));
         self.writer.replica.handle_input(shown, wall, input);
     }
 
     /// Performs the replica's outputs. Returns false if the thread blocks on the disk or has ended.
-    fn follow_outputs(&mut self, ground: &mut SimContext) -> bool {
-        let (asker, is_shared) = (Requester { life: self.life, site: self.site }, ground.options.has_database());
+    fn follow_outputs(&mut self, cx: &mut SimContext) -> bool {
+        let (requester, is_shared) = (Requester { life: self.life, site: self.site }, cx.options.has_database());
         while let Some(output) = self.writer.next_output() {
             match output {
-                Output::Publish { root, notices } => self.publish(ground, root, notices),
-                Output::Raft(raft::Output::Step(text)) => ground.note(&text),
+                Output::Publish { root: state, notices } => self.publish(cx, state, notices),
+                Output::Raft(raft::Output::Step(text)) => cx.note(&text),
                 Output::Raft(raft::Output::Persist(persist)) => {
-                    self.tell(ground);
-                    self.persist(ground, &persist);
+                    self.send_notices(cx);
+                    self.persist(cx, &persist);
                     if self.writer.blocks {
                         return false;
                     }
                 }
                 Output::Append(append) if is_shared => {
-                    self.tell(ground);
-                    ground.append_to_database(asker, append);
+                    self.send_notices(cx);
+                    cx.append_to_database(requester, append);
                 }
                 Output::Lease(output) => {
-                    self.tell(ground);
-                    ground.ask_database(asker, output);
+                    self.send_notices(cx);
+                    cx.ask_database(requester, output);
                 }
                 Output::Append(Append { ticket, entries }) => {
-                    self.tell(ground);
-                    self.persist(ground, &Persist { ticket, entries, hard_state: None });
+                    self.send_notices(cx);
+                    self.persist(cx, &Persist { ticket, entries, hard_state: None });
                     if self.writer.blocks {
                         return false;
                     }
                 }
-                Output::WriteSnapshot(meta, state) => self.write_snapshot(ground, meta, snapshot_bytes(&state)),
+                Output::WriteSnapshot(meta, state) => self.write_snapshot(cx, meta, snapshot_bytes(&state)),
                 Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
-                    self.tell(ground);
-                    self.install(ground, ticket, Installing { meta, bytes: snapshot_bytes(&state), hard_state });
+                    self.send_notices(cx);
+                    self.install(cx, ticket, Installing { meta, bytes: snapshot_bytes(&state), hard_state });
                     if self.writer.blocks {
                         return false;
                     }
                 }
                 Output::Compact(index) => {
-                    self.tell(ground);
-                    ground.trace.step("compact", &[index.0]);
+                    self.send_notices(cx);
+                    cx.trace.step("compact", &[index.0]);
                     if is_shared {
-                        ground.prune_database(index);
+                        cx.prune_database(index);
                         continue;
                     }
-                    let end = Index(ground.site(self.site).log.last());
-                    let index = if ground.fault(Mutant::CompactTooFar, 100) { end } else { index };
-                    self.compact_disk(ground, index);
+                    let end = Index(cx.site(self.site).log.last());
+                    let index = if cx.fault(Mutant::CompactTooFar, 100) { end } else { index };
+                    self.compact_disk(cx, index);
                 }
             }
         }
-        self.tell(ground);
+        self.send_notices(cx);
         !self.writer.ended
     }
 
-    fn write_snapshot(&mut self, ground: &mut SimContext, meta: SnapshotMeta, bytes: Vec<u8>) {
-        ground.trace.step("snapshot", &[meta.index.0]);
-        if self.admit_snapshot(ground, meta.index, bytes.len()) {
-            let wait = Duration::from_millis(5) + ground.a_while(Duration::from_secs(4));
-            ground.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
+    fn write_snapshot(&mut self, cx: &mut SimContext, meta: SnapshotMeta, bytes: Vec<u8>) {
+        cx.trace.step("snapshot", &[meta.index.0]);
+        if self.admit_snapshot(cx, meta.index, bytes.len()) {
+            let wait = Duration::from_millis(5) + cx.a_while(Duration::from_secs(4));
+            cx.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
             self.writer.snapshot = Some((meta, bytes));
         }
     }
 
-    fn publish(&mut self, ground: &mut SimContext, root: Option<Arc<State>>, notices: Vec<Notice>) {
-        let now = ground.now;
+    fn publish(&mut self, cx: &mut SimContext, state: Option<Arc<State>>, notices: Vec<Notice>) {
+        let now = cx.now;
         for notice in &notices {
-            ground.watch_notice(self.site, self.life, notice);
+            cx.watch_notice(self.site, self.life, notice);
             if let Notice::Applied { index, .. } | Notice::Installed { index } = notice
-                && let Some(life) = ground.history.lives.get_mut(self.life)
+                && let Some(life) = cx.history.lives.get_mut(self.life)
             {
                 life.applied.entry(index.0).or_insert(now);
             }
             if matches!(notice, Notice::Installed { .. }) {
-                ground.inject("snapshots installed");
+                cx.inject("snapshots installed");
             }
         }
-        if let Some(root) = root {
-            ground.trace.step("publish", &[root.index().0]);
-            let root = self.cluster_mutants.root(ground, root);
-            let root = self.session_mutants.root(ground, self.site, root);
-            ground.watch_root(self.site, &root);
-            if ground.fault(Mutant::NotifyBeforePublish, 50) {
+        if let Some(state) = state {
+            cx.trace.step("publish", &[state.index().0]);
+            let state = self.cluster_mutants.published_state(cx, state);
+            let state = self.session_mutants.published_state(cx, self.site, state);
+            cx.watch_state(self.site, &state);
+            if cx.fault(Mutant::NotifyBeforePublish, 50) {
                 self.writer.pending_notices.extend(notices);
-                self.tell(ground);
-                self.late_root = Some(root);
-                ground.after(Duration::from_millis(300), Event::Process(self.life, ProcessEvent::LateRoot));
+                self.send_notices(cx);
+                self.late_state = Some(state);
+                cx.after(Duration::from_millis(300), Event::Process(self.life, ProcessEvent::LateRoot));
                 return;
             }
-            self.jobs.published(&root);
-            self.late_root = None;
-            self.root.store(root);
+            self.jobs.published(&state);
+            self.late_state = None;
+            self.current_state.store(state);
         }
         self.writer.pending_notices.extend(notices);
     }
 
     /// Writes to the log and starts a sync.
-    fn persist(&mut self, ground: &mut SimContext, persist: &Persist) {
-        ground.trace.step("persist", &[persist.ticket, persist.entries.len() as u64]);
+    fn persist(&mut self, cx: &mut SimContext, persist: &Persist) {
+        cx.trace.step("persist", &[persist.ticket, persist.entries.len() as u64]);
         let mut written = persist.clone();
-        if ground.fault(Mutant::ForgetHardState, 100) {
+        if cx.fault(Mutant::ForgetHardState, 100) {
             written.hard_state = None;
         }
-        self.cluster_mutants.persist(ground, &mut written);
-        let site = ground.site(self.site);
-        site.disk.write(&written);
-        site.log.write(&persist.entries);
-        let sync_time = site.sync_time;
-        ground.witness_written(self.site);
-        self.on_disk_written(ground);
-        let delay = ground.options.sync_delays.get(self.site).copied().unwrap_or_default();
-        let wait = delay + sync_time + ground.a_while((sync_time * 20).min(Duration::from_secs(1)));
-        ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
-        let early = ground.fault(Mutant::AckBeforeSync, 50);
+        self.cluster_mutants.persist(cx, &mut written);
+        let host = cx.site(self.site);
+        host.disk.write(&written);
+        host.log.write(&persist.entries);
+        let sync_time = host.sync_time;
+        cx.witness_written(self.site);
+        self.on_disk_written(cx);
+        let delay = cx.options.sync_delays.get(self.site).copied().unwrap_or_default();
+        let wait = delay + sync_time + cx.a_while((sync_time * 20).min(Duration::from_secs(1)));
+        cx.after(wait, Event::Process(self.life, ProcessEvent::Synced));
+        let early = cx.fault(Mutant::AckBeforeSync, 50);
         self.writer.syncing = Some((persist.ticket, early));
         if early {
             // Mutant: the replica continues without waiting for the sync.
-            self.hand_in(ground, Input::Persisted { ticket: persist.ticket });
+            self.hand_in(cx, Input::Persisted { ticket: persist.ticket });
             while let Some(output) = self.writer.replica.poll_output() {
                 match output {
-                    Output::Publish { root, notices } => self.publish(ground, root, notices),
+                    Output::Publish { root: state, notices } => self.publish(cx, state, notices),
                     other => self.writer.put_off.push_back(other),
                 }
             }
-            self.tell(ground);
+            self.send_notices(cx);
         }
     }
 
     /// Starts writing and syncing a leader's snapshot, which then replaces the log.
-    fn install(&mut self, ground: &mut SimContext, ticket: u64, installing: Installing) {
-        ground.trace.step("install", &[installing.meta.index.0]);
+    fn install(&mut self, cx: &mut SimContext, ticket: u64, installing: Installing) {
+        cx.trace.step("install", &[installing.meta.index.0]);
         self.writer.installing = Some(installing);
         self.writer.syncing = Some((ticket, false));
-        let wait = 2 * ground.site(self.site).sync_time + ground.a_while(Duration::from_millis(500));
-        ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
+        let wait = 2 * cx.site(self.site).sync_time + cx.a_while(Duration::from_millis(500));
+        cx.after(wait, Event::Process(self.life, ProcessEvent::Synced));
     }
 
-    fn put_in_place(&mut self, ground: &mut SimContext, installing: Installing) {
-        let site = ground.site(self.site);
-        site.disk.install(installing.meta, installing.bytes, installing.hard_state);
-        site.log.clear();
+    fn put_in_place(&mut self, cx: &mut SimContext, installing: Installing) {
+        let host = cx.site(self.site);
+        host.disk.install(installing.meta, installing.bytes, installing.hard_state);
+        host.log.clear();
     }
 
     /// Decides at random whether a snapshot installation that the process's end interrupted has completed.
-    pub(super) fn end_writer(&mut self, ground: &mut SimContext) {
+    pub(super) fn end_writer(&mut self, cx: &mut SimContext) {
         if let Some(installing) = self.writer.installing.take()
-            && ground.rng.chance(1, 2)
+            && cx.rng.chance(1, 2)
         {
-            self.put_in_place(ground, installing);
+            self.put_in_place(cx, installing);
         }
     }
 
-    pub(in crate::sim) fn synced(&mut self, ground: &mut SimContext) {
+    pub(in crate::sim) fn synced(&mut self, cx: &mut SimContext) {
         let Some((ticket, early)) = self.writer.syncing.take() else { return };
         if let Some(installing) = self.writer.installing.take() {
-            if !ground.fault(Mutant::ForgetInstall, 100) {
-                self.put_in_place(ground, installing);
+            if !cx.fault(Mutant::ForgetInstall, 100) {
+                self.put_in_place(cx, installing);
             }
-            self.hand_in(ground, Input::Persisted { ticket });
-            return self.turn_writer(ground);
+            self.hand_in(cx, Input::Persisted { ticket });
+            return self.turn_writer(cx);
         }
-        if std::mem::take(&mut ground.site(self.site).disk_fails) {
-            ground.inject("failed syncs");
-            let ignored = ground.fault(Mutant::IgnoreDiskError, 100);
+        if std::mem::take(&mut cx.site(self.site).disk_fails) {
+            cx.inject("failed syncs");
+            let ignored = cx.fault(Mutant::IgnoreDiskError, 100);
             // Any part of what was written may have come to the disk.
-            let reached = ground.torn_at(self.site);
-            ground.site(self.site).disk.fail_sync(reached);
+            let reached = cx.torn_at(self.site);
+            cx.site(self.site).disk.fail_sync(reached);
             if !ignored {
-                return self.fail(ground, ticket, "writing the log: input/output error");
+                return self.fail(cx, ticket, "writing the log: input/output error");
             }
             // The missing data shows only after a power cut.
-            let at = ground.now + ground.rng.jitter(Duration::from_millis(20));
-            ground.queue.push(at, Event::Nemesis(self.site, Nemesis::CutPower));
-        } else if !ground.fault(Mutant::SkipSync, 30) {
-            let site = ground.site(self.site);
-            site.disk.sync();
-            site.log.synced();
+            let at = cx.now + cx.rng.jitter(Duration::from_millis(20));
+            cx.queue.push(at, Event::Nemesis(self.site, Nemesis::CutPower));
+        } else if !cx.fault(Mutant::SkipSync, 30) {
+            let host = cx.site(self.site);
+            host.disk.sync();
+            host.log.synced();
         }
         if !early {
-            self.hand_in(ground, Input::Persisted { ticket });
+            self.hand_in(cx, Input::Persisted { ticket });
         }
-        if let Some(input) = self.commit_early(ground) {
+        if let Some(input) = self.commit_early(cx) {
             self.writer.channels.inputs.push_back(vec![input]);
         }
-        self.turn_writer(ground);
+        self.turn_writer(cx);
     }
 
-    fn fail(&mut self, ground: &mut SimContext, ticket: u64, why: &str) {
+    fn fail(&mut self, cx: &mut SimContext, ticket: u64, why: &str) {
         // Mutant: the next process trusts the page cache.
-        let trusts = ground.options.fault == Some(Mutant::TrustMemory);
-        ground.faults_done += u64::from(trusts);
-        ground.site(self.site).disk.trusts_memory = trusts;
+        let trusts = cx.options.fault == Some(Mutant::TrustMemory);
+        cx.faults_done += u64::from(trusts);
+        cx.site(self.site).disk.trusts_memory = trusts;
         self.writer.put_off.clear();
-        self.hand_in(ground, Input::AppendFailed { ticket, error: AppendError::Broken(why.to_owned()) });
-        self.follow_outputs(ground);
+        self.hand_in(cx, Input::AppendFailed { ticket, error: AppendError::Broken(why.to_owned()) });
+        self.follow_outputs(cx);
     }
 
-    pub(super) fn snapshot_written(&mut self, ground: &mut SimContext, index: Index) {
+    pub(super) fn snapshot_written(&mut self, cx: &mut SimContext, index: Index) {
         let Some((meta, bytes)) = self.writer.snapshot.take_if(|(meta, _)| meta.index == index) else { return };
-        if ground.options.has_database() {
-            ground.put_snapshot_in_database(Requester { life: self.life, site: self.site }, meta, bytes);
+        if cx.options.has_database() {
+            cx.put_snapshot_in_database(Requester { life: self.life, site: self.site }, meta, bytes);
         } else {
-            ground.site(self.site).disk.put_snapshot(meta, bytes);
+            cx.site(self.site).disk.put_snapshot(meta, bytes);
         }
         self.writer.snapshot_done = Some(index);
-        self.turn_writer(ground);
+        self.turn_writer(cx);
     }
 
     /// Checks that a replica acknowledges no entries that a failed sync left off its disk. Acknowledging entries before
     /// their sync is also a bug, but that shows at a power cut.
-    fn check_acked_entries(&self, ground: &mut SimContext, notices: &[Notice]) {
-        let Some(last) = ground.site(self.site).disk.last_on_disk() else { return };
+    fn check_acked_entries(&self, cx: &mut SimContext, notices: &[Notice]) {
+        let Some(last) = cx.site(self.site).disk.last_on_disk() else { return };
         for notice in notices {
             if let Notice::Raft(raft::Notice::Send(message)) = notice
                 && message.kind == APPENDED
                 && !message.reject
                 && message.index > last.0
             {
-                let (site, index) = (self.site, message.index);
-                ground.wrong(format!("server {site} vouches for entry {index}, and its disk ends at entry {last}"));
+                let (host, index) = (self.site, message.index);
+                cx.wrong(format!("server {host} vouches for entry {index}, and its disk ends at entry {last}"));
             }
         }
     }
 
     /// Sends the pending notices to the event loop.
-    fn tell(&mut self, ground: &mut SimContext) {
+    fn send_notices(&mut self, cx: &mut SimContext) {
         let mut notices = std::mem::take(&mut self.writer.pending_notices);
         if notices.is_empty() {
             return;
@@ -419,32 +419,32 @@ impl Process {
             self.writer.ended = true;
         }
         notices.iter().for_each(|notice| self.writer.intake.on_notice(notice));
-        mutate_notices(ground, &mut notices);
-        self.cluster_mutants.notices(ground, &mut notices);
+        mutate_notices(cx, &mut notices);
+        self.cluster_mutants.notices(cx, &mut notices);
         self.session_mutants.notices(&mut notices);
         if let Some(forged) = self.cluster_mutants.forged() {
-            self.writer.channels.send_inputs(ground, self.life, vec![forged]);
+            self.writer.channels.send_inputs(cx, self.life, vec![forged]);
         }
         for notice in &notices {
-            ground.watch_lease(self.site, notice);
+            cx.watch_lease(self.site, notice);
         }
-        self.check_acked_entries(ground, &notices);
+        self.check_acked_entries(cx, &notices);
         for notice in &mut notices {
             if let Notice::Resolved { id, resolution } = notice {
                 self.var_mutants.resolution(*id, resolution);
             }
         }
-        let wait = ground.a_while(ground.options.thread_delay);
-        let at = (ground.now + wait).max(self.last_notices_at);
+        let wait = cx.a_while(cx.options.thread_delay);
+        let at = (cx.now + wait).max(self.last_notices_at);
         self.last_notices_at = at;
-        ground.queue.push(at, Event::Process(self.life, ProcessEvent::Notices(notices)));
+        cx.queue.push(at, Event::Process(self.life, ProcessEvent::Notices(notices)));
     }
 }
 
 /// Applies the mutant that proposes a batch twice.
-fn mutate_proposals(ground: &mut SimContext, now: Instant, input: &mut Input) {
+fn mutate_proposals(cx: &mut SimContext, now: Instant, input: &mut Input) {
     if let Input::ProposeSince(batches) = input
-        && ground.fault(Mutant::ProposeTwice, 20)
+        && cx.fault(Mutant::ProposeTwice, 20)
     {
         // A duplicate with a session ID and sequence number would be harmless.
         let double = |one: &Proposal| Proposal { id: CallId(one.id.0 | DOUBLED), session: None, ..one.clone() };
@@ -454,31 +454,29 @@ fn mutate_proposals(ground: &mut SimContext, now: Instant, input: &mut Input) {
 }
 
 /// Applies the mutants that alter, drop or duplicate notices to the event loop.
-fn mutate_notices(ground: &mut SimContext, notices: &mut Vec<Notice>) {
+fn mutate_notices(cx: &mut SimContext, notices: &mut Vec<Notice>) {
     let mut kept = Vec::with_capacity(notices.len());
     for mut notice in std::mem::take(notices) {
         match &mut notice {
             Notice::Applied { touched, events, .. } => {
-                if ground.fault(Mutant::DropWakeUp, 20) {
+                if cx.fault(Mutant::DropWakeUp, 20) {
                     *touched = Touched::default();
                 }
-                if ground.fault(Mutant::LoseTouchedKey, 50) {
+                if cx.fault(Mutant::LoseTouchedKey, 50) {
                     touched.keys.truncate(1);
                 }
-                mutants::vars::touched(ground, touched);
-                if !events.is_empty() && ground.fault(Mutant::DropEvent, 10) {
+                mutants::vars::touched(cx, touched);
+                if !events.is_empty() && cx.fault(Mutant::DropEvent, 10) {
                     events.clear();
                 }
             }
-            Notice::Resolved { resolution: Resolution::Applied { .. }, .. }
-                if ground.fault(Mutant::LoseResolution, 10) =>
-            {
+            Notice::Resolved { resolution: Resolution::Applied { .. }, .. } if cx.fault(Mutant::LoseResolution, 10) => {
                 continue;
             }
             _ => {}
         }
         if matches!(&notice, Notice::Applied { events, .. } if !events.is_empty())
-            && ground.fault(Mutant::DuplicateEvent, 10)
+            && cx.fault(Mutant::DuplicateEvent, 10)
         {
             kept.push(notice.clone());
         }

@@ -51,31 +51,31 @@ pub(in crate::sim) struct ClusterMutants {
 
 impl ClusterMutants {
     /// Mutates inputs on their way to the replica.
-    pub(in crate::sim) fn inputs(&mut self, ground: &mut SimContext, site: HostNumber, inputs: &mut [Input]) {
+    pub(in crate::sim) fn inputs(&mut self, cx: &mut SimContext, host: HostNumber, inputs: &mut [Input]) {
         for input in inputs {
             match input {
-                Input::Raft(raft::Input::Bootstrap(voters)) if ground.fault(Mutant::FoundAlone, 30) => {
-                    *voters = vec![replica_id(site)];
+                Input::Raft(raft::Input::Bootstrap(voters)) if cx.fault(Mutant::FoundAlone, 30) => {
+                    *voters = vec![replica_id(host)];
                 }
-                Input::Raft(raft::Input::Acknowledged(index)) if ground.options.fault == Some(Mutant::IgnoreLoss) => {
-                    ground.faults_done += 1;
+                Input::Raft(raft::Input::Acknowledged(index)) if cx.options.fault == Some(Mutant::IgnoreLoss) => {
+                    cx.faults_done += 1;
                     index.0 = 0;
                 }
-                Input::MaySetCalendar(may) if ground.fault(Mutant::KeepCalendar, 100) => *may = false,
+                Input::MaySetCalendar(may) if cx.fault(Mutant::KeepCalendar, 100) => *may = false,
                 Input::Raft(raft::Input::Messages(messages)) => {
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND) {
                         let change = message.entries.iter().rev().find(|entry| entry.kind != NORMAL);
                         if let Some(change) = change
                             && message.commit < change.index
-                            && ground.fault(Mutant::ChangeAtOnce, 100)
+                            && cx.fault(Mutant::ChangeAtOnce, 100)
                         {
                             message.commit = change.index;
                         }
                     }
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND_RESPONSE) {
-                        if !message.reject && ground.fault(Mutant::SwapSender, 50) {
-                            let other = (0..ground.options.servers)
-                                .find(|other| *other != site && replica_id(*other) != ReplicaId(message.from));
+                        if !message.reject && cx.fault(Mutant::SwapSender, 50) {
+                            let other = (0..cx.options.servers)
+                                .find(|other| *other != host && replica_id(*other) != ReplicaId(message.from));
                             message.from = other.map_or(message.from, |other| replica_id(other).0);
                         }
                     }
@@ -86,35 +86,35 @@ impl ClusterMutants {
     }
 
     /// Mutates notices on their way to the event loop.
-    pub(in crate::sim) fn notices(&mut self, ground: &mut SimContext, notices: &mut Vec<Notice>) {
+    pub(in crate::sim) fn notices(&mut self, cx: &mut SimContext, notices: &mut Vec<Notice>) {
         let mut more = Vec::new();
         for notice in notices.iter_mut() {
             match notice {
                 Notice::Raft(raft::Notice::Send(message)) if message.kind == VOTE_RESPONSE && message.reject => {
-                    message.reject = !ground.fault(Mutant::VoteTwice, 100);
+                    message.reject = !cx.fault(Mutant::VoteTwice, 100);
                 }
                 Notice::Raft(raft::Notice::Send(message))
-                    if message.kind == HEARTBEAT && ground.fault(Mutant::LeadAlone, 100) =>
+                    if message.kind == HEARTBEAT && cx.fault(Mutant::LeadAlone, 100) =>
                 {
                     self.forged.push(answer(message));
                 }
                 Notice::Raft(raft::Notice::Send(message)) if message.kind == APPEND => {
                     let last = message.entries.last_mut().filter(|entry| entry.kind == 0 && !entry.data.is_empty());
                     if let Some(entry) = last
-                        && ground.fault(Mutant::AlterEntry, 2)
+                        && cx.fault(Mutant::AlterEntry, 2)
                     {
                         entry.data.clear();
                     }
                 }
-                Notice::Lease(until) if ground.fault(Mutant::EndlessLease, 100) => *until = LEASE_FOR_EVER,
+                Notice::Lease(until) if cx.fault(Mutant::EndlessLease, 100) => *until = LEASE_FOR_EVER,
                 Notice::Leadership(known)
-                    if !known.is_self && known.leader.is_some() && ground.fault(Mutant::ServeAsFollower, 30) =>
+                    if !known.is_self && known.leader.is_some() && cx.fault(Mutant::ServeAsFollower, 30) =>
                 {
                     (known.is_self, known.ready) = (true, true);
                     more.push(Notice::Lease(LEASE_FOR_EVER));
                 }
                 Notice::Resolved { resolution, .. }
-                    if *resolution == Resolution::Unknown && ground.fault(Mutant::UnknownAsRefused, 100) =>
+                    if *resolution == Resolution::Unknown && cx.fault(Mutant::UnknownAsRefused, 100) =>
                 {
                     *resolution = Resolution::NotLeader;
                 }
@@ -132,32 +132,32 @@ impl ClusterMutants {
     }
 
     /// Mutates a write on its way to the log.
-    pub(in crate::sim) fn persist(&mut self, ground: &mut SimContext, written: &mut Persist) {
+    pub(in crate::sim) fn persist(&mut self, cx: &mut SimContext, written: &mut Persist) {
         let change = written.entries.iter().rev().find(|entry| entry.kind != NORMAL);
         if let Some(change) = change
-            && ground.fault(Mutant::ChangeAtOnce, 100)
+            && cx.fault(Mutant::ChangeAtOnce, 100)
         {
             self.change = Some(change.index.0);
         }
         let leads_nobody = written.hard_state.is_none() && !written.entries.is_empty();
-        if leads_nobody && ground.fault(Mutant::AckUnwritten, 5) {
+        if leads_nobody && cx.fault(Mutant::AckUnwritten, 5) {
             written.entries.clear();
         }
         if let Some(hard_state) = &mut written.hard_state
-            && ground.fault(Mutant::ForgetTerm, 100)
+            && cx.fault(Mutant::ForgetTerm, 100)
         {
             (hard_state.term, hard_state.vote) = (Term(1), ReplicaId(0));
         }
     }
 
     /// Mutates the state in a received snapshot.
-    pub(in crate::sim) fn snapshot(&mut self, ground: &mut SimContext, state: State) -> State {
-        if ground.fault(Mutant::SnapshotWithoutTail, 100) { corrupted(state) } else { state }
+    pub(in crate::sim) fn snapshot(&mut self, cx: &mut SimContext, state: State) -> State {
+        if cx.fault(Mutant::SnapshotWithoutTail, 100) { corrupted(state) } else { state }
     }
 
     /// Mutates a state that is about to be published.
-    pub(in crate::sim) fn root(&mut self, ground: &mut SimContext, root: Arc<State>) -> Arc<State> {
-        if ground.fault(Mutant::FlipState, 2) { Arc::new(corrupted((*root).clone())) } else { root }
+    pub(in crate::sim) fn published_state(&mut self, cx: &mut SimContext, state: Arc<State>) -> Arc<State> {
+        if cx.fault(Mutant::FlipState, 2) { Arc::new(corrupted((*state).clone())) } else { state }
     }
 }
 
@@ -191,60 +191,60 @@ fn damaged(state: &State) -> Option<Vec<u8>> {
 }
 
 /// Sets `LastContact` in outgoing replies to zero. Returns `None` if nothing changed.
-pub(in crate::sim) fn says_just_heard(ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
-    if ground.options.fault != Some(Mutant::SayJustHeard) {
+pub(in crate::sim) fn says_just_heard(cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+    if cx.options.fault != Some(Mutant::SayJustHeard) {
         return None;
     }
-    let mut said = bytes.to_vec();
+    let mut output = bytes.to_vec();
     let mut from = 0;
-    while let Some(at) = said.get(from..)?.windows(LAST_CONTACT.len()).position(|part| part == LAST_CONTACT) {
+    while let Some(at) = output.get(from..)?.windows(LAST_CONTACT.len()).position(|part| part == LAST_CONTACT) {
         from += at + LAST_CONTACT.len();
         let length =
-            INTEGERS.iter().find(|(marker, _)| said.get(from) == Some(marker)).map_or(0, |(_, length)| *length);
-        if let Some(number) = said.get_mut(from + 1..from + 1 + length)
-            && ground.fault(Mutant::SayJustHeard, 100)
+            INTEGERS.iter().find(|(marker, _)| output.get(from) == Some(marker)).map_or(0, |(_, length)| *length);
+        if let Some(number) = output.get_mut(from + 1..from + 1 + length)
+            && cx.fault(Mutant::SayJustHeard, 100)
         {
             number.fill(0);
         }
     }
-    (said != bytes).then_some(said)
+    (output != bytes).then_some(output)
 }
 
 impl Process {
     /// Mutant: tells a leader whose lease has expired that the lease is unlimited, while it handles its timers. Returns
     /// the real lease, to be restored afterwards. Acts only when nothing but parked queries waits for the lease.
-    pub(in crate::sim) fn lease_at_deadline(&mut self, ground: &mut SimContext) -> Option<Instant> {
-        let planted = ground.options.fault == Some(Mutant::StaleAtDeadline) && ground.is_past_its_lease(self.site);
-        if !planted || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
+    pub(in crate::sim) fn lease_at_deadline(&mut self, cx: &mut SimContext) -> Option<Instant> {
+        let with_mutant = cx.options.fault == Some(Mutant::StaleAtDeadline) && cx.is_past_its_lease(self.site);
+        if !with_mutant || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
             return None;
         }
-        ground.fault(Mutant::StaleAtDeadline, 100);
-        self.feed(ground, ServerInput::Notices(vec![Notice::Lease(LEASE_FOR_EVER)]));
-        Some(ground.lease_of(self.site))
+        cx.fault(Mutant::StaleAtDeadline, 100);
+        self.feed(cx, ServerInput::Notices(vec![Notice::Lease(LEASE_FOR_EVER)]));
+        Some(cx.lease_of(self.site))
     }
 
     /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
     /// believes that they were never sent.
-    pub(in crate::sim) fn tell_written(&mut self, ground: &mut SimContext, conn: ConnId) {
+    pub(in crate::sim) fn report_written(&mut self, cx: &mut SimContext, conn: ConnId) {
         let untold = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.untold));
         if untold > 0 {
-            let now = self.loop_now(ground);
+            let now = self.loop_now(cx);
             self.server.sent(now, conn, untold);
-            self.drain_outputs(ground);
+            self.drain_outputs(cx);
         }
     }
 
     /// Mutant: forges append responses from all followers once a leader's entries are on its own disk.
-    pub(in crate::sim) fn commit_early(&mut self, ground: &mut SimContext) -> Option<Input> {
+    pub(in crate::sim) fn commit_early(&mut self, cx: &mut SimContext) -> Option<Input> {
         let known = self.writer.leadership().clone();
         let change = self.cluster_mutants.change.take();
-        if ground.options.servers < 2 || !known.is_self {
+        if cx.options.servers < 2 || !known.is_self {
             return None;
         }
-        let last = ground.site(self.site).log.last();
-        let last = change.or_else(|| ground.fault(Mutant::CommitEarly, 30).then_some(last))?;
+        let last = cx.site(self.site).log.last();
+        let last = change.or_else(|| cx.fault(Mutant::CommitEarly, 30).then_some(last))?;
         let itself = replica_id(self.site);
-        let others = (0..ground.options.servers).map(replica_id).filter(|id| *id != itself);
+        let others = (0..cx.options.servers).map(replica_id).filter(|id| *id != itself);
         let answer = |from: ReplicaId| RaftMessage {
             kind: APPEND_RESPONSE,
             from: from.0,

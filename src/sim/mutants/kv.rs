@@ -10,17 +10,17 @@ use crate::wire::entry::kv::{KvOp, KvVerb};
 use super::fault::Mutant;
 
 /// Mutates proposals as they leave the server.
-pub(super) fn proposals(ground: &mut SimContext, state: &State, proposals: &mut Vec<Proposal>) {
+pub(super) fn proposals(cx: &mut SimContext, state: &State, proposals: &mut Vec<Proposal>) {
     let mut deletions = Vec::new();
     for Proposal { command, .. } in proposals.iter_mut() {
         match command {
-            Command::KvSessionCreate(spec) if ground.fault(Mutant::KvSingleTtl, 100) => spec.lifetime /= 2,
-            Command::KvApply(op) if op.verb == KvVerb::Set && ground.fault(Mutant::KvLoseWrite, 50) => {
+            Command::KvSessionCreate(spec) if cx.fault(Mutant::KvSingleTtl, 100) => spec.lifetime /= 2,
+            Command::KvApply(op) if op.verb == KvVerb::Set && cx.fault(Mutant::KvLoseWrite, 50) => {
                 *command = Command::Noop;
             }
             Command::KvApply(op) if op.verb == KvVerb::Lock => {
                 let holder = state.kv(&op.key).and_then(|row| row.session.as_deref());
-                if holder.is_some_and(|holder| holder != op.session) && ground.fault(Mutant::KvStealLock, 100) {
+                if holder.is_some_and(|holder| holder != op.session) && cx.fault(Mutant::KvStealLock, 100) {
                     let command =
                         Command::KvApply(KvOp { verb: KvVerb::Delete, key: op.key.clone(), ..KvOp::default() });
                     deletions.push(Proposal { id: CallId(u64::MAX), session: None, command });

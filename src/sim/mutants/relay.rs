@@ -22,9 +22,9 @@ pub(in crate::sim) struct RelayMutants {
 
 impl RelayMutants {
     /// Mutates bytes that a relay sends to a server. Returns `None` if nothing changed.
-    pub(in crate::sim) fn altered(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut said = bytes.to_vec();
-        match ground.options.fault? {
+    pub(in crate::sim) fn altered(&mut self, cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut output = bytes.to_vec();
+        match cx.options.fault? {
             Mutant::SkipEntries => {
                 // The argument of an event stream has topics; other requests have none.
                 let topics = find(bytes, b"Topics")?;
@@ -37,9 +37,9 @@ impl RelayMutants {
                     0xcd | 0xd1 => index + 2,
                     _ => return None,
                 };
-                let byte = said.get_mut(at)?;
+                let byte = output.get_mut(at)?;
                 let most = if at == index { 0x7f } else { 0xff };
-                if *byte > most - SKIPPED || self.streams < 2 || !ground.fault(Mutant::SkipEntries, 100) {
+                if *byte > most - SKIPPED || self.streams < 2 || !cx.fault(Mutant::SkipEntries, 100) {
                     return None;
                 }
                 *byte += SKIPPED;
@@ -47,47 +47,47 @@ impl RelayMutants {
             Mutant::LongerWait => {
                 // Eight bytes follow the marker; the fourth counts in steps of four seconds.
                 let at = find(bytes, b"MaxQueryTime")? + b"MaxQueryTime".len();
-                let (mark, byte) = (*bytes.get(at)?, said.get_mut(at + 4)?);
-                if !matches!(mark, 0xcf | 0xd3) || *byte > 0x7f || !ground.fault(Mutant::LongerWait, 100) {
+                let (mark, byte) = (*bytes.get(at)?, output.get_mut(at + 4)?);
+                if !matches!(mark, 0xcf | 0xd3) || *byte > 0x7f || !cx.fault(Mutant::LongerWait, 100) {
                     return None;
                 }
                 *byte |= 0x80;
             }
             _ => return None,
         }
-        Some(said)
+        Some(output)
     }
 
     /// Notes that an outgoing connection has ended or is being given up, which makes a relay move to another server.
-    pub(in crate::sim) fn server_lost(&mut self, ground: &SimContext, site: HostNumber) {
-        self.moves = ground.options.is_relay(site);
+    pub(in crate::sim) fn server_lost(&mut self, cx: &SimContext, host: HostNumber) {
+        self.moves = cx.options.is_relay(host);
     }
 
     /// Mutates bytes that a relay sends to a client: half of an event is followed by the same event from its start.
     /// Returns `None` if nothing changed.
-    pub(in crate::sim) fn torn(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
-        if !self.moves || ground.options.fault != Some(Mutant::TearMessage) {
+    pub(in crate::sim) fn torn(&mut self, cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+        if !self.moves || cx.options.fault != Some(Mutant::TearMessage) {
             return None;
         }
         let event = payloads(bytes)?.into_iter().find(|payload| {
             bytes.get(payload.clone()).is_some_and(|payload| find(payload, b"\"Events\":[").is_some())
         })?;
-        if !ground.fault(Mutant::TearMessage, 100) {
+        if !cx.fault(Mutant::TearMessage, 100) {
             return None;
         }
         self.moves = false;
         let half = event.start + event.len() / 2;
-        let mut said = bytes.to_vec();
-        said.copy_within(event.start..event.start + (event.end - half), half);
-        Some(said)
+        let mut output = bytes.to_vec();
+        output.copy_within(event.start..event.start + (event.end - half), half);
+        Some(output)
     }
 
     /// Returns whether to drop bytes from a client. Only data frames on open streams are dropped.
-    pub(in crate::sim) fn loses(&mut self, ground: &mut SimContext, bytes: &[u8]) -> bool {
+    pub(in crate::sim) fn loses(&mut self, cx: &mut SimContext, bytes: &[u8]) -> bool {
         let lost = self.moves
-            && ground.options.fault == Some(Mutant::LoseWhileMoving)
+            && cx.options.fault == Some(Mutant::LoseWhileMoving)
             && payloads(bytes).is_some_and(|payloads| !payloads.is_empty())
-            && ground.fault(Mutant::LoseWhileMoving, 100);
+            && cx.fault(Mutant::LoseWhileMoving, 100);
         self.moves &= !lost;
         lost
     }

@@ -7,11 +7,11 @@ use crate::wire::entry::Command;
 use super::fault::Mutant;
 
 /// Mutates proposals as they leave the server.
-pub(super) fn proposals(ground: &mut SimContext, proposals: &mut [Proposal]) {
+pub(super) fn proposals(cx: &mut SimContext, proposals: &mut [Proposal]) {
     for Proposal { command, .. } in proposals {
         if let Command::NodeUpdateDrain { node_id, strategy: Some(_), .. } = command
-            && ground.options.agents > 0
-            && ground.fault(Mutant::ServiceIgnoreDrain, 100)
+            && cx.options.agents > 0
+            && cx.fault(Mutant::ServiceIgnoreDrain, 100)
         {
             *command =
                 Command::NodeUpdateEligibility { node_id: node_id.clone(), eligibility: "ineligible".to_owned() };

@@ -41,25 +41,25 @@ impl SessionMutants {
     /// Mutates proposals as they leave the server.
     pub(in crate::sim) fn proposals(
         &mut self,
-        ground: &mut SimContext,
-        site: HostNumber,
+        cx: &mut SimContext,
+        host: HostNumber,
         state: &State,
         proposals: &mut Vec<Proposal>,
     ) {
         let mut left = Vec::with_capacity(proposals.len());
         for mut proposal in std::mem::take(proposals) {
-            if needs_plain_writes(ground) && is_own_session(&proposal.command) {
+            if needs_plain_writes(cx) && is_own_session(&proposal.command) {
                 self.refused.push(proposal.id);
                 continue;
             }
             if let Some(stamp) = &mut proposal.session
                 && stamp.acknowledged_below < stamp.sequence
-                && ground.fault(Mutant::DropReplies, 50)
+                && cx.fault(Mutant::DropReplies, 50)
             {
                 stamp.acknowledged_below = stamp.sequence;
             }
             if let Some(stamp) = &proposal.session
-                && ground.fault(Mutant::LeaderMemory, 100)
+                && cx.fault(Mutant::LeaderMemory, 100)
             {
                 let place = (stamp.session, stamp.sequence);
                 if self.places.contains_key(&place) {
@@ -72,9 +72,9 @@ impl SessionMutants {
             }
             left.push(proposal);
         }
-        let wall = ground.wall(site).unix_nanos();
+        let wall = cx.wall(host).unix_nanos();
         for session in state.sessions().filter(|session| session.deadline() <= wall) {
-            if ground.fault(Mutant::CalendarExpiry, 100) {
+            if cx.fault(Mutant::CalendarExpiry, 100) {
                 let command = Command::SessionClose { id: session.id };
                 left.push(Proposal { id: CallId(u64::MAX), session: None, command });
             }
@@ -106,51 +106,56 @@ impl SessionMutants {
 
     /// Changes the sequence number of a session write that is forwarded a second time. Returns `None` if nothing
     /// changed.
-    pub(in crate::sim) fn restamped(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
-        if ground.options.fault != Some(Mutant::Restamp) {
+    pub(in crate::sim) fn restamped(&mut self, cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+        if cx.options.fault != Some(Mutant::Restamp) {
             return None;
         }
-        let mut said = bytes.to_vec();
+        let mut output = bytes.to_vec();
         let mut from = 0;
-        while let Some(at) = find(said.get(from..)?, STAMP.as_bytes()) {
+        while let Some(at) = find(output.get(from..)?, STAMP.as_bytes()) {
             from += at + STAMP.len();
-            let Ok(stamp) = WriteStamp::decode(&mut Decoder::new(said.get(from..)?)) else { continue };
+            let Ok(stamp) = WriteStamp::decode(&mut Decoder::new(output.get(from..)?)) else { continue };
             if self.sent.insert((stamp.id, stamp.sequence)) {
                 continue;
             }
-            let number = from + find(said.get(from..)?, SEQUENCE)? + SEQUENCE.len();
+            let number = from + find(output.get(from..)?, SEQUENCE)? + SEQUENCE.len();
             // Keep the encoded length: set the highest bit that is not part of the marker.
-            let (at, bit) = match *said.get(number)? {
+            let (at, bit) = match *output.get(number)? {
                 marker if marker < 0x80 => (number, 0x40),
                 _ => (number + 1, 0x80),
             };
-            let byte = said.get_mut(at)?;
-            if *byte & bit == 0 && ground.fault(Mutant::Restamp, 100) {
+            let byte = output.get_mut(at)?;
+            if *byte & bit == 0 && cx.fault(Mutant::Restamp, 100) {
                 *byte |= bit;
             }
         }
-        (said != bytes).then_some(said)
+        (output != bytes).then_some(output)
     }
 
     /// Mutates a state before it is published: expiry entries are evaluated with this server's wall clock.
-    pub(in crate::sim) fn root(&mut self, ground: &mut SimContext, site: HostNumber, root: Arc<State>) -> Arc<State> {
-        if ground.options.fault != Some(Mutant::LocalExpiry) {
-            return root;
+    pub(in crate::sim) fn published_state(
+        &mut self,
+        cx: &mut SimContext,
+        host: HostNumber,
+        state: Arc<State>,
+    ) -> Arc<State> {
+        if cx.options.fault != Some(Mutant::LocalExpiry) {
+            return state;
         }
-        let wall = ground.wall(site).unix_nanos();
+        let wall = cx.wall(host).unix_nanos();
         let mut own = match self.own.take() {
             Some(own) => (*own).clone(),
-            None => return self.keep(root),
+            None => return self.keep(state),
         };
-        for index in own.index().0 + 1..=root.index().0 {
-            let log = ground.sites.get(site).and_then(|site| site.log.get(index)).cloned();
-            let Some(entry) = log else { return self.keep(root) };
-            let Ok(mut read) = Entry::decode(&entry.data) else { return self.keep(root) };
+        for index in own.index().0 + 1..=state.index().0 {
+            let log = cx.sites.get(host).and_then(|host| host.log.get(index)).cloned();
+            let Some(entry) = log else { return self.keep(state) };
+            let Ok(mut read) = Entry::decode(&entry.data) else { return self.keep(state) };
             if let Command::SessionsExpire { ids } = &mut read.command {
                 let before = ids.len();
                 ids.retain(|id| own.session(*id).is_none_or(|session| session.deadline() <= wall));
                 if ids.len() != before {
-                    ground.fault(Mutant::LocalExpiry, 100);
+                    cx.fault(Mutant::LocalExpiry, 100);
                 }
             }
             own.apply(entry.index, entry.term, &read);
@@ -158,15 +163,15 @@ impl SessionMutants {
         self.keep(Arc::new(own))
     }
 
-    fn keep(&mut self, root: Arc<State>) -> Arc<State> {
-        self.own = Some(Arc::clone(&root));
-        root
+    fn keep(&mut self, state: Arc<State>) -> Arc<State> {
+        self.own = Some(Arc::clone(&state));
+        state
     }
 }
 
 /// Returns whether the mutant is harmless to session writes, in which case servers are denied their own sessions.
-fn needs_plain_writes(ground: &SimContext) -> bool {
-    matches!(ground.options.fault, Some(Mutant::RetrySentWrite | Mutant::UnknownAsRefused))
+fn needs_plain_writes(cx: &SimContext) -> bool {
+    matches!(cx.options.fault, Some(Mutant::RetrySentWrite | Mutant::UnknownAsRefused))
 }
 
 fn is_own_session(command: &Command) -> bool {

@@ -32,20 +32,20 @@ impl VarMutants {
     /// Mutates proposals as they leave the server.
     pub(in crate::sim) fn proposals(
         &mut self,
-        ground: &mut SimContext,
-        site: HostNumber,
+        cx: &mut SimContext,
+        host: HostNumber,
         state: &State,
         proposals: &mut Vec<Proposal>,
     ) {
         for Proposal { command, .. } in proposals.iter_mut() {
             if let Command::RestoreFinish { end, .. } = command
-                && ground.fault(Mutant::PlainRestore, 100)
+                && cx.fault(Mutant::PlainRestore, 100)
             {
                 *command = Command::RestoreEnd(end.clone());
             }
         }
-        super::kv::proposals(ground, state, proposals);
-        super::services::proposals(ground, proposals);
+        super::kv::proposals(cx, state, proposals);
+        super::services::proposals(cx, proposals);
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
             let command = match &mut proposal.command {
@@ -54,24 +54,24 @@ impl VarMutants {
             };
             match command {
                 Command::VarApply(body) => {
-                    if body.ops.len() > 1 && ground.fault(Mutant::HalfTransaction, 50) {
+                    if body.ops.len() > 1 && cx.fault(Mutant::HalfTransaction, 50) {
                         self.halved.insert(proposal.id, body.ops.len());
                         body.ops.truncate(1);
                     }
                     for op in &mut body.ops {
-                        self.mutate_write(ground, state, op);
-                        if let Some(name) = lock_in_delay(ground, site, state, op) {
+                        self.mutate_write(cx, state, op);
+                        if let Some(name) = lock_in_delay(cx, host, state, op) {
                             before.push(name);
                         }
                     }
                 }
-                Command::LocksGrace { .. } if ground.fault(Mutant::ForgetGrace, 100) => {
+                Command::LocksGrace { .. } if cx.fault(Mutant::ForgetGrace, 100) => {
                     self.left_out.push(proposal.id);
                 }
-                Command::LocksExpire { .. } if ground.fault(Mutant::ForgetExpiry, 100) => {
+                Command::LocksExpire { .. } if cx.fault(Mutant::ForgetExpiry, 100) => {
                     self.left_out.push(proposal.id);
                 }
-                Command::LockRenew(_) if ground.fault(Mutant::ForgetRenewal, 60) => {
+                Command::LockRenew(_) if cx.fault(Mutant::ForgetRenewal, 60) => {
                     // The holder still gets a successful reply.
                     self.left_out.push(proposal.id);
                 }
@@ -90,14 +90,14 @@ impl VarMutants {
         proposals.splice(0..0, breaks);
     }
 
-    fn mutate_write(&mut self, ground: &mut SimContext, state: &State, op: &mut VarOp) {
+    fn mutate_write(&mut self, cx: &mut SimContext, state: &State, op: &mut VarOp) {
         let var = state.var(&op.namespace, &op.path);
         let held = var.and_then(|var| var.lock.as_ref()).map(|lock| lock.id.to_string());
         let other = held.filter(|id| *id != op.lock_id);
         match op.kind {
             VarOpKind::LockRelease => {
                 if let Some(id) = other
-                    && ground.fault(Mutant::ReleaseAnybodysLock, 100)
+                    && cx.fault(Mutant::ReleaseAnybodysLock, 100)
                 {
                     op.lock_id = id;
                 }
@@ -105,14 +105,14 @@ impl VarMutants {
             VarOpKind::Set => {
                 if let Some(id) = other
                     && !op.lock_id.is_empty()
-                    && ground.fault(Mutant::AcceptStaleLock, 100)
+                    && cx.fault(Mutant::AcceptStaleLock, 100)
                 {
                     op.lock_id = id;
                 }
-                if op.fence > 0 && ground.fault(Mutant::ForgetFence, 100) {
+                if op.fence > 0 && cx.fault(Mutant::ForgetFence, 100) {
                     op.fence = 0;
                 }
-                if op.fence > 0 && var.is_none() && ground.fault(Mutant::LoseFenceOnDelete, 100) {
+                if op.fence > 0 && var.is_none() && cx.fault(Mutant::LoseFenceOnDelete, 100) {
                     op.fence = 0;
                 }
             }
@@ -121,7 +121,7 @@ impl VarMutants {
                     self.late.insert(Arc::clone(&op.path), op.clone());
                 } else if let Some(late) = self.late.remove(&op.path)
                     && late.lock_id != op.lock_id
-                    && ground.fault(Mutant::QueueOutOfOrder, 100)
+                    && cx.fault(Mutant::QueueOutOfOrder, 100)
                 {
                     *op = late;
                 }
@@ -142,28 +142,28 @@ impl VarMutants {
 }
 
 /// Returns an expired lock that is still in its delay, if the mutant is to break it for this acquisition.
-fn lock_in_delay(ground: &mut SimContext, site: HostNumber, state: &State, op: &VarOp) -> Option<LockName> {
+fn lock_in_delay(cx: &mut SimContext, host: HostNumber, state: &State, op: &VarOp) -> Option<LockName> {
     let var = state.var(&op.namespace, &op.path)?;
     let lock = var.lock.as_ref()?;
     let over =
-        op.kind == VarOpKind::LockAcquire && *lock.id != *op.lock_id && lock.deadline <= ground.wall(site).unix_nanos();
-    if !over || !ground.fault(Mutant::AcquireInDelay, 100) {
+        op.kind == VarOpKind::LockAcquire && *lock.id != *op.lock_id && lock.deadline <= cx.wall(host).unix_nanos();
+    if !over || !cx.fault(Mutant::AcquireInDelay, 100) {
         return None;
     }
     Some(LockName { namespace: Arc::clone(&op.namespace), path: Arc::clone(&op.path), lock_id: lock.id.to_string() })
 }
 
 /// Mutates the set of keys that an applied entry touched.
-pub(in crate::sim) fn touched(ground: &mut SimContext, touched: &mut Touched) {
+pub(in crate::sim) fn touched(cx: &mut SimContext, touched: &mut Touched) {
     if touched.vars.is_empty() {
         return;
     }
-    if ground.fault(Mutant::LosePrefixTouch, 60) {
+    if cx.fault(Mutant::LosePrefixTouch, 60) {
         for (namespace, path) in std::mem::take(&mut touched.vars) {
             touched.keys.push(WatchKey::var(&namespace, &path));
         }
     }
-    if ground.fault(Mutant::LoseVariableTouch, 60) {
+    if cx.fault(Mutant::LoseVariableTouch, 60) {
         touched.vars.clear();
     }
 }

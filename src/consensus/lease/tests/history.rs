@@ -16,7 +16,7 @@ impl Rig {
     /// Returns a starting replica, and a log with these members and commands.
     fn with_log(memory: Memory, members: &[ReplicaId], commands: Vec<Command>) -> Rig {
         let mut rig = Rig::new();
-        rig.tell(io::Input::Recalled(memory));
+        rig.lease_input(io::Input::Recalled(memory));
         let data = Voters { voters: members.iter().map(|member| member.0).collect() }.to_bytes();
         rig.log.push(LogEntry { index: Index(1), term: Term(1), kind: MEMBERS, data });
         for (index, command) in (2..).zip(commands) {
@@ -26,12 +26,12 @@ impl Rig {
         rig
     }
 
-    fn tell(&mut self, input: io::Input) {
+    fn lease_input(&mut self, input: io::Input) {
         self.input(Input::Lease(input));
     }
 
     fn survey(&mut self, system: u64, number: u64, floor: u64) {
-        self.tell(io::Input::Surveyed { timeline: Some(Timeline { system, number }), floor });
+        self.lease_input(io::Input::Surveyed { timeline: Some(Timeline { system, number }), floor });
     }
 
     fn win(&mut self, epoch: u64) {
@@ -86,9 +86,9 @@ fn a_follower_reports_no_leader_until_it_has_read_the_log() {
 fn a_holder_stops_at_a_newer_timeline_of_the_same_system_only() {
     let mut rig = Rig::leading();
     rig.survey(5, 1, 0);
-    rig.tell(io::Input::PeerTimeline(Timeline { system: 6, number: 9 }));
+    rig.lease_input(io::Input::PeerTimeline(Timeline { system: 6, number: 9 }));
     assert!(rig.replica.leadership().ready);
-    rig.tell(io::Input::PeerTimeline(Timeline { system: 5, number: 2 }));
+    rig.lease_input(io::Input::PeerTimeline(Timeline { system: 5, number: 2 }));
     // The answer to a claim that was under way.
     rig.survey(5, 1, 0);
     rig.claimed(Claim::Held(Term(1)));
@@ -108,9 +108,9 @@ fn a_replica_that_finds_its_entry_lost_reports_the_index_and_ends() {
     assert_eq!(rig.remembered, 3);
     rig.claimed(Claim::Replaced);
     assert!(!rig.replica.leadership().is_self && !rig.status().is_readable && !rig.released);
-    rig.tell(io::Input::StoodDown);
+    rig.lease_input(io::Input::StoodDown);
     assert_eq!((rig.released, rig.lost), (true, 3));
-    rig.tell(io::Input::Released);
+    rig.lease_input(io::Input::Released);
     assert!(matches!(rig.notices.last(), Some(Notice::Fatal(why)) if why.contains("lost entry 3")));
 }
 
@@ -160,11 +160,11 @@ fn a_holder_that_cannot_write_releases_the_lease_until_a_probe_passes() {
             }
             rig.wait(REFRESH / 4);
         }
-        rig.tell(io::Input::StoodDown);
+        rig.lease_input(io::Input::StoodDown);
         assert!(rig.released && rig.status().cannot_write, "{}", error());
         assert!(rig.notices.iter().any(|one| matches!(one, Notice::Warning(text) if text.contains("too many"))));
-        rig.tell(io::Input::Released);
-        rig.claim.take().inspect(|_| rig.tell(io::Input::Claimed { began: rig.now, claim: Claim::Failed }));
+        rig.lease_input(io::Input::Released);
+        rig.claim.take().inspect(|_| rig.lease_input(io::Input::Claimed { began: rig.now, claim: Claim::Failed }));
         for _ in 0..60 {
             assert!(!rig.wants_lease(Claim::Nobody), "{}", error());
             if rig.append.is_some() {
@@ -209,7 +209,7 @@ fn only_a_server_with_a_key_and_the_secret_succeeds_the_members() {
         let memory = Memory { key_ids: vec![key_id.to_owned()], has_secret, ..Memory::default() };
         let mut rig = Rig::with_log(memory, members, vec![key.clone()]);
         if is_removed {
-            rig.tell(io::Input::Removed);
+            rig.lease_input(io::Input::Removed);
         }
         assert!(!(0..15).any(|_| rig.wants_lease(others(true))), "a member leads");
         assert!(!(0..8).any(|_| rig.wants_lease(others(false))), "members go first");

@@ -119,7 +119,7 @@ impl World {
     fn crash(&mut self, n: u64) {
         let Some(rig) = self.rigs.get_mut(&n).and_then(Option::take) else { return };
         let mut disk = rig.disk.clone();
-        if let Some(persist) = rig.asked.front() {
+        if let Some(persist) = rig.pending.front() {
             if self.rng.chance(1, 2) {
                 disk.persist(persist);
             } else if persist.hard_state.is_none() && self.rng.chance(1, 2) {
@@ -128,7 +128,7 @@ impl World {
                 disk.persist(&torn);
             }
         }
-        if let Some((_, meta, state, hard_state)) = &rig.asked_install
+        if let Some((_, meta, state, hard_state)) = &rig.pending_install
             && self.rng.chance(1, 2)
         {
             disk =
@@ -162,7 +162,7 @@ impl World {
                 Notice::Lease(until) => self.take_lease(n, until),
                 Notice::Members(members) => drop(self.members.insert(n, members)),
                 Notice::Raft(io::Notice::SendSnapshot { message, state }) => {
-                    self.post(Packet::Snapshot(*message, state))
+                    self.enqueue(Packet::Snapshot(*message, state))
                 }
                 Notice::Installed { .. } => self.installed += 1,
                 Notice::ReadReady { id, ok } => drop(self.reads.insert(id.0, ok)),
@@ -171,7 +171,7 @@ impl World {
             }
         }
         for message in messages {
-            self.post(Packet::Message(message));
+            self.enqueue(Packet::Message(message));
         }
         if digest_at > 0 && self.looked_at.insert(n, digest_at) != Some(digest_at) {
             let digest = *self.agreed.entry(digest_at).or_insert_with(|| root.digest());
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    fn post(&mut self, packet: Packet) {
+    fn enqueue(&mut self, packet: Packet) {
         self.sent += 1;
         let rough = self.rough;
         if rough && self.rng.chance(1, 12) {
@@ -245,8 +245,8 @@ impl World {
                 && let Some(Some(rig)) = self.rigs.get_mut(&n)
             {
                 rig.now = self.now;
-                let is_asked = !rig.asked.is_empty() || rig.asked_install.is_some();
-                if is_asked && self.now.since(*self.syncing.entry(n).or_insert(self.now)) >= self.sync_time {
+                let is_pending = !rig.pending.is_empty() || rig.pending_install.is_some();
+                if is_pending && self.now.since(*self.syncing.entry(n).or_insert(self.now)) >= self.sync_time {
                     self.syncing.remove(&n);
                     rig.sync();
                 }
@@ -465,15 +465,15 @@ fn with_a_stalled_disk() -> (World, u64, Persist) {
     let leader = world.elect();
     world.run(Duration::from_millis(200));
     world.propose(leader, 1);
-    let asked = std::mem::take(&mut world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().asked);
-    assert_eq!(asked.len(), 1);
-    (world, leader, asked[0].clone())
+    let pending = std::mem::take(&mut world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().pending);
+    assert_eq!(pending.len(), 1);
+    (world, leader, pending[0].clone())
 }
 
 /// The disk finishes after all.
-fn finish_the_write(mut world: World, leader: u64, asked: &Persist) {
-    world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().disk.persist(asked);
-    world.input(leader, Input::Persisted { ticket: asked.ticket });
+fn finish_the_write(mut world: World, leader: u64, pending: &Persist) {
+    world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().disk.persist(pending);
+    world.input(leader, Input::Persisted { ticket: pending.ticket });
     world.settle_and_check();
     assert!(matches!(world.ended[&1], Resolution::Applied { .. } | Resolution::Unknown));
     assert_eq!(world.rig(leader).root.signing_keys().len(), 1, "the write was committed");
@@ -482,20 +482,20 @@ fn finish_the_write(mut world: World, leader: u64, asked: &Persist) {
 // R8.4
 #[test]
 fn a_leader_on_a_stalled_disk_steps_down() {
-    let (mut world, leader, asked) = with_a_stalled_disk();
+    let (mut world, leader, pending) = with_a_stalled_disk();
     world.run(Duration::from_secs(3));
     assert_ne!(world.elect(), leader);
     assert!(!world.rig(leader).replica.leadership().is_self);
-    finish_the_write(world, leader, &asked);
+    finish_the_write(world, leader, &pending);
 }
 
 // A machine that was suspended with a write on its way: all of the process stood still, not the disk alone.
 #[test]
 fn a_standstill_is_no_stall_of_the_disk() {
-    let (mut world, leader, asked) = with_a_stalled_disk();
+    let (mut world, leader, pending) = with_a_stalled_disk();
     world.now += Duration::from_secs(60);
     world.run(Duration::from_millis(100));
-    finish_the_write(world, leader, &asked);
+    finish_the_write(world, leader, &pending);
 }
 
 /// No message from a peer may crash the process.

@@ -103,10 +103,10 @@ impl World {
             Step::Snapshot => drop(self.rig.snapshot()),
             Step::Crash(write, snapshot) => {
                 let mut disk = self.rig.disk.clone();
-                if let Some(persist) = self.rig.asked.front().filter(|_| *write) {
+                if let Some(persist) = self.rig.pending.front().filter(|_| *write) {
                     disk.persist(persist);
                 }
-                disk.snapshots.extend(self.rig.asked_snapshot.take().filter(|_| *snapshot));
+                disk.snapshots.extend(self.rig.pending_snapshot.take().filter(|_| *snapshot));
                 self.rig = Rig::start(1, self.limits.clone(), disk, Some(vec![ReplicaId(1)]));
             }
         }
@@ -118,7 +118,7 @@ impl World {
         let mut history: Vec<LogEntry> = self.history.values().cloned().collect();
         if history.is_empty() {
             // The first voters are known before they are written: they are the same whenever that happens.
-            let first = self.rig.asked.iter().flat_map(|persist| &persist.entries);
+            let first = self.rig.pending.iter().flat_map(|persist| &persist.entries);
             history.extend(first.filter(|entry| entry.kind == 1).cloned());
         }
         let state = replay(&history, self.rig.root.index());

@@ -25,9 +25,9 @@ fn a_snapshot_that_does_not_fit_waits_and_then_replaces_the_whole_log() {
     let mut rig = Rig::one(Limits { snapshot_entries: 10, ..limits() });
     has_free(&mut rig, 15_000);
     write(&mut rig, 0..20);
-    assert!(rig.asked_snapshot.is_none() && rig.replica.space.is_postponed());
+    assert!(rig.pending_snapshot.is_none() && rig.replica.space.is_postponed());
     has_free(&mut rig, 25_000);
-    let index = rig.asked_snapshot.as_ref().unwrap().0.index;
+    let index = rig.pending_snapshot.as_ref().unwrap().0.index;
     assert!(rig.snapshot() && !rig.replica.space.is_postponed());
     assert_eq!(rig.compacted, [index]);
 }
@@ -38,11 +38,11 @@ fn a_snapshot_that_ran_out_of_space_is_retried_with_backoff() {
     let mut rig = Rig::one(Limits { snapshot_entries: 10, ..limits() });
     write(&mut rig, 0..10);
     for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
-        let index = rig.asked_snapshot.take().unwrap().0.index;
+        let index = rig.pending_snapshot.take().unwrap().0.index;
         rig.input(io::Input::SnapshotDidNotFit { index }.into());
         rig.now += Duration::from_secs(seconds) - Duration::from_millis(1);
         has_free(&mut rig, 1 << 30);
-        assert!(rig.asked_snapshot.is_none() && rig.replica.space.is_postponed(), "{seconds}");
+        assert!(rig.pending_snapshot.is_none() && rig.replica.space.is_postponed(), "{seconds}");
         rig.now += Duration::from_millis(1);
         has_free(&mut rig, 1 << 30);
     }

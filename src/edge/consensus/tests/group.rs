@@ -117,21 +117,21 @@ struct Running {
     thread: JoinHandle<()>,
 }
 
-/// Starts the thread with an input channel of capacity `lane`. With capacity 0, a send returns once the thread has
+/// Starts the thread with an input channel of capacity `capacity`. With capacity 0, a send returns once the thread has
 /// taken it.
-fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, lane: usize) -> Running {
+fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, capacity: usize) -> Running {
     let (commands, inbox) = bounded(64);
-    let (inputs, lane) = bounded(lane);
-    let (told, notices) = unbounded();
+    let (inputs, channel) = bounded(capacity);
+    let (sender, notices) = unbounded();
     let clock = HandClock::default();
     let parts = ConsensusParts {
         replica,
         log,
         write_snapshot: Arc::new(|_, _| Ok(())),
         commands: inbox,
-        inputs: lane,
+        inputs: channel,
         root: Arc::new(ArcSwap::from_pointee(State::new())),
-        notices: told,
+        notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(clock.clone()),
     };
@@ -143,7 +143,7 @@ const STRIDE: Duration = Duration::from_millis(50);
 /// Two replicas beside the thread's, on disks that never wait.
 struct Others {
     replicas: Vec<RaftReplica>,
-    told: Vec<Notice>,
+    notices: Vec<Notice>,
     to_first: VecDeque<RaftMessage>,
     /// Passes with each step.
     stride: Duration,
@@ -184,7 +184,7 @@ impl Others {
         for _ in 0..2 {
             // The second one is taken when all of the first is done.
             let messages: Vec<RaftMessage> = self.to_first.drain(..).collect();
-            // A thread that has ended keeps its end of the lane, and takes nothing.
+            // A thread that has ended keeps its end of the channel, and takes nothing.
             let _ =
                 running.inputs.send_timeout(vec![Input::Raft(raft::Input::Messages(messages))], Duration::from_secs(2));
         }
@@ -195,7 +195,7 @@ impl Others {
                 let input = Input::Raft(raft::Input::Messages(vec![(**message).clone()]));
                 replica.handle_input(now, WallTime::from_unix_nanos(1), input);
             } else {
-                self.told.push(notice);
+                self.notices.push(notice);
             }
         }
         self.settle(now);
@@ -219,8 +219,8 @@ impl Others {
 
     fn until(&mut self, running: &Running, what: impl Fn(&Notice) -> bool) -> Notice {
         self.step_until(running, |others| {
-            let at = others.told.iter().position(&what)?;
-            others.told.drain(..=at).next_back()
+            let at = others.notices.iter().position(&what)?;
+            others.notices.drain(..=at).next_back()
         })
     }
 
@@ -232,7 +232,7 @@ impl Others {
             }
             self.step(running);
         }
-        panic!("it was never told: {:?}", self.told);
+        panic!("it was never told: {:?}", self.notices);
     }
 }
 
@@ -247,8 +247,8 @@ fn hanging_in(writer: &str) -> (Running, Others, HangingLog) {
     let is_writing = Arc::<AtomicBool>::default();
     let leader = WatchedReplica { replica: replica(1), is_writing: Arc::clone(&is_writing) };
     let running = start(Box::new(leader), Box::new(log.clone()), 0);
-    let (replicas, told, to_first) = (vec![replica(2), replica(3)], Vec::new(), VecDeque::new());
-    let mut others = Others { replicas, told, to_first, stride: STRIDE, log: log.clone(), is_writing };
+    let (replicas, notices, to_first) = (vec![replica(2), replica(3)], Vec::new(), VecDeque::new());
+    let mut others = Others { replicas, notices, to_first, stride: STRIDE, log: log.clone(), is_writing };
     others.settle(Instant::ZERO);
     let ready = others.until(&running, |notice| matches!(notice, Notice::Leadership(known) if known.ready));
     assert!(matches!(ready, Notice::Leadership(known) if known.term > Term(0)));
@@ -343,7 +343,7 @@ fn what_waited_too_long_is_rejected_and_not_written() {
 /// Writes down what it gets, and is sent a message whenever it gets proposals.
 struct Recorder {
     seen: Arc<Mutex<Vec<usize>>>,
-    lane: Sender<Vec<Input>>,
+    channel: Sender<Vec<Input>>,
 }
 
 impl Replica for Recorder {
@@ -351,7 +351,7 @@ impl Replica for Recorder {
         match input {
             Input::ProposeSince(batches) => {
                 self.seen.lock().unwrap().push(batches.iter().map(|(_, proposals)| proposals.len()).sum());
-                let _ = self.lane.try_send(vec![Input::Raft(raft::Input::Messages(vec![RaftMessage::default()]))]);
+                let _ = self.channel.try_send(vec![Input::Raft(raft::Input::Messages(vec![RaftMessage::default()]))]);
             }
             Input::Raft(raft::Input::Messages(_)) => self.seen.lock().unwrap().push(0),
             _ => {}
@@ -385,9 +385,9 @@ fn messages_are_looked_at_between_batches_of_a_flood() {
 /// Sends `together` of these writes sixty times. A batch is to be full with `most` of them.
 fn flood(command: &Command, together: usize, most: usize) {
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
-    let (lane, inputs) = bounded(16);
+    let (channel, inputs) = bounded(16);
     let (commands, inbox) = bounded(64);
-    let (told, _notices) = unbounded();
+    let (sender, _notices) = unbounded();
     for batch in 0..60 {
         let proposals = (0..together as u64)
             .map(|nth| Proposal { command: command.clone(), ..proposal(batch * 10_000 + nth) })
@@ -396,13 +396,13 @@ fn flood(command: &Command, together: usize, most: usize) {
     }
     commands.send(ConsensusCommand::Stop).unwrap();
     let parts = ConsensusParts {
-        replica: Box::new(Recorder { seen: Arc::clone(&seen), lane }),
+        replica: Box::new(Recorder { seen: Arc::clone(&seen), channel }),
         log: Box::new(HangingLog::default()),
         write_snapshot: Arc::new(|_, _| Ok(())),
         commands: inbox,
         inputs,
         root: Arc::new(ArcSwap::from_pointee(State::new())),
-        notices: told,
+        notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(HandClock::default()),
     };

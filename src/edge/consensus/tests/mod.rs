@@ -54,7 +54,7 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
     let replica = RaftReplica::new(ReplicaId(1), 1, limits(), recovered, bootstrap, Instant::ZERO).unwrap();
     let root = Arc::new(ArcSwap::new(replica.root()));
     let (commands, inbox) = bounded(64);
-    let (told, notices) = unbounded();
+    let (sender, notices) = unbounded();
     let parts = ConsensusParts {
         replica: Box::new(replica),
         log,
@@ -62,7 +62,7 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
         commands: inbox,
         inputs: never(),
         root: Arc::clone(&root),
-        notices: told,
+        notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(StoppedClock),
     };
@@ -175,13 +175,13 @@ fn what_comes_after_a_stop_is_answered() {
 /// Fails from the given write on, and counts.
 struct FailingLog {
     writes_left: usize,
-    asked_again: Arc<std::sync::atomic::AtomicUsize>,
+    failed_writes: Arc<std::sync::atomic::AtomicUsize>,
 }
 
 impl Log for FailingLog {
     fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {
         if self.writes_left == 0 {
-            self.asked_again.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+            self.failed_writes.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
             return Err(AppendError::Broken("syncing /data/raft/1: I/O error".to_owned()));
         }
         self.writes_left -= 1;
@@ -201,7 +201,7 @@ impl Log for FailingLog {
 #[test]
 fn a_disk_error_acknowledges_nothing_and_ends_the_thread() {
     let failures = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let log = FailingLog { writes_left: 2, asked_again: Arc::clone(&failures) };
+    let log = FailingLog { writes_left: 2, failed_writes: Arc::clone(&failures) };
     let running = start(Recovered::default(), Box::new(log), Arc::new(|_, _| Ok(())));
     running.commands.send(ConsensusCommand::Propose(Instant::ZERO, vec![proposal(1)])).unwrap();
     assert_eq!(running.ended(1).len(), 1);
@@ -214,7 +214,7 @@ fn a_disk_error_acknowledges_nothing_and_ends_the_thread() {
 
 #[test]
 fn a_snapshot_that_cannot_be_written_ends_the_thread_with_its_path() {
-    let log = FailingLog { writes_left: usize::MAX, asked_again: Arc::default() };
+    let log = FailingLog { writes_left: usize::MAX, failed_writes: Arc::default() };
     let write = |_: &SnapshotMeta, _: &State| Err("writing /data/snapshots/2-302.tmp: no space".to_owned());
     let running = start(Recovered::default(), Box::new(log), Arc::new(write));
     running.commands.send(ConsensusCommand::Propose(Instant::ZERO, (0..400).map(proposal).collect())).unwrap();

@@ -30,39 +30,39 @@ struct Version {
 /// A call of this workload.
 struct Call<'a> {
     operation: &'a Operation,
-    asked: &'a KvRequest,
+    request: &'a KvRequest,
     reply: Option<&'a KvReply>,
 }
 
-pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let of_kv = case.history.operations.iter().filter_map(|operation| {
-        let Request::Kv(asked) = &operation.asked else { return None };
+        let Request::Kv(request) = &operation.asked else { return None };
         let reply = if let Outcome::Done(Reply::Kv(reply)) = &operation.outcome { Some(reply) } else { None };
-        Some(Call { operation, asked, reply })
+        Some(Call { operation, request, reply })
     });
     let mut calls: Vec<Call<'_>> = of_kv.collect();
     if calls.is_empty() {
         return;
     }
     calls.sort_by_key(|call| call.operation.returned);
-    let versions = replay(case, wrongs);
-    check_once(case, &calls, wrongs);
-    check_order(case, &calls, &versions, wrongs);
+    let versions = replay(case, violations);
+    check_once(case, &calls, violations);
+    check_order(case, &calls, &versions, violations);
     let promised = promised_lives(case, &calls);
-    check_holders(&calls, &promised, wrongs);
-    check_lives(&calls, &promised, &versions, wrongs);
+    check_holders(&calls, &promised, violations);
+    check_lives(&calls, &promised, &versions, violations);
 }
 
 /// Runs the log through the model, and compares the results with the state's.
-fn replay(case: &Case<'_>, wrongs: &mut Vec<String>) -> Vec<Version> {
+fn replay(case: &Case<'_>, violations: &mut Vec<String>) -> Vec<Version> {
     let mut versions = vec![Version { index: 0, applied: Instant::ZERO, model: Model::default() }];
     let mut model = Model::default();
     for step in case.steps {
         if model.apply(step).is_some_and(|applies| applies == step.result.is_refusal()) {
-            wrongs.push(format!("not linearizable: against the rules, {:?} gave {:?}", step.command, step.result));
+            violations.push(format!("not linearizable: against the rules, {:?} gave {:?}", step.command, step.result));
         }
         if step.restored.as_ref().is_some_and(|(_, state)| !model.restore(state)) {
-            wrongs.push(format!("two holders: the restore at {} changed the sessions or their keys", step.index));
+            violations.push(format!("two holders: the restore at {} changed the sessions or their keys", step.index));
         }
         if versions.last().is_none_or(|last| last.model != model) {
             let firsts = case.history.lives.iter().filter_map(|life| life.applied.range(step.index..).next());
@@ -82,7 +82,7 @@ fn operations_of(step: &Step) -> &[KvOp] {
 }
 
 /// Checks that no write with a nonce is applied twice, or at all if it was refused.
-fn check_once(case: &Case<'_>, calls: &[Call<'_>], wrongs: &mut Vec<String>) {
+fn check_once(case: &Case<'_>, calls: &[Call<'_>], violations: &mut Vec<String>) {
     let mut applied = BTreeMap::new();
     for step in case.steps.iter().filter(|step| !step.result.is_refusal()) {
         let nonce = match &step.command {
@@ -90,24 +90,24 @@ fn check_once(case: &Case<'_>, calls: &[Call<'_>], wrongs: &mut Vec<String>) {
             _ => operations_of(step).iter().map(|op| op.flags).find(|flags| *flags > 0),
         };
         if let Some(first) = nonce.and_then(|nonce: u64| applied.insert(nonce, step.index)) {
-            wrongs.push(format!("not linearizable: the write at {first} was applied again at {}", step.index));
+            violations.push(format!("not linearizable: the write at {first} was applied again at {}", step.index));
         }
     }
-    for Call { operation, asked, .. } in calls {
-        let is_applied = match asked {
+    for Call { operation, request, .. } in calls {
+        let is_applied = match request {
             KvRequest::Create { nonce, .. } => applied.contains_key(nonce),
             KvRequest::Write(ops) => ops.iter().any(|op| applied.contains_key(&op.flags)),
             _ => false,
         };
         if is_applied && matches!(&operation.outcome, Outcome::Refused(text) if !is_unsure(text)) {
-            wrongs.push(format!("not linearizable: a refused write was applied: {operation:?}"));
+            violations.push(format!("not linearizable: a refused write was applied: {operation:?}"));
         }
     }
 }
 
 /// Checks that each answered call takes effect at one index, which is not before that of any call that had returned
 /// when it began. `calls` are ordered by their return.
-fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs: &mut Vec<String>) {
+fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], violations: &mut Vec<String>) {
     let steps: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
     // The highest index that clients have seen, from each time on.
     let mut floors = vec![(Instant::ZERO, 0)];
@@ -117,7 +117,7 @@ fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs
         let first = versions.partition_point(|version| version.index <= floor).saturating_sub(1);
         let mut possible = versions.iter().skip(first).take_while(|version| version.applied <= *returned);
         let mut read = |fits: &dyn Fn(&Model) -> bool| possible.find(|one| fits(&one.model)).map(|one| one.index);
-        let placed = match (call.asked, call.reply, outcome) {
+        let placed = match (call.request, call.reply, outcome) {
             (KvRequest::Read { key, .. }, Some(KvReply::Keys { index, keys }), _) => {
                 let is_read = |name: &String| name == key || key.ends_with('/') && name.starts_with(key);
                 let has_index = keys
@@ -129,11 +129,12 @@ fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs
                 })
             }
             (KvRequest::Destroy(id), Some(_), _) => read(&|model| !model.sessions.contains_key(id)),
-            (asked, Some(reply @ (KvReply::Created { index, .. } | KvReply::Written { index, .. })), _) => {
-                steps.get(index).filter(|step| *index > floor && is_entry_of(asked, reply, step)).map(|step| step.index)
-            }
-            (asked, _, Outcome::Refused(text)) if says_session_is_gone(text) => {
-                read(&|model| session_of(asked).is_some_and(|id| !model.sessions.contains_key(id)))
+            (request, Some(reply @ (KvReply::Created { index, .. } | KvReply::Written { index, .. })), _) => steps
+                .get(index)
+                .filter(|step| *index > floor && is_entry_of(request, reply, step))
+                .map(|step| step.index),
+            (request, _, Outcome::Refused(text)) if says_session_is_gone(text) => {
+                read(&|model| session_of(request).is_some_and(|id| !model.sessions.contains_key(id)))
             }
             _ => continue,
         };
@@ -142,14 +143,16 @@ fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs
                 floors.push((*returned, index))
             }
             Some(_) => {}
-            None => wrongs.push(format!("not linearizable: nothing from index {floor} on fits {:?}", call.operation)),
+            None => {
+                violations.push(format!("not linearizable: nothing from index {floor} on fits {:?}", call.operation))
+            }
         }
     }
 }
 
 /// Returns the session that a request needs.
-fn session_of(asked: &KvRequest) -> Option<&String> {
-    match asked {
+fn session_of(request: &KvRequest) -> Option<&String> {
+    match request {
         KvRequest::Renew(id) => Some(id),
         KvRequest::Write(ops) => ops.first().map(|op| &op.session),
         _ => None,
@@ -157,16 +160,16 @@ fn session_of(asked: &KvRequest) -> Option<&String> {
 }
 
 /// Returns whether an entry is that of a write, and had the result that its reply reports.
-fn is_entry_of(asked: &KvRequest, reply: &KvReply, step: &Step) -> bool {
+fn is_entry_of(request: &KvRequest, reply: &KvReply, step: &Step) -> bool {
     let applied = !matches!(reply, KvReply::Written { applied: false, .. });
-    let is_same = |(asked, op): (&KvWrite, &KvOp)| {
-        (asked.verb, asked.key, asked.flags, asked.index, &asked.session)
+    let is_same = |(request, op): (&KvWrite, &KvOp)| {
+        (request.verb, request.key, request.flags, request.index, &request.session)
             == (op.verb, &*op.key, op.flags, op.index, &op.session)
     };
     applied != step.result.is_refusal()
-        && match (asked, reply, &step.command) {
+        && match (request, reply, &step.command) {
             (KvRequest::Create { .. }, KvReply::Created { id, .. }, Command::KvSessionCreate(spec)) => **id == *spec.id,
-            (KvRequest::Renew(asked), _, Command::KvSessionRenew { id }) => asked == id,
+            (KvRequest::Renew(request), _, Command::KvSessionRenew { id }) => request == id,
             (KvRequest::Write(ops), ..) => {
                 ops.len() == operations_of(step).len() && ops.iter().zip(operations_of(step)).all(is_same)
             }
@@ -179,7 +182,7 @@ fn is_entry_of(asked: &KvRequest, reply: &KvReply, step: &Step) -> bool {
 fn promised_lives<'a>(case: &Case<'_>, calls: &[Call<'a>]) -> BTreeMap<&'a str, Instant> {
     let mut lives: BTreeMap<&str, (Duration, Instant)> = BTreeMap::new();
     for call in calls {
-        match (call.asked, call.reply) {
+        match (call.request, call.reply) {
             (KvRequest::Create { ttl, .. }, Some(KvReply::Created { id, .. })) => {
                 lives.insert(id, ((2 * *ttl).saturating_sub(case.skew(2 * *ttl)), call.operation.invoked));
             }
@@ -193,18 +196,18 @@ fn promised_lives<'a>(case: &Case<'_>, calls: &[Call<'a>]) -> BTreeMap<&'a str, 
 }
 
 /// Checks that two clients never both have reason to believe that they hold a key.
-fn check_holders(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, wrongs: &mut Vec<String>) {
+fn check_holders(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, violations: &mut Vec<String>) {
     // For each key, the session that acquired it last, and the time until which it may act as the holder.
     let mut holders: BTreeMap<&str, (&str, Instant)> = BTreeMap::new();
     for call in calls {
-        let (KvRequest::Write(ops), Some(KvReply::Written { applied: true, .. })) = (call.asked, call.reply) else {
+        let (KvRequest::Write(ops), Some(KvReply::Written { applied: true, .. })) = (call.request, call.reply) else {
             continue;
         };
         let Some(KvWrite { key, session, .. }) = ops.iter().find(|op| op.verb == KvVerb::Lock) else { continue };
         let from = call.operation.returned;
         let gives_it_up = |later: &&Call<'_>| {
             let is_meant = |(id, of): (&str, Option<&str>)| id == session && of.is_none_or(|of| of == *key);
-            later.operation.invoked >= from && later.asked.gives_up().is_some_and(is_meant)
+            later.operation.invoked >= from && later.request.gives_up().is_some_and(is_meant)
         };
         let ends = calls.iter().filter(gives_it_up).map(|later| later.operation.invoked);
         let Some(until) = ends.chain(promised.get(&**session).copied()).min().filter(|until| from < *until) else {
@@ -213,21 +216,27 @@ fn check_holders(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, wrongs:
         if let Some((other, _)) =
             holders.insert(key, (session, until)).filter(|(other, until)| other != session && from < *until)
         {
-            wrongs.push(format!("two holders: {other} still held the key at {:?}", call.operation));
+            violations.push(format!("two holders: {other} still held the key at {:?}", call.operation));
         }
     }
 }
 
 /// Checks that only its owner's request ends a session before its time.
-fn check_lives(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, versions: &[Version], wrongs: &mut Vec<String>) {
+fn check_lives(
+    calls: &[Call<'_>],
+    promised: &BTreeMap<&str, Instant>,
+    versions: &[Version],
+    violations: &mut Vec<String>,
+) {
     for (before, after) in versions.iter().zip(versions.iter().skip(1)) {
         for id in before.model.sessions.keys().filter(|id| !after.model.sessions.contains_key(*id)) {
-            let destroys =
-                |call: &Call<'_>| call.asked.gives_up() == Some((id, None)) && call.operation.invoked <= after.applied;
+            let destroys = |call: &Call<'_>| {
+                call.request.gives_up() == Some((id, None)) && call.operation.invoked <= after.applied
+            };
             if let Some(until) = promised.get(&**id).filter(|until| after.applied < **until)
                 && !calls.iter().any(destroys)
             {
-                wrongs.push(format!("a session ended early: {id} at {}, before {until}", after.applied));
+                violations.push(format!("a session ended early: {id} at {}, before {until}", after.applied));
             }
         }
     }

@@ -22,8 +22,10 @@ fn a_right_to_campaign_that_comes_late_takes_no_lease() {
         world.input(leader, Input::Transfer { id: CallId(1_000_001), to: Some(id(to)) });
         let mut late = Vec::new();
         for _ in 0..4 {
-            let is_told = |packet: &Packet| matches!(packet, Packet::Message(message) if message.kind == TIMEOUT_NOW);
-            let keys: Vec<_> = world.queue.iter().filter(|(_, packet)| is_told(packet)).map(|(key, _)| *key).collect();
+            let is_timeout_now =
+                |packet: &Packet| matches!(packet, Packet::Message(message) if message.kind == TIMEOUT_NOW);
+            let keys: Vec<_> =
+                world.queue.iter().filter(|(_, packet)| is_timeout_now(packet)).map(|(key, _)| *key).collect();
             late.extend(keys.into_iter().filter_map(|key| world.queue.remove(&key)));
             world.step();
         }

@@ -165,7 +165,7 @@ fn an_installation_may_take_any_time_while_its_syncs_finish() {
     }
     // Without further progress the limit applies again.
     let rig = world.rigs.get_mut(&behind).unwrap().as_mut().unwrap();
-    assert!(rig.asked_install.is_some());
+    assert!(rig.pending_install.is_some());
     for _ in 0..301 {
         rig.now += millis(100);
         rig.input(Input::Timeout);

@@ -1,13 +1,13 @@
-//! The checkers can fail: each mistake that is planted in the simulated edge is caught, and in how many seeds
+//! The checkers can fail: each mutant in the simulated edge is caught, and in how many seeds
 //! (R7.2).
 
 use holdfast::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 
-const ONE: Worlds = Worlds { seeds: 0, of: Options::from_seed, planted: Options::planted_in_one };
+const ONE: Worlds = Worlds { seeds: 0, of: Options::from_seed, with_mutant: Options::planted_in_one };
 
-faults! {
+mutants! {
     ONE, all of Mutant::ALL;
     an_answer_before_the_sync: AckBeforeSync;
     a_sync_that_does_nothing: SkipSync;

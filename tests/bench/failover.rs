@@ -4,15 +4,13 @@
 #![cfg(test)]
 #![allow(clippy::print_stderr, unreachable_pub)]
 
-#[path = "../clusters/cluster_rig/mod.rs"]
-mod cluster_rig;
 #[path = "../rig/mod.rs"]
 mod rig;
 
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Cluster, Load, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Cluster, Load, Shape};
 use crate::rig::{eventually, quiet_for};
 
 /// What is done to a cluster under load.

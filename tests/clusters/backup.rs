@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::cluster_rig::{Cluster, Shape};
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::{self, Daemon, Setup, Value, eventually};
 
 const TAKEN: &str = "holdfast.backup.taken";

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::cluster_rig::{Cluster, Shape};
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::peer::Peer;
 use crate::rig::tls::{Authority, Files, Identity};
 use crate::rig::{self, Daemon, PATIENCE, Setup, Value};

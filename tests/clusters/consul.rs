@@ -5,8 +5,8 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster_rig::{Cluster, Shape};
 use crate::relay::relay_to;
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::consul::{Consul, LISTEN, index_of};
 use crate::rig::{breathe, eventually};
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::cluster_rig::{Caller, Cluster, Shape, SmallDisk};
+use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
 use crate::rig::talk::call_once;

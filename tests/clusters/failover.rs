@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Caller, Cluster, Load, Report, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Caller, Cluster, Load, Report, Shape};
 use crate::rig::http::request;
 use crate::rig::{Web, eventually, quiet_for};
 use rustix::process::Signal;

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::caller::number_of;
-use crate::cluster_rig::{self, Caller, Cluster, Shape};
+use crate::rig::cluster::caller::number_of;
+use crate::rig::cluster::{Caller, Cluster, Shape};
 use crate::rig::heard::{ACK, Item, WINDOW, frame};
 use crate::rig::http::request;
 use crate::rig::nodes::{Callers, registration, session};
@@ -14,7 +14,7 @@ use crate::rig::{self, Talk, Value, Web, eventually, json, msgpack, quiet_for, t
 
 const NODE: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
 
-fn get(to: SocketAddr, target: &str) -> cluster_rig::caller::Answer {
+fn get(to: SocketAddr, target: &str) -> rig::cluster::caller::Answer {
     Caller::default().ask(to, "GET", target, b"", Duration::from_secs(20)).unwrap()
 }
 

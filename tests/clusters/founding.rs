@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Caller, Cluster, Load, Rule, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Caller, Cluster, Load, Rule, Shape};
 use crate::rig::tls::{Authority, Files};
 use crate::rig::{self, Setup, eventually, quiet_for};
 

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread;
 
-use crate::cluster_rig::{Caller, Cluster};
+use crate::rig::cluster::{Caller, Cluster};
 use crate::rig::eventually;
 
 /// Returns the names of a server's conditions.

@@ -1,7 +1,7 @@
 //! The judge of the cluster tests is judged itself: a sound history passes, and each kind of fault that is planted is
 //! found under its own name.
 
-use crate::cluster_rig::history::{History, Outcome, Read, Verdict, Write};
+use crate::rig::cluster::history::{History, Outcome, Read, Verdict, Write};
 
 const SECOND: u64 = 1_000_000_000;
 

@@ -10,7 +10,7 @@ use holdfast::client::{Client, Settings};
 use holdfast::wire::body::query::GenericRequest;
 use holdfast::wire::body::status::{ServerMembersResponse, ServersRequest, ServersResponse};
 
-use crate::cluster_rig::{Cluster, Shape};
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::eventually;
 
 /// Adds a server that has a copy of another's data directory, and joins these servers.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
-use crate::cluster_rig::secured::{Host, SecuredCluster, require, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, require, until, until_whole};
 use crate::rig::{Value, eventually, json, quiet_for};
 
 /// The line with which a leader starts or continues re-encryption, and the one with which it finishes.

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Caller, Cluster, Load, Rule, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Caller, Cluster, Load, Rule, Shape};
 use crate::rig::{PATIENCE, Talk, eventually, json, quiet_for};
 
 const GAP_MAX: Duration = Duration::from_secs(10);

@@ -4,7 +4,6 @@
 #![cfg(test)]
 #![allow(clippy::print_stderr, unreachable_pub)]
 
-mod cluster_rig;
 #[path = "../rig/mod.rs"]
 mod rig;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Cluster, Load, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Cluster, Load, Shape};
 use crate::rig::{self, eventually, quiet_for};
 
 const GAP_MAX: Duration = Duration::from_secs(10);

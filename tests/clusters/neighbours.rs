@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::cluster_rig::clock::YEAR;
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::secured::{Host, SecuredCluster, require, throughout, until, until_whole};
-use crate::cluster_rig::{Cluster, Load, Shape};
+use crate::rig::cluster::clock::YEAR;
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::secured::{Host, SecuredCluster, require, throughout, until, until_whole};
+use crate::rig::cluster::{Cluster, Load, Shape};
 use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;

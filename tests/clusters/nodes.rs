@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::{Caller, Cluster, Fleet, Shape};
+use crate::rig::cluster::{Caller, Cluster, Fleet, Shape};
 use crate::rig::nodes::{Callers, id, registration, session};
 use crate::rig::{Daemon, Talk, eventually, json, quiet_for};
 use rustix::process::Signal;

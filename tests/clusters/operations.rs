@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::SmallDisk;
-use crate::cluster_rig::secured::{
+use crate::rig::cluster::SmallDisk;
+use crate::rig::cluster::secured::{
     Host, Member, SecuredCluster, assert_figures, copies_of, ports_of, require, start_all, throughout, until,
     until_whole,
 };

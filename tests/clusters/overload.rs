@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::{Caller, Cluster, Shape, SmallDisk};
+use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
 use crate::rig::talk::call_once;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{Cluster, Fleet, Load, Shape};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Cluster, Fleet, Load, Shape};
 use crate::rig::http::request;
 use crate::rig::nodes::{Callers, beat, id, session};
 use crate::rig::talk::{call_bytes, call_once};

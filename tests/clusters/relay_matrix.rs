@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::{Cluster, Rule, Shape};
 use crate::relay::{relay_setup, relay_to};
+use crate::rig::cluster::{Cluster, Rule, Shape};
 use crate::rig::http::request;
 use crate::rig::nodes::{id, registration};
 use crate::rig::talk::call_bytes;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::thread;
 
-use crate::cluster_rig::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
 use crate::rig::{Value, json};
 
 /// Two lock IDs.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast::client::{Client, Scope, Services, Settings};
 
-use crate::cluster_rig::{Cluster, Shape};
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::talk::call_once;
 use crate::rig::{PATIENCE, json, nodes};
 

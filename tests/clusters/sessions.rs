@@ -6,8 +6,8 @@
 use std::env;
 use std::time::Duration;
 
-use crate::cluster_rig::load::Work;
-use crate::cluster_rig::{self, Cluster, Load, Rule};
+use crate::rig::cluster::load::Work;
+use crate::rig::cluster::{Caller, Cluster, Load, Rule};
 use crate::rig::eventually;
 
 /// Where the plain clients are; it never dies.
@@ -95,7 +95,7 @@ fn no_write_through_a_server_that_lives_is_lost_doubled_failed_or_unknown() {
     report.assert_sound(Duration::from_secs(10));
     assert_eq!(report.unknown, 0, "their server lived");
     // It did so by sending some again; the table of what was answered is bounded.
-    let metrics = cluster_rig::Caller::default().get(cluster.http(HOME), "/v1/metrics").unwrap().json();
+    let metrics = Caller::default().get(cluster.http(HOME), "/v1/metrics").unwrap().json();
     let sample = |name: &str| {
         let all = [&metrics["Counters"], &metrics["Gauges"]].into_iter().filter_map(|list| list.as_array()).flatten();
         all.filter(|one| one["Name"] == name)

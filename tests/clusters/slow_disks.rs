@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster_rig::{Caller, Cluster, Shape};
+use crate::rig::cluster::{Caller, Cluster, Shape};
 use crate::rig::daemon::Log;
 use crate::rig::eventually;
 

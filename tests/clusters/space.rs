@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster_rig::{Caller, Cluster, Shape, SmallDisk};
+use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
 use crate::rig::talk::call_once;

@@ -4,7 +4,7 @@ use std::fs;
 
 use holdfast::wire::archive;
 
-use crate::cluster_rig::secured::{Host, SecuredCluster, require, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, require, until, until_whole};
 use crate::rig::{Value, json, released};
 
 /// A token, a session of that token, and a lock that is acquired in the session.

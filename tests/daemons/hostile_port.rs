@@ -16,12 +16,12 @@ use holdfast::wire::body::query::QueryOptions;
 use holdfast::wire::msgpack::{Encoder, Msg};
 use holdfast::wire::yamux::{ACK, FIN, FrameType, RST, SYN};
 
-use crate::hostile_rig::daemon::Daemon;
-use crate::hostile_rig::mutate::{conversations, http_requests, mutate, noise, place};
-use crate::hostile_rig::peer::{
+use crate::rig::hostile::daemon::Daemon;
+use crate::rig::hostile::mutate::{conversations, http_requests, mutate, noise, place};
+use crate::rig::hostile::peer::{
     Frames, Plain, closes_within, connect, connect_from, data, frame, http, read_all, request, vanish,
 };
-use crate::hostile_rig::{PATIENCE, nodes, number_from_env, seed, wait_until};
+use crate::rig::hostile::{PATIENCE, nodes, number_from_env, seed, wait_until};
 
 /// No limit of connections, so that a test can make many.
 const NO_LIMIT: &str = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n";

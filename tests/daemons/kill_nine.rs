@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use holdfast::base::rng::Rng;
 
-use crate::hostile_rig::daemon::Daemon;
-use crate::hostile_rig::peer::Plain;
-use crate::hostile_rig::{nodes, number_from_env, seed, wait_until};
+use crate::rig::hostile::daemon::Daemon;
+use crate::rig::hostile::peer::Plain;
+use crate::rig::hostile::{nodes, number_from_env, seed, wait_until};
 
 const WRITERS: u64 = 4;
 /// Nodes that each writer writes to, in turn.

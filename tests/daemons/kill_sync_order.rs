@@ -3,15 +3,14 @@
 //!
 //! Needs `strace`. Rule: R7.4.
 
-use crate::hostile_rig;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::hostile_rig::daemon::Setup;
-use crate::hostile_rig::nodes;
-use crate::hostile_rig::peer::Plain;
+use crate::rig::hostile::daemon::Setup;
+use crate::rig::hostile::peer::Plain;
+use crate::rig::hostile::{nodes, wait_until};
 
 /// Skips the test unless calls can be traced here.
 fn require_strace() {
@@ -137,7 +136,7 @@ fn folders_made_at_the_first_start_are_synced_in_those_above() {
     let mut daemon = setup.start().unwrap_or_else(|(status, log)| panic!("{status}\n{log}"));
     let holds_something =
         |name: &str| fs::read_dir(folder.path().join("data").join(name)).is_ok_and(|it| it.count() > 0);
-    hostile_rig::wait_until("a key and a backup", || holds_something("keyring") && holds_something("backups"));
+    wait_until("a key and a backup", || holds_something("keyring") && holds_something("backups"));
     assert!(daemon.terminate().success());
     let lines = whole_calls(&fs::read_to_string(&trace).unwrap());
     let mut made = Vec::new();

@@ -11,9 +11,9 @@ use holdfast::base::id::Index;
 use holdfast::consensus::LogEntry;
 use holdfast::edge::log_store::RaftEngineLog;
 
-use crate::hostile_rig::daemon::{Daemon, Setup};
-use crate::hostile_rig::nodes;
-use crate::hostile_rig::peer::Plain;
+use crate::rig::hostile::daemon::{Daemon, Setup};
+use crate::rig::hostile::nodes;
+use crate::rig::hostile::peer::Plain;
 
 /// Writes that were acknowledged one after the other, so that each has a record of its own.
 const WRITES: u64 = 12;

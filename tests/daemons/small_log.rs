@@ -22,7 +22,7 @@ use holdfast::edge::data_dir::DataDir;
 use holdfast::wire::entry;
 use holdfast::wire::msgpack::{Encoder, Raw};
 
-use crate::hostile_rig::nodes;
+use crate::rig::hostile::nodes;
 
 const FOLDER: &str = "HOLDFAST_TEST_CHILD_FOLDER";
 const NODES: u64 = 40;

@@ -5,8 +5,8 @@
 #![cfg(test)]
 #![allow(clippy::print_stderr, unreachable_pub)]
 
-#[path = "../hostile_rig/mod.rs"]
-mod hostile_rig;
+#[path = "../rig/mod.rs"]
+mod rig;
 
 mod conn_vectors;
 mod docs;

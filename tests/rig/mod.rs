@@ -1,7 +1,7 @@
-//! What the tests of the daemon share: a daemon of their own, a peer that writes bytes itself, and recorded sessions.
+//! The rig for tests of the real programs: a [`daemon`], a [`cluster`] of them, and clients for each protocol.
 //!
-//! Nothing here uses holdfast's library: the peer has its own msgpack and its own yamux. Every wait is on a condition
-//! and has a deadline. Each test takes what it needs, so no one test uses all of it.
+//! Only [`hostile`] uses holdfast's library. The other clients have their own msgpack, yamux and HTTP, so that an error
+//! in a codec cannot cancel itself out. Every wait is on a condition and has a deadline.
 //!
 //! A test that lacks a tool or a privilege never returns early: it panics with a message that starts with `SKIP: `. Under
 //! `cargo test` that is a failure which says what is missing; `tests/run` counts it as a skip and names it.
@@ -9,9 +9,11 @@
 #![allow(dead_code, unused_imports, missing_docs)]
 
 pub mod cli;
+pub mod cluster;
 pub mod consul;
 pub mod daemon;
 pub mod heard;
+pub mod hostile;
 pub mod http;
 pub mod msgpack;
 pub mod nodes;

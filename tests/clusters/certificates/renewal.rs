@@ -9,8 +9,8 @@ use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 use rustix::process::Signal;
 
 use super::{SERVER, Site, said};
-use crate::cluster_rig::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
 use crate::rig::cli::{Follow, Ran};
+use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
 use crate::rig::tls::{Authority, Files, Identity};
 use crate::rig::{self, Daemon, Setup, Value, eventually};
 

@@ -8,8 +8,8 @@ use holdfast::wire::http::{ChunkedBody, HttpReply, HttpRequest, head_end, parse_
 
 use super::assert_small;
 use super::server::conn_limits;
-use crate::hostile_rig::kit::fuzz;
-use crate::hostile_rig::mutate::http_requests;
+use crate::rig::hostile::kit::fuzz;
+use crate::rig::hostile::mutate::http_requests;
 
 #[test]
 fn http_heads_and_chunks() {

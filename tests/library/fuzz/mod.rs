@@ -31,9 +31,9 @@ use holdfast::wire::proxy::{HEADER_BYTES_MAX, ProxyReader, SIGNATURE};
 use holdfast::wire::rpc;
 use holdfast::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamingAck, StreamingHeader};
 
-use crate::hostile_rig::kit::fuzz;
-use crate::hostile_rig::mutate::{conversations, http_requests};
-use crate::hostile_rig::nodes;
+use crate::rig::hostile::kit::fuzz;
+use crate::rig::hostile::mutate::{conversations, http_requests};
+use crate::rig::hostile::nodes;
 use server::{Rig, conn_limits, ctx, state_with_nodes};
 
 /// What this process may hold at any time while it does all of this, KiB. Most of it is what proptest, the recorded

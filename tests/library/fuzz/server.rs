@@ -18,7 +18,7 @@ use holdfast::server::run::run_job;
 use holdfast::state::State;
 use holdfast::wire::entry::{Command, Entry};
 
-use crate::hostile_rig::nodes;
+use crate::rig::hostile::nodes;
 
 /// Methods that do more than refuse.
 pub const METHODS: &[&str] = &[

@@ -1,11 +1,4 @@
-//! What the hostile and the kill tests share: a real daemon over real sockets, peers written by hand, and chance
-//! from a seed.
-//!
-//! Never waits without a limit. The daemon's contract: it logs `listening` with `rpc=` and `http=`, then `serving
-//! requests`.
-
-#![allow(dead_code, reason = "each test program uses a part of it")]
-#![allow(missing_docs)]
+//! Support for the tests with invalid input and with kills: raw peers, mutated bytes and seeded randomness.
 
 pub mod daemon;
 pub mod kit;

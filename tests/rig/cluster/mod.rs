@@ -1,10 +1,5 @@
-//! What the tests of a cluster share: several daemons on one machine, the links between them in the test's hand, clients
-//! that note what they asked and heard, and a judge of these notes.
-//!
-//! Nothing here uses holdfast's library. Every wait is on a condition and has a deadline. It stands on `rig`, which the
-//! test takes in beside it.
-
-#![allow(dead_code, unused_imports, missing_docs)]
+//! Several daemons on one machine, with links that the test controls, clients that record their calls, and a checker
+//! for that history.
 
 pub mod agents;
 pub mod calendar;

@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::rig::cluster::clock::YEAR;
-use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, require, start_all, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, start_all, until_whole};
+use crate::rig::{require, until};
 
 /// Time within which a server must report a wrong clock.
 const REPORT_WITHIN: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
-use crate::rig::cluster::secured::{Host, SecuredCluster, require, until, until_whole};
-use crate::rig::{Value, eventually, json, quiet_for};
+use crate::rig::cluster::secured::{Host, SecuredCluster, until_whole};
+use crate::rig::{Value, eventually, json, quiet_for, require, until};
 
 /// The line with which a leader starts or continues re-encryption, and the one with which it finishes.
 const STARTED: &str = "re-encrypting variables";

@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::rig::cluster::clock::YEAR;
 use crate::rig::cluster::load::Work;
-use crate::rig::cluster::secured::{Host, SecuredCluster, require, throughout, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, until_whole};
 use crate::rig::cluster::{Cluster, Load, Shape};
 use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
 use crate::rig::talk::call_once;
-use crate::rig::{Setup, eventually, json, released};
+use crate::rig::{Setup, eventually, json, released, require, throughout, until};
 
 /// Far above what a change of leader may take, for a machine with other work.
 const GAP_MAX: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::rig::cluster::{Caller, Cluster, Fleet, Shape};
 use crate::rig::nodes::{Callers, id, registration, session};
-use crate::rig::{Daemon, Talk, eventually, json, quiet_for};
+use crate::rig::{Daemon, Talk, eventually, json, quiet_for, require, within};
 use rustix::process::Signal;
 
 // R1.57, R1.59, R1.61
@@ -103,11 +103,7 @@ const READY_MAX: Duration = Duration::from_secs(60);
 #[track_caller]
 fn ready_fleet(servers: Vec<SocketAddr>, count: u64) -> Fleet {
     let fleet = Fleet::start(servers, count);
-    let deadline = Instant::now() + READY_MAX;
-    while fleet.ready() < count {
-        assert!(Instant::now() < deadline, "{} of {count} agents are ready, {:?}", fleet.ready(), fleet.errors());
-        quiet_for(Duration::from_millis(20));
-    }
+    within(READY_MAX, "ready agents", || require(fleet.ready() >= count, (fleet.ready(), count, fleet.errors())));
     fleet.until_more(count);
     fleet
 }

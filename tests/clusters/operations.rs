@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::rig::cluster::SmallDisk;
 use crate::rig::cluster::secured::{
-    Host, Member, SecuredCluster, assert_figures, copies_of, ports_of, require, start_all, throughout, until,
-    until_whole,
+    Host, Member, SecuredCluster, assert_figures, copies_of, ports_of, start_all, until_whole,
 };
-use crate::rig::{json, quiet_for};
+use crate::rig::{json, quiet_for, require, throughout, until};
 
 /// Duration of an abnormal state that outlasts the 10 s within which a server must report an outage.
 const LASTING: Duration = Duration::from_secs(12);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::thread;
 
-use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
-use crate::rig::{Value, json};
+use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, until_whole};
+use crate::rig::{Value, json, require, until};
 
 /// Two lock IDs.
 const FIRST: &str = "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12";

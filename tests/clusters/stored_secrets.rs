@@ -4,8 +4,8 @@ use std::fs;
 
 use holdfast::wire::archive;
 
-use crate::rig::cluster::secured::{Host, SecuredCluster, require, until, until_whole};
-use crate::rig::{Value, json, released};
+use crate::rig::cluster::secured::{Host, SecuredCluster, until_whole};
+use crate::rig::{Value, json, released, require, until};
 
 /// A token, a session of that token, and a lock that is acquired in the session.
 struct Client {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::daemon::{Daemon, Log};
-use super::{PATIENCE, breathe, eventually, patience};
+use super::{PATIENCE, eventually, within};
 
 /// The program, in an environment that holds nothing of the test's own.
 pub fn program() -> Command {
@@ -133,14 +133,8 @@ impl Follow {
     /// The status with which it ends.
     #[track_caller]
     pub fn status(&mut self) -> Option<i32> {
-        let deadline = patience();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(std::time::Instant::now() < deadline, "still running; it said {:?}", self.err.lines());
-            breathe();
-        }
+        let exit = || self.child.try_wait().unwrap().ok_or_else(|| format!("{:?}", self.err.lines()));
+        within(PATIENCE, "the program's exit", exit).code()
     }
 }
 

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{PATIENCE, eventually, patience};
+use super::{PATIENCE, eventually, patience, require, within};
 
 /// In the line that names the ports, ` rpc=HOST:PORT http=HOST:PORT`.
 pub const LISTENING: &str = "listening";
@@ -275,14 +275,7 @@ impl Daemon {
 
     #[track_caller]
     pub fn exit_within(&mut self, time: Duration) -> ExitStatus {
-        let deadline = Instant::now() + time;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "still running after {time:?}");
-            super::breathe();
-        }
+        within(time, "the daemon's exit", || self.child.try_wait().unwrap().ok_or_else(|| "still running".to_owned()))
     }
 
     /// Stops it in order; it must say that all was well.
@@ -326,15 +319,10 @@ impl Daemon {
     /// Waits until a metric has this value.
     #[track_caller]
     pub fn until_metric(&self, name: &str, value: f64) {
-        let deadline = patience();
-        loop {
+        within(PATIENCE, &format!("{name} = {value}"), || {
             let now = self.metric(name);
-            if now == value {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{name} is {now}, not {value}");
-            super::breathe();
-        }
+            require(now == value, now)
+        });
     }
 }
 

@@ -24,51 +24,20 @@ pub mod recorded;
 pub mod released;
 pub mod talk;
 pub mod tls;
+pub mod wait;
 
 use std::path::PathBuf;
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
 pub use daemon::{Daemon, Setup};
 pub use http::Web;
 pub use peer::Peer;
 pub use serde_json::{Value, json};
 pub use talk::{Reply, Talk};
-
-/// How long a condition may take before the test has failed. Far above what anything here needs.
-pub const PATIENCE: Duration = Duration::from_secs(45);
+pub use wait::{PATIENCE, breathe, eventually, patience, quiet_for, require, throughout, until, within};
 
 /// A program under test: the one of this build, or that of the folder which a measurement names in `HOLDFAST_BIN`.
 pub fn built(name: &str, of_this_build: &str) -> PathBuf {
     std::env::var_os("HOLDFAST_BIN").map_or_else(|| of_this_build.into(), |folder| PathBuf::from(folder).join(name))
-}
-
-/// When that is, from now on.
-pub fn patience() -> Instant {
-    Instant::now() + PATIENCE
-}
-
-/// Asks again and again until the answer is there.
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = patience();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{what}: not in {PATIENCE:?}");
-        breathe();
-    }
-}
-
-/// Lets a little time go by between two looks at something that has no event of its own.
-pub fn breathe() {
-    quiet_for(Duration::from_millis(10));
-}
-
-/// Lets time pass that a test must see pass: for what must not happen in it.
-pub fn quiet_for(time: Duration) {
-    let (_sender, receiver) = mpsc::channel::<()>();
-    let _ = receiver.recv_timeout(time);
 }
 
 pub fn unhex(text: &str) -> Vec<u8> {

@@ -10,9 +10,9 @@ use rustix::process::Signal;
 
 use super::{SERVER, Site, said};
 use crate::rig::cli::{Follow, Ran};
-use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
+use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, until_whole};
 use crate::rig::tls::{Authority, Files, Identity};
-use crate::rig::{self, Daemon, Setup, Value, eventually};
+use crate::rig::{self, Daemon, Setup, Value, eventually, require, until};
 
 const MANUAL: &str = include_str!("../../../man/holdfast-tls.1");
 const RELOAD: &str = "PUT /v1/agent/reload";

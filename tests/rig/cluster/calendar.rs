@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::clock::unix_seconds;
-use super::secured::{Host, require, throughout, until};
+use super::secured::Host;
+use crate::rig::{require, throughout, until};
 
 /// Time in which a leader runs at least two rounds of token expiry.
 const EXPIRY_ROUNDS: Duration = Duration::from_millis(2500);

@@ -20,41 +20,12 @@ use crate::rig::cli::{self, Follow, Ran};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{Daemon, Setup, patience, quiet_for};
+use crate::rig::{Daemon, Setup, require, until};
 
-/// Interval between two evaluations of a condition.
-const POLL: Duration = Duration::from_millis(100);
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Lifetime of the servers' certificates, which must outlast a clock that is set a year ahead.
 const CERTIFICATE_DAYS: u64 = 3 * 365;
-
-/// Polls until `check` succeeds. Panics with its last error if that takes too long.
-#[track_caller]
-pub fn until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = patience();
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(last) => assert!(Instant::now() < deadline, "waited in vain for {what}: {last}"),
-        }
-        quiet_for(POLL);
-    }
-}
-
-/// Runs the assertions in `check` repeatedly for `time`.
-pub fn throughout(time: Duration, mut check: impl FnMut()) {
-    let begun = Instant::now();
-    while begun.elapsed() < time {
-        check();
-        quiet_for(2 * POLL);
-    }
-}
-
-/// Turns a condition into a result for [`until`], with `seen` as the error.
-pub fn require(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
-}
 
 /// Asserts that these figures of a bench are above zero.
 #[track_caller]

@@ -8,6 +8,8 @@ pub mod peer;
 
 use std::time::Duration;
 
+use super::wait::{poll, require};
+
 /// Nothing in these tests takes longer, unless it is broken.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -24,18 +26,8 @@ pub fn seed(what: &str) -> u64 {
     seed
 }
 
-/// Looks again and again until something is so.
+/// Polls until `holds` is true. The interval is short, so that a kill follows its trigger closely.
 #[track_caller]
-pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    wait_within(PATIENCE, what, &mut is_so);
-}
-
-/// The same with a limit of its own.
-#[track_caller]
-pub fn wait_within(limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
-    let begin = std::time::Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < limit, "waited {limit:?} for: {what}");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    poll(PATIENCE, Duration::from_millis(5), what, || require(holds(), false));
 }

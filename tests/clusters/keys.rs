@@ -119,8 +119,7 @@ fn rotate_and_kill_twice(cluster: &mut SecuredCluster, probers: &[Prober]) -> bo
             probers[leader].changes.fetch_add(1, SeqCst);
         }
         let mut daemon = cluster.hosts[leader].daemon.take().unwrap();
-        daemon.child.kill().unwrap();
-        daemon.child.wait().unwrap();
+        daemon.kill();
         daemon.log.until_end();
         is_in_time = daemon.log.count(FINISHED) == if killed.contains(&leader) { 0 } else { finished[leader] };
         killed.push(leader);

@@ -16,12 +16,12 @@ use holdfast::wire::body::query::QueryOptions;
 use holdfast::wire::msgpack::{Encoder, Msg};
 use holdfast::wire::yamux::{ACK, FIN, FrameType, RST, SYN};
 
-use crate::rig::hostile::daemon::Daemon;
 use crate::rig::hostile::mutate::{conversations, http_requests, mutate, noise, place};
 use crate::rig::hostile::peer::{
     Frames, Plain, closes_within, connect, connect_from, data, frame, http, read_all, request, vanish,
 };
 use crate::rig::hostile::{PATIENCE, nodes, number_from_env, seed, wait_until};
+use crate::rig::{Daemon, Setup};
 
 /// No limit of connections, so that a test can make many.
 const NO_LIMIT: &str = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n";
@@ -130,7 +130,7 @@ fn harm(rng: &mut Rng, samples: &[Vec<Vec<u8>>], requests: &[Vec<u8>], rpc: Sock
 fn noise_and_harmed_conversations() {
     let config = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26\n\
                   [rpc]\nhandshake_timeout = \"1s\"\n[events]\nbuffer = \"1MiB\"\n";
-    let mut daemon = Daemon::start(config);
+    let mut daemon = Setup::hostile(config).start();
     let seconds = number_from_env("HOLDFAST_HOSTILE_SECONDS", 5);
     let seed = seed("noise and harmed conversations");
     let (samples, requests) = (conversations(), http_requests());
@@ -158,7 +158,7 @@ fn noise_and_harmed_conversations() {
             daemon.assert_sound();
             // Nodes that got registered by harmed calls are data, not leaks; each is held by some events too.
             let data_kib =
-                64 * daemon.metric("holdfast_nodes") as u64 + daemon.metric("holdfast_raft_applied_index") as u64;
+                64 * daemon.metric("holdfast.nodes") as u64 + daemon.metric("holdfast.raft.applied_index") as u64;
             let kib = daemon.rss_kib();
             let first = *first_kib.get_or_insert(kib);
             eprintln!("round {round}: {kib} KiB");
@@ -173,7 +173,7 @@ fn noise_and_harmed_conversations() {
 // R1.42: what waits for a peer that reads nothing is bounded.
 #[test]
 fn an_unread_ping_flood_ends_the_session() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     assert_growth(&daemon, 16 * MIB, || {
         let mut peer = Frames::connect(daemon.rpc);
         let pings: Vec<u8> = (0..8192).flat_map(|value| frame(FrameType::Ping, SYN, 0, value)).collect();
@@ -200,7 +200,7 @@ fn pour(stream: &mut TcpStream, piece: &[u8], bytes: usize) -> bool {
 // R1.45, R1.105: a message is capped, before it is taken where it says its length.
 #[test]
 fn a_body_of_64_mib_is_refused() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     // Told at once.
     assert_growth(&daemon, 4 * MIB, || {
         let mut peer = Plain::connect(daemon.rpc);
@@ -229,7 +229,7 @@ fn a_body_of_64_mib_is_refused() {
 // R1.104: refused by what it says, and at the cap where it says nothing.
 #[test]
 fn an_http_body_of_64_mib_is_refused() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     assert_growth(&daemon, 4 * MIB, || {
         let mut stream = connect(daemon.http);
         let head = format!("PUT /v1/regions HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", 64 << 20);
@@ -250,7 +250,7 @@ fn an_http_body_of_64_mib_is_refused() {
 // R1.32
 #[test]
 fn twenty_thousand_syns_cost_little() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     let syns = |count: u32, payload: &[u8]| -> Vec<u8> {
         (0..count).flat_map(|nth| data(SYN, 2 * nth + 1, payload)).collect()
     };
@@ -259,7 +259,7 @@ fn twenty_thousand_syns_cost_little() {
         let mut peer = Frames::connect(daemon.rpc);
         let _ = peer.send(&syns(20_000, b""));
         let _ = peer.send(&frame(FrameType::Ping, SYN, 0, 1));
-        wait_until("silent streams stay in the backlog", || daemon.metric("holdfast_streams") <= 256.0);
+        wait_until("silent streams stay in the backlog", || daemon.metric("holdfast.streams") <= 256.0);
     });
     // They are read, and each stream says what it speaks: streams up to the cap, and no more.
     assert_growth(&daemon, 16 * MIB, || {
@@ -281,9 +281,9 @@ fn twenty_thousand_syns_cost_little() {
                 }
             }
         });
-        assert!(daemon.metric("holdfast_streams") <= 4096.0);
+        assert!(daemon.metric("holdfast.streams") <= 4096.0);
     });
-    wait_until("the places given back", || daemon.connections() == 0 && daemon.metric("holdfast_streams") == 0.0);
+    wait_until("the places given back", || daemon.connections() == 0 && daemon.metric("holdfast.streams") == 0.0);
     daemon.assert_sound();
 }
 
@@ -298,7 +298,7 @@ fn open_stream(daemon: &Daemon) -> Frames {
 // R1.41, R1.42: GoAway(1) is flushed before the close.
 #[test]
 fn violations_end_the_session_with_goaway_1() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     let too_much = data(0, 1, &vec![b'x'; 256 * 1024 + 1]);
     let nearly = [data(0, 1, b"\x81\xa1x\xdb\x00\x10\x00\x00"), data(0, 1, &vec![b'x'; 256 * 1024])].concat();
     let cases: Vec<(&str, Vec<u8>)> = vec![
@@ -339,7 +339,7 @@ fn list_request() -> Vec<u8> {
 // R1.41: what waits for a reader is capped per stream and session.
 #[test]
 fn replies_that_nobody_reads_do_not_pile_up() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     register_much(&daemon);
     for (what, method, body, streams, max_kib) in [
         ("light", "Node.GetNode", nodes::get_node(1).to_bytes(), 1000u32, 64 * MIB),
@@ -399,7 +399,7 @@ fn replies_that_nobody_reads_do_not_pile_up() {
 // R1.97: queries of whoever is gone are freed, whatever the connection spoke.
 #[test]
 fn clients_that_vanish_take_their_parked_queries_along() {
-    let mut daemon = Daemon::start(NO_LIMIT);
+    let mut daemon = Setup::hostile(NO_LIMIT).start();
     let query = QueryOptions { min_query_index: 1 << 40, ..nodes::options() };
     let body = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
     let call = request(1, "Node.List", &body);
@@ -421,7 +421,7 @@ fn clients_that_vanish_take_their_parked_queries_along() {
                 gone.push(stream);
             }
         }
-        wait_until("all parked", || daemon.metric("holdfast_parked_queries") == if round == 1 { 800.0 } else { 810.0 });
+        wait_until("all parked", || daemon.metric("holdfast.parked") == if round == 1 { 800.0 } else { 810.0 });
         match round {
             0 => gone.into_iter().for_each(vanish),
             1 => drop(gone),
@@ -433,7 +433,7 @@ fn clients_that_vanish_take_their_parked_queries_along() {
                 gone.into_iter().for_each(vanish);
             }
         }
-        wait_until("no query parked", || daemon.metric("holdfast_parked_queries") == 0.0);
+        wait_until("no query parked", || daemon.metric("holdfast.parked") == 0.0);
         wait_until("the places given back", || daemon.connections() == 0);
     }
     daemon.assert_sound();
@@ -445,9 +445,9 @@ fn slow_peers_are_closed_and_harm_nobody() {
     let authority = tempfile::tempdir().unwrap();
     let tls = tls_config(authority.path());
     let each = usize::try_from(number_from_env("HOLDFAST_SLOW_PEERS", 40)).unwrap();
-    let mut daemon = Daemon::start(&format!("{NO_LIMIT}[rpc]\nhandshake_timeout = \"2s\"\n{tls}"));
+    let mut daemon = Setup::hostile(&format!("{NO_LIMIT}[rpc]\nhandshake_timeout = \"2s\"\n{tls}")).start();
     // Those that were needed to start have ended when it has answered.
-    assert_eq!(daemon.metric("holdfast_parked_queries"), 0.0);
+    assert_eq!(daemon.metric("holdfast.parked"), 0.0);
     let (threads, rpc, http) = (daemon.threads(), daemon.rpc, daemon.http);
     let many = |address: SocketAddr, bytes: &[u8]| -> Vec<TcpStream> {
         let open = |_| {
@@ -593,7 +593,7 @@ fn bodies_of_harm() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 fn messages_are_decoded_within_their_own_size() {
     for (what, method, body) in bodies_of_harm() {
         // A fresh one each time: memory that an earlier case has left free would hide what this one takes.
-        let mut daemon = Daemon::start("");
+        let mut daemon = Setup::hostile("").start();
         let grown = growth_kib(&daemon, || {
             let mut peer = Plain::connect(daemon.rpc);
             // Refused, answered or closed: all are fine.
@@ -610,7 +610,7 @@ fn messages_are_decoded_within_their_own_size() {
 // R1.30: bytes that come one by one are looked at once each.
 #[test]
 fn dripping_heads_are_read_like_whole_ones() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     let mut peer = Plain::connect(daemon.rpc);
     for byte in request(0, "Status.Ping", b"\x80") {
         peer.stream.write_all(&[byte]).unwrap();
@@ -641,7 +641,7 @@ fn dripping_heads_are_read_like_whole_ones() {
 #[test]
 fn ten_thousand_connects_and_resets() {
     let config = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26\n";
-    let mut daemon = Daemon::start(config);
+    let mut daemon = Setup::hostile(config).start();
     let descriptors = daemon.descriptors();
     let (rpc, http) = (daemon.rpc, daemon.http);
     assert_growth(&daemon, 8 * MIB, || {
@@ -670,7 +670,7 @@ fn ten_thousand_connects_and_resets() {
 // R1.42, R1.97: streams that are reset take along what was in hand.
 #[test]
 fn streams_opened_and_reset_in_a_loop() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     register_much(&daemon);
     let query = QueryOptions { min_query_index: 1 << 40, ..nodes::options() };
     let parked = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
@@ -693,9 +693,9 @@ fn streams_opened_and_reset_in_a_loop() {
                 bytes.extend(frame(FrameType::WindowUpdate, RST, stream, 0));
                 peer.send(&bytes).unwrap();
             }
-            wait_until("no stream is left", || daemon.metric("holdfast_streams") == 0.0);
-            wait_until("no query parked", || daemon.metric("holdfast_parked_queries") == 0.0);
-            wait_until("no call in hand", || daemon.metric("holdfast_calls_in_flight") == 0.0);
+            wait_until("no stream is left", || daemon.metric("holdfast.streams") == 0.0);
+            wait_until("no query parked", || daemon.metric("holdfast.parked") == 0.0);
+            wait_until("no call in hand", || daemon.metric("holdfast.calls") == 0.0);
             peer.stream.shutdown(std::net::Shutdown::Both).unwrap();
         });
     };
@@ -712,7 +712,7 @@ fn streams_opened_and_reset_in_a_loop() {
 // R1.104: one request is one request (RFC 9112, 6.3, 11.2).
 #[test]
 fn http_requests_are_not_smuggled() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     let inner = "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let post = |headers: &str, body: &str| {
         format!("POST /v1/regions HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n{body}{inner}")
@@ -759,7 +759,7 @@ fn http_requests_are_not_smuggled() {
 // R6.9
 #[test]
 fn a_giant_http_head_is_refused() {
-    let mut daemon = Daemon::start("");
+    let mut daemon = Setup::hostile("").start();
     assert_growth(&daemon, 4 * MIB, || {
         let long = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX-A: {}\r\n\r\n", "b".repeat(8 << 20));
         let many = format!("GET / HTTP/1.1\r\nHost: localhost\r\n{}\r\n", "X-A: b\r\n".repeat(100_000));

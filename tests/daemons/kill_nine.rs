@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use holdfast::base::rng::Rng;
 
-use crate::rig::hostile::daemon::Daemon;
 use crate::rig::hostile::peer::Plain;
 use crate::rig::hostile::{nodes, number_from_env, seed, wait_until};
+use crate::rig::{Daemon, Setup};
 
 const WRITERS: u64 = 4;
 /// Nodes that each writer writes to, in turn.
@@ -126,13 +126,12 @@ fn check(round: u64, daemon: &Daemon, ledger: &Ledger, last_index: &mut u64) {
 fn acknowledged_writes_survive_kill_9() {
     let kills = number_from_env("HOLDFAST_KILLS", 15);
     let mut rng = Rng::from_seed(seed("kill -9"));
-    let folder = tempfile::tempdir().unwrap();
-    let config = "[heartbeat]\nmin_ttl = \"300s\"\n";
+    let setup = Setup::hostile("[heartbeat]\nmin_ttl = \"300s\"\n");
     let ledger = Ledger::default();
     let (next, acknowledged) = (AtomicU64::new(1), AtomicU64::new(0));
     let (mut last_index, mut slowest) = (0, Duration::ZERO);
     for round in 0..kills {
-        let mut daemon = Daemon::start_in(folder.path(), config);
+        let mut daemon = setup.start();
         slowest = slowest.max(daemon.start_time);
         assert!(daemon.start_time < RESTART_MAX, "round {round}: {:?} to start", daemon.start_time);
         check(round, &daemon, &ledger, &mut last_index);
@@ -147,39 +146,33 @@ fn acknowledged_writes_survive_kill_9() {
             kill_after(&mut daemon, pause, "writes", || acknowledged.load(Ordering::Relaxed) >= before + writes);
         });
     }
-    let mut daemon = Daemon::start_in(folder.path(), config);
+    let mut daemon = setup.start();
     check(kills, &daemon, &ledger, &mut last_index);
     daemon.assert_sound();
     let writes = acknowledged.load(Ordering::Relaxed);
     eprintln!("{kills} kills, {writes} acknowledged writes, none lost; the slowest start took {slowest:?}");
     assert!(writes > kills);
     // And an orderly stop keeps all of it too.
-    assert!(daemon.terminate().success());
-    let daemon = Daemon::start_in(folder.path(), config);
+    daemon.stop();
+    let daemon = setup.start();
     check(kills + 1, &daemon, &ledger, &mut last_index);
 }
 
 // R7.4: killed before it ever served, again and again, it still starts, and holds what it held.
 #[test]
 fn a_start_that_is_cut_short_does_no_harm() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut daemon = Daemon::start_in(folder.path(), "");
+    let setup = Setup::hostile("");
+    let mut daemon = setup.start();
     let mut client = Plain::connect(daemon.rpc);
     let _: nodes::Registered = client.ask("Node.Register", &nodes::register(1, 42, 10)).unwrap().unwrap();
     daemon.kill();
     let mut rng = Rng::from_seed(seed("starts cut short"));
-    let file = folder.path().join("holdfastd.toml");
     for _ in 0..number_from_env("HOLDFAST_KILLS", 15) {
-        let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_holdfastd"))
-            .args(["-c", file.to_str().unwrap(), "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0"])
-            .stderr(std::process::Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut daemon = setup.spawn();
         thread::park_timeout(Duration::from_micros(rng.below(60_000)));
-        child.kill().unwrap();
-        child.wait().unwrap();
+        daemon.kill();
     }
-    let daemon = Daemon::start_in(folder.path(), "");
+    let daemon = setup.start();
     let mut client = Plain::connect(daemon.rpc);
     let found: nodes::One = client.ask("Node.GetNode", &nodes::get_node(1)).unwrap().unwrap();
     assert_eq!(nodes::mark_of(&found).map(|(mark, _)| mark), Some(42));
@@ -189,12 +182,11 @@ fn a_start_that_is_cut_short_does_no_harm() {
 // R7.4
 #[test]
 fn acknowledged_writes_survive_kill_9_around_a_snapshot() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = "[heartbeat]\nmin_ttl = \"300s\"\n[limits]\nrpc_max_conns_per_client = 0\n";
-    let mut daemon = Daemon::start_in(folder.path(), config);
+    let setup = Setup::hostile("[heartbeat]\nmin_ttl = \"300s\"\n[limits]\nrpc_max_conns_per_client = 0\n");
+    let mut daemon = setup.start();
     let ledger = Ledger::default();
     let (next, acknowledged) = (AtomicU64::new(1), AtomicU64::new(0));
-    let snapshots = folder.path().join("data/snapshots");
+    let snapshots = setup.data_dir().join("snapshots");
     let taken = || {
         std::fs::read_dir(&snapshots)
             .is_ok_and(|files| files.flatten().any(|file| file.path().extension().is_some_and(|kind| kind == "snap")))
@@ -207,7 +199,7 @@ fn acknowledged_writes_survive_kill_9_around_a_snapshot() {
         kill_after(&mut daemon, Duration::ZERO, "a snapshot", taken);
     });
     let mut last_index = 0;
-    let daemon = Daemon::start_in(folder.path(), config);
+    let daemon = setup.start();
     check(1, &daemon, &ledger, &mut last_index);
     assert!(daemon.start_time < RESTART_MAX, "{:?} to start", daemon.start_time);
     eprintln!("{} writes, started again in {:?}", acknowledged.load(Ordering::Relaxed), daemon.start_time);

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::rig::hostile::daemon::Setup;
+use crate::rig::Setup;
 use crate::rig::hostile::peer::Plain;
 use crate::rig::hostile::{nodes, wait_until};
 
@@ -100,19 +100,17 @@ fn a_reply_before_its_sync_is_noticed() {
 #[test]
 fn a_sync_returns_before_each_reply() {
     require_strace();
-    let folder = tempfile::tempdir().unwrap();
-    let trace = folder.path().join("trace");
+    let setup = Setup::hostile("[heartbeat]\nmin_ttl = \"300s\"\n");
+    let trace = setup.folder().join("trace");
     let calls = "trace=fsync,fdatasync,sync_file_range,read,recvfrom,recvmsg,write,writev,sendto,sendmsg";
     let words = ["strace", "-f", "-s", "200", "-e", calls, "-o", trace.to_str().unwrap(), "--"];
-    let mut setup = Setup::new(folder.path(), "[heartbeat]\nmin_ttl = \"300s\"\n");
-    setup.under = words.map(str::to_owned).to_vec();
-    let mut daemon = setup.start().unwrap_or_else(|(status, log)| panic!("{status}\n{log}"));
+    let mut daemon = setup.clone().wrapper(&words).start();
     let mut client = Plain::connect(daemon.rpc);
     for number in 1..=WRITES as u64 {
         let _: nodes::Registered = client.ask("Node.Register", &nodes::register(number, number, 10)).unwrap().unwrap();
     }
     drop(client);
-    assert!(daemon.terminate().success());
+    daemon.stop();
     let seen = read_trace(&fs::read_to_string(&trace).unwrap());
     let syncs = syncs_by_reply(&seen);
     assert_eq!(syncs.len(), WRITES);
@@ -127,17 +125,14 @@ fn a_sync_returns_before_each_reply() {
 #[test]
 fn folders_made_at_the_first_start_are_synced_in_those_above() {
     require_strace();
-    let folder = tempfile::tempdir().unwrap();
-    let trace = folder.path().join("trace");
-    let mut setup = Setup::new(folder.path(), "[backup]\nevery = \"1s\"\n");
+    let setup = Setup::hostile("[backup]\nevery = \"1s\"\n");
+    let trace = setup.folder().join("trace");
     // Descriptors are shown with their paths.
     let words = ["strace", "-f", "-y", "-e", "trace=mkdir,mkdirat,fsync", "-o", trace.to_str().unwrap(), "--"];
-    setup.under = words.map(str::to_owned).to_vec();
-    let mut daemon = setup.start().unwrap_or_else(|(status, log)| panic!("{status}\n{log}"));
-    let holds_something =
-        |name: &str| fs::read_dir(folder.path().join("data").join(name)).is_ok_and(|it| it.count() > 0);
+    let mut daemon = setup.clone().wrapper(&words).start();
+    let holds_something = |name: &str| fs::read_dir(setup.data_dir().join(name)).is_ok_and(|it| it.count() > 0);
     wait_until("a key and a backup", || holds_something("keyring") && holds_something("backups"));
-    assert!(daemon.terminate().success());
+    daemon.stop();
     let lines = whole_calls(&fs::read_to_string(&trace).unwrap());
     let mut made = Vec::new();
     for (at, line) in lines.iter().enumerate() {

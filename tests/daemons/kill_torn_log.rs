@@ -11,7 +11,8 @@ use holdfast::base::id::Index;
 use holdfast::consensus::LogEntry;
 use holdfast::edge::log_store::RaftEngineLog;
 
-use crate::rig::hostile::daemon::{Daemon, Setup};
+use crate::rig::Setup;
+use crate::rig::daemon::SERVING;
 use crate::rig::hostile::nodes;
 use crate::rig::hostile::peer::Plain;
 
@@ -23,7 +24,7 @@ const STAMP: &[u8] = b"holdfast:stamp:1";
 
 /// What the daemon left behind when it was killed.
 struct Left {
-    folder: tempfile::TempDir,
+    setup: Setup,
     /// Its newest log file, by name.
     name: String,
     bytes: Vec<u8>,
@@ -38,9 +39,16 @@ impl Left {
     fn with(&self, bytes: &[u8]) -> tempfile::TempDir {
         // Only the original must be on a disk; thousands of copies are read faster from memory.
         let to = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        copy(&self.folder.path().join("data"), &to.path().join("data"));
+        copy(&self.setup.data_dir(), &to.path().join("data"));
         fs::write(to.path().join("data/raft").join(&self.name), bytes).unwrap();
         to
+    }
+
+    /// Returns the setup of a daemon on such a directory.
+    fn setup_with(&self, bytes: &[u8]) -> Setup {
+        let setup = Setup::hostile("");
+        copy(&self.with(bytes).path().join("data"), &setup.data_dir());
+        setup
     }
 
     /// What the recovery code makes of such a directory.
@@ -121,21 +129,21 @@ fn newest(folder: &Path) -> PathBuf {
 fn left() -> &'static Left {
     static LEFT: OnceLock<Left> = OnceLock::new();
     LEFT.get_or_init(|| {
-        let folder = tempfile::tempdir().unwrap();
-        let mut daemon = Daemon::start_in(folder.path(), "");
+        let setup = Setup::hostile("");
+        let mut daemon = setup.start();
         let mut client = Plain::connect(daemon.rpc);
         for number in 1..=WRITES {
             client.call("Node.Register", &register(number)).unwrap().unwrap();
         }
         daemon.kill();
-        let path = newest(folder.path());
+        let path = newest(setup.folder());
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         let mut bytes = fs::read(&path).unwrap();
         let stamps = find(&bytes, STAMP);
         // Space laid out ahead is no part of a record.
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         bytes.truncate(end.max(stamps.last().unwrap() + STAMP.len() + 36));
-        let mut left = Left { folder, name, bytes, entries: Vec::new(), stamps };
+        let mut left = Left { setup, name, bytes, entries: Vec::new(), stamps };
         left.entries = left.open(&left.bytes).unwrap();
         assert!(left.entries.len() as u64 >= WRITES && left.stamps.len() as u64 >= WRITES, "{}", left.stamps.len());
         left.check(left.bytes.len(), "whole", &left.entries);
@@ -198,7 +206,7 @@ fn only_a_record_that_is_dropped_is_logged() {
     let mut damaged = whole.clone();
     damaged[left.stamps[left.stamps.len() - 1]] ^= 1;
     for (bytes, warnings) in [(whole, 0), (damaged, 1)] {
-        let setup = crate::rig::Setup::new("");
+        let setup = Setup::new("");
         copy(&left.with(&bytes).path().join("data"), &setup.data_dir());
         let log = setup.start().log.lines();
         let alarms: Vec<&String> = log.iter().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
@@ -213,8 +221,8 @@ fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {
     let left = left();
     let (begin, end) = (left.last_region(), left.bytes.len());
     for at in [begin + 1, (begin + end) / 2, end - 1, end] {
-        let folder = left.with(&left.bytes[..at]);
-        let mut daemon = Daemon::start_in(folder.path(), "");
+        let setup = left.setup_with(&left.bytes[..at]);
+        let mut daemon = setup.start();
         let mut client = Plain::connect(daemon.rpc);
         let nodes: nodes::Listed = client.ask("Node.List", &nodes::list_all()).unwrap().unwrap();
         let (has, must) = (nodes.nodes.len() as u64, left.must_have(at));
@@ -222,7 +230,7 @@ fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {
         // And it goes on from there.
         client.call("Node.Register", &register(77)).unwrap().unwrap();
         daemon.kill();
-        let mut daemon = Daemon::start_in(folder.path(), "");
+        let mut daemon = setup.start();
         let mut client = Plain::connect(daemon.rpc);
         let again: nodes::Listed = client.ask("Node.List", &nodes::list_all()).unwrap().unwrap();
         assert_eq!(again.nodes.len() as u64, has + 1);
@@ -231,8 +239,12 @@ fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {
     for at in [begin / 3, begin / 2] {
         let mut damaged = left.bytes.clone();
         damaged[at] ^= 1;
-        let folder = left.with(&damaged);
-        let Err((status, log)) = Setup::new(folder.path(), "").start() else { panic!("started with damage at {at}") };
+        let setup = left.setup_with(&damaged);
+        let mut daemon = setup.spawn();
+        let status = daemon.exit();
+        daemon.log.until_end();
+        let log = daemon.log.lines().join("\n");
+        assert!(!log.contains(SERVING), "started with damage at {at}");
         assert_eq!(status.code(), Some(2), "{log}");
         let line = log.lines().find(|line| line.contains(&left.name)).unwrap_or_else(|| panic!("{log}"));
         assert!(line.contains("damaged") && line.contains("byte"), "{line}");

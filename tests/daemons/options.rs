@@ -1,6 +1,7 @@
 //! A daemon that is configured by `--set` alone, as in a container.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -20,7 +21,7 @@ fn start(mut command: Command) -> Daemon {
     let (setup, nowhere) = (Setup::new(""), ([127, 0, 0, 1], 0).into());
     let mut child = command.current_dir(setup.folder()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let log = Log::read(child.stderr.take().unwrap());
-    let mut daemon = Daemon { setup, child, log, rpc: nowhere, http: nowhere };
+    let mut daemon = Daemon { setup, child, log, rpc: nowhere, http: nowhere, start_time: Duration::ZERO };
     daemon.take_ports();
     daemon
 }

@@ -20,13 +20,14 @@ use super::{PATIENCE, eventually, patience, require, within};
 pub const LISTENING: &str = "listening";
 /// In the line that says that it leads and can serve.
 pub const SERVING: &str = "serving requests";
+/// Amount of a log that is kept. Only the long runs can reach it.
+const LOG_BYTES_MAX: usize = 256 << 20;
 
 /// How to start one.
 #[derive(Clone)]
 pub struct Setup {
     config: String,
     filter: String,
-    args: Vec<String>,
     env: Vec<(String, String)>,
     rpc: String,
     http: String,
@@ -35,6 +36,10 @@ pub struct Setup {
     folder: Arc<TempDir>,
     /// Another program than the one under test.
     program: Option<PathBuf>,
+    /// A command that runs the daemon as its child, such as `strace -f --`.
+    wrapper: Vec<String>,
+    /// Time limit of the start, of the exit, and of a request by [`Daemon::http`].
+    timeout: Duration,
     /// With `HOLDFAST_TEST_ENGINE=postgres` in the environment: where its log is, unless the test says something of that.
     #[cfg(feature = "postgres")]
     database: Option<Arc<super::postgres::Postgres>>,
@@ -46,13 +51,14 @@ impl Setup {
         let setup = Setup {
             config: String::new(),
             filter: "debug".to_owned(),
-            args: Vec::new(),
             env: Vec::new(),
             rpc: "127.0.0.1:0".to_owned(),
             http: "127.0.0.1:0".to_owned(),
             ready: Some(SERVING),
             folder: Arc::new(tempfile::tempdir().unwrap()),
             program: None,
+            wrapper: Vec::new(),
+            timeout: PATIENCE,
             #[cfg(feature = "postgres")]
             database: std::env::var("HOLDFAST_TEST_ENGINE")
                 .is_ok_and(|engine| engine == "postgres")
@@ -94,6 +100,16 @@ impl Setup {
         self
     }
 
+    pub fn wrapper(mut self, words: &[&str]) -> Setup {
+        self.wrapper = words.iter().map(|word| (*word).to_owned()).collect();
+        self
+    }
+
+    pub fn timeout(mut self, timeout: Duration) -> Setup {
+        self.timeout = timeout;
+        self
+    }
+
     /// It will not lead: the ports are all there is to wait for.
     pub fn without_leader(mut self) -> Setup {
         self.ready = None;
@@ -129,20 +145,27 @@ impl Setup {
             Some(program) => plain(Command::new(program)),
             None => program(),
         };
+        if let [wrapper, args @ ..] = &self.wrapper[..] {
+            let daemon = std::mem::replace(&mut command, plain(Command::new(wrapper)));
+            command.args(args).arg(daemon.get_program());
+        }
         command.arg("-c").arg(self.config_file());
         command.args(["--rpc", &self.rpc, "--http", &self.http, "--log", &self.filter]);
-        command.args(&self.args).envs(self.env.iter().cloned());
+        command.envs(self.env.iter().cloned());
         command
     }
 
     /// Starts it and waits until it serves.
     #[track_caller]
     pub fn start(&self) -> Daemon {
+        let begun = Instant::now();
         let mut daemon = self.spawn();
         daemon.take_ports();
         if let Some(ready) = self.ready {
             daemon.log.until(ready);
         }
+        daemon.start_time = begun.elapsed();
+        assert!(daemon.start_time < self.timeout, "the start took {:?}", daemon.start_time);
         daemon
     }
 
@@ -152,7 +175,7 @@ impl Setup {
         let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).stdin(Stdio::null()).spawn().unwrap();
         let log = Log::read(child.stderr.take().unwrap());
         let nowhere: SocketAddr = ([127, 0, 0, 1], 0).into();
-        Daemon { setup: self.clone(), child, log, rpc: nowhere, http: nowhere }
+        Daemon { setup: self.clone(), child, log, rpc: nowhere, http: nowhere, start_time: Duration::ZERO }
     }
 }
 
@@ -175,6 +198,8 @@ pub struct Daemon {
     pub log: Log,
     pub rpc: SocketAddr,
     pub http: SocketAddr,
+    /// Time that [`Setup::start`] took.
+    pub start_time: Duration,
 }
 
 impl Drop for Daemon {
@@ -225,8 +250,13 @@ impl Daemon {
             .all(|stat| stat.rsplit(") ").next().is_some_and(|s| s.starts_with('T')))
     }
 
+    /// Returns the ID of the daemon's own process, also under a wrapper.
     fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
+        if self.setup.wrapper.is_empty() {
+            return Pid::from_child(&self.child);
+        }
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap();
+        Pid::from_raw(children.split_whitespace().next().unwrap().parse().unwrap()).unwrap()
     }
 
     /// Changes its limit of descriptors.
@@ -270,7 +300,7 @@ impl Daemon {
     /// The status with which it ends.
     #[track_caller]
     pub fn exit(&mut self) -> ExitStatus {
-        self.exit_within(PATIENCE)
+        self.exit_within(self.setup.timeout)
     }
 
     #[track_caller]
@@ -285,18 +315,23 @@ impl Daemon {
         assert_eq!(self.exit().code(), Some(0));
     }
 
+    /// Sends SIGKILL and waits until the process is gone.
+    pub fn kill(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+
     /// Kills it and starts it again on the same data, at other ports.
     #[track_caller]
     pub fn killed_and_again(mut self) -> Daemon {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.kill();
         self.setup.start()
     }
 
     /// An HTTP request; gives status, head and body.
     pub fn http(&self, request: &str) -> (u16, String, String) {
         let mut stream = TcpStream::connect(self.http).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(self.setup.timeout)).unwrap();
         write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
@@ -370,9 +405,13 @@ impl Log {
         let log = Log(Arc::default());
         let ours = log.clone();
         thread::spawn(move || {
+            let mut bytes = 0;
             for line in BufReader::new(from).split(b'\n') {
                 let Ok(line) = line else { break };
-                ours.all().lines.push(String::from_utf8_lossy(&line).into_owned());
+                bytes += line.len();
+                if bytes <= LOG_BYTES_MAX {
+                    ours.all().lines.push(String::from_utf8_lossy(&line).into_owned());
+                }
                 ours.0.1.notify_all();
             }
             ours.all().ended = true;

@@ -236,8 +236,7 @@ impl Cluster {
     /// Ends it as a loss of power would. Who dials it is refused from then on.
     pub fn kill(&mut self, at: usize) {
         let mut daemon = self.down(at);
-        daemon.child.kill().unwrap();
-        daemon.child.wait().unwrap();
+        daemon.kill();
     }
 
     /// Stops it in order; gives its exit status. Its door is shut when it no longer listens itself.

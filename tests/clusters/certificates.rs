@@ -193,7 +193,7 @@ fn a_reload_refuses_what_others_would_refuse_and_a_start_says_it() {
         // An operator can bring the server up all the same.
         let started = Setup::new("").config(&site.files.table("")).start();
         assert!(started.log.until("others will refuse this server's certificate").contains(verdict), "{what}");
-        assert_eq!(started.http("GET /livez").0, 200);
+        assert_eq!(started.http("GET /livez").status, 200);
     }
     // The key of another certificate: nothing can be made of that.
     site.files.show(&site.authority.issue(SERVER, 2));

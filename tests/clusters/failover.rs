@@ -149,7 +149,7 @@ fn queries_outlive_the_leadership_in_which_they_were_asked() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
     cluster.put(leader, "asked/of", 1).unwrap();
-    let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index;
+    let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
     let load = Load::start(&cluster, Work::through(&[0, 1, 2]));
     let mut asked: Vec<Web> = (0..200).map(|_| Web::dial(cluster.http(leader))).collect();
     let target = format!("/v1/var/asked/of?index={index}&wait=60s");
@@ -183,13 +183,13 @@ fn a_follower_that_hears_nobody_says_since_when() {
     cluster.until_held(alone, "stale/read", 1);
     let read = || Caller::default().read_var(cluster.http(alone), "stale/read", "?stale").unwrap().1;
     let heard = read();
-    assert!(heard.known_leader == Some(true) && heard.last_contact.is_some_and(|ms| ms < 2_500), "{heard:?}");
+    assert!(heard.known_leader() == Some(true) && heard.last_contact_ms().is_some_and(|ms| ms < 2_500), "{heard:?}");
     cluster.daemon(leader).signal(Signal::STOP);
     cluster.daemon(other).signal(Signal::STOP);
     quiet_for(Duration::from_secs(3));
     let alone_now = read();
-    assert_eq!((alone_now.status, alone_now.known_leader), (200, Some(false)));
-    assert!(alone_now.last_contact.is_some_and(|ms| ms >= 2_500), "{alone_now:?}");
+    assert_eq!((alone_now.status, alone_now.known_leader()), (200, Some(false)));
+    assert!(alone_now.last_contact_ms().is_some_and(|ms| ms >= 2_500), "{alone_now:?}");
     cluster.resume(leader);
     cluster.resume(other);
     cluster.until_leader();
@@ -216,7 +216,7 @@ fn a_leader_that_stops_answers_what_waits_and_ends() {
         let mut cluster = Cluster::start(Shape::of(3).direct());
         let leader = cluster.until_leader();
         cluster.put(leader, "asked/of", 1).unwrap();
-        let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index;
+        let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
         let mut web = Web::dial(cluster.http(leader));
         let log = cluster.daemon(leader).log.clone();
         let client = if asks {

@@ -14,7 +14,7 @@ use crate::rig::{self, Talk, Value, Web, eventually, json, msgpack, quiet_for, t
 
 const NODE: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
 
-fn get(to: SocketAddr, target: &str) -> rig::cluster::caller::Answer {
+fn get(to: SocketAddr, target: &str) -> rig::http::Answer {
     Caller::default().ask(to, "GET", target, b"", Duration::from_secs(20)).unwrap()
 }
 
@@ -38,7 +38,9 @@ fn two_regions_reach_each_other() {
 
     // Everybody learns of both, by a hello or by the table of a neighbour.
     for server in [global.http(0), global.http(1), global.http(2), west.http(0)] {
-        eventually("both regions", || (get(server, "/v1/regions").json() == json!(["global", "west"])).then_some(()));
+        eventually("both regions", || {
+            (get(server, "/v1/regions").json_or_null() == json!(["global", "west"])).then_some(())
+        });
     }
     // HTTP: written through each server of one region, read in the other.
     for at in 0..3 {
@@ -306,17 +308,17 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
         for query in ["", "?consistent"] {
             let (held, answer) = Caller::default().read_var(cluster.http(reader), "x", query).unwrap();
             assert_eq!(held, Some((number, index)), "{query} {} {}", answer.status, answer.text());
-            assert!(answer.index >= index && answer.known_leader == Some(true), "{query} {answer:?}");
+            assert!(answer.index() >= index && answer.known_leader() == Some(true), "{query} {answer:?}");
         }
     }
     let (_, answer) = Caller::default().read_var(cluster.http(one), "x", "").unwrap();
-    assert_eq!((answer.known_leader, answer.last_contact), (Some(true), Some(0)), "the leader's own words");
+    assert_eq!((answer.known_leader(), answer.last_contact_ms()), (Some(true), Some(0)), "the leader's own words");
     let (held, answer) = Caller::default().read_var(cluster.http(one), "x", "?stale").unwrap();
-    assert!(held.is_some() && answer.known_leader == Some(true), "{answer:?}");
-    assert!(answer.last_contact.is_some_and(|millis| millis < 10_000), "{answer:?}");
+    assert!(held.is_some() && answer.known_leader() == Some(true), "{answer:?}");
+    assert!(answer.last_contact_ms().is_some_and(|millis| millis < 10_000), "{answer:?}");
 
     // Queries that wait at each server, while the leader stands still and another one takes over.
-    let index = answer.index;
+    let index = answer.index();
     let asks: Vec<(usize, Web)> = (0..3)
         .map(|at| {
             let mut web = Web::dial(cluster.http(at));
@@ -358,9 +360,9 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
     let answer = eventually("a server without a leader", || {
         let (held, answer) = Caller::default().read_var(cluster.http(alone), "x", "?stale").unwrap();
         assert_eq!(held.map(|(number, _)| number), Some(99));
-        (answer.known_leader == Some(false)).then_some(answer)
+        (answer.known_leader() == Some(false)).then_some(answer)
     });
-    assert!(answer.last_contact.is_some_and(|millis| millis > 0), "{answer:?}");
+    assert!(answer.last_contact_ms().is_some_and(|millis| millis > 0), "{answer:?}");
     let from = Instant::now();
     let answer = get(cluster.http(alone), "/v1/var/x");
     assert_eq!((answer.status, answer.text().as_str()), (500, "No cluster leader"));
@@ -453,7 +455,7 @@ fn servers_talk_within_tls_and_refuse_who_is_none() {
         cluster.daemon(leader).log.until(words);
         assert_ne!(get(cluster.http(at), "/readyz").status, 200);
         assert_eq!(cluster.daemon(at).log.count("linked to a server"), 0, "{name}");
-        let members = get(cluster.http(leader), "/v1/operator/raft/configuration").json();
+        let members = get(cluster.http(leader), "/v1/operator/raft/configuration").json_or_null();
         assert_eq!(members["Servers"].as_array().map(Vec::len), Some(3), "{name}: {members}");
         cluster.kill(at);
     }

@@ -30,8 +30,8 @@ fn three_found_one_cluster_and_read_what_any_of_them_wrote() {
         assert_eq!((peers.len(), peers.iter().filter(leads).count()), (3, 1), "{peers:?}");
         // Stale reads tell whether they may be old.
         let (_, answer) = Caller::default().read_var(cluster.http(at), "founding/0", "?stale").unwrap();
-        assert_eq!(answer.known_leader, Some(true));
-        assert!(answer.last_contact.unwrap() < 5_000, "{answer:?}");
+        assert_eq!(answer.known_leader(), Some(true));
+        assert!(answer.last_contact_ms().unwrap() < 5_000, "{answer:?}");
     }
     let health = cluster.daemon(leader).holdfast(&["operator", "health"]);
     assert_eq!(health.status, Some(0), "{health:?}");
@@ -46,7 +46,7 @@ fn two_of_three_wait_for_the_third() {
     for at in 0..2 {
         assert_eq!(cluster.leader_by(at), None);
         let (_, answer) = Caller::default().read_var(cluster.http(at), "x", "?stale").unwrap();
-        assert_eq!((answer.status, answer.known_leader), (404, Some(false)));
+        assert_eq!((answer.status, answer.known_leader()), (404, Some(false)));
     }
     cluster.run(2);
     cluster.until_ready();

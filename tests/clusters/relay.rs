@@ -83,7 +83,7 @@ fn a_write_through_a_relay_is_refused_after_the_hold_timeout_when_the_majority_i
     let leader = cluster.until_leader();
     cluster.kill(leader);
     cluster.kill((leader + 1) % 3);
-    eventually("no leader", || (relay.http("GET /readyz").0 == 503).then_some(()));
+    eventually("no leader", || (relay.http("GET /readyz").status == 503).then_some(()));
     let began = std::time::Instant::now();
     let (refusal, took) = (put().text(), began.elapsed());
     assert!(refusal.ends_with("No cluster leader") && !refusal.contains("unknown"), "{refusal}");

@@ -515,7 +515,8 @@ fn without_a_leader_calls_are_held_and_then_refused() {
     }
     assert_eq!(writer.reply(0).err(), "No cluster leader");
     // HTTP says the same.
-    let (status, _, body) = daemon.http("GET /.well-known/jwks.json");
+    let answer = daemon.http("GET /.well-known/jwks.json");
+    let (status, body) = (answer.status, answer.text());
     assert_eq!((status, body.as_str()), (500, "No cluster leader"));
     assert_eq!(daemon.metric("holdfast.held"), 0.0);
 }
@@ -540,9 +541,10 @@ fn a_stop_ends_the_hold() {
 fn metrics_are_the_same_in_both_forms() {
     let daemon = Daemon::start("");
     let metrics = daemon.metrics();
-    let (status, head, text) = daemon.http("GET /v1/metrics?format=prometheus");
+    let answer = daemon.http("GET /v1/metrics?format=prometheus");
+    let (status, text) = (answer.status, answer.text());
     assert_eq!(status, 200);
-    assert!(head.contains("version=0.0.4"), "{head}");
+    assert!(answer.header("content-type").unwrap().contains("version=0.0.4"), "{:?}", answer.headers);
     let counters = [
         ("holdfast.rpc.accept_conn", "holdfast_rpc_connections_accepted_total"),
         ("holdfast.rpc.raft_handoff", "holdfast_rpc_raft_handoffs_total"),
@@ -594,14 +596,14 @@ fn metrics_are_the_same_in_both_forms() {
     assert_eq!(dotted.len(), shown.len(), "{dotted:?}\n{shown:?}");
     // They move together, by the method's class where time is measured.
     call_once(daemon.rpc, "Node.List", &region()).ok();
-    let (_, _, text) = daemon.http("GET /v1/metrics?format=prometheus");
+    let text = daemon.http("GET /v1/metrics?format=prometheus").text();
     assert!(text.lines().any(|line| line == "holdfast_rpc_requests_total 1"), "{text}");
     assert!(text.contains("holdfast_rpc_call_duration_seconds_bucket{class="), "{text}");
     assert_eq!(daemon.metric("holdfast.rpc.request"), 1.0);
     // It can be turned off.
     let daemon = Daemon::start("[telemetry]\nprometheus = false");
-    assert_eq!(daemon.http("GET /v1/metrics?format=prometheus").0, 415);
-    assert_eq!(daemon.http("GET /v1/metrics").0, 200);
+    assert_eq!(daemon.http("GET /v1/metrics?format=prometheus").status, 415);
+    assert_eq!(daemon.http("GET /v1/metrics").status, 200);
 }
 
 // R1.33: what happens on other connections reaches whoever monitors the log.

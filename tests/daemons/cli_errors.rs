@@ -47,7 +47,7 @@ fn a_denial_names_the_permission_or_the_fault_of_the_token() {
     let json: Value = serde_json::from_str(&daemon.holdfast(&words("node ls --json")).failed(1)).unwrap();
     assert_eq!(json["error"], "Permission denied");
     assert!(field(&json, "detail").contains("node:read"), "{json}");
-    assert_eq!(daemon.http("GET /v1/nodes").2, "Permission denied");
+    assert_eq!(daemon.http("GET /v1/nodes").text(), "Permission denied");
 
     for input in ["", " \n", "# nothing\n", "// web\n{\"node\":{\"policy\":\"read\"}}"] {
         fs::write(&file, input).unwrap();
@@ -105,7 +105,7 @@ fn without_a_leader_every_command_ends_alike_and_names_the_awaited_server() {
     let config = format!("[cluster]\nbootstrap_expect = 2\njoin = [\"{awaited}\"]");
     let daemon = Setup::new(&config).without_leader().start();
     daemon.log.until(&format!("waiting for 2 servers, know 1: only this one; awaited: {awaited}"));
-    eventually("the condition", || daemon.http("GET /readyz").2.contains("awaited").then_some(()));
+    eventually("the condition", || daemon.http("GET /readyz").text().contains("awaited").then_some(()));
     // The second wait of 5 s for a leader would outlast the default time limit.
     let thrice = format!("--address {0},{0},{0} namespace rm web", daemon.rpc);
     let lines = [

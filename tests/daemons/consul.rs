@@ -196,7 +196,7 @@ fn the_connection_limit_answers_500_and_is_reloaded() {
     open.iter_mut().for_each(|web| assert_eq!(web.get("/v1/agent/self").status, 200));
     assert_eq!(Web::dial(address).get("/v1/agent/self").status, 500);
     daemon.log.until("option=limits.consul_max_conns_per_client");
-    assert_eq!(daemon.http("GET /v1/agent/self").0, 200);
+    assert_eq!(daemon.http("GET /v1/agent/self").status, 200);
     daemon.setup.clone().config(&limit(0));
     daemon.reload();
     assert_eq!((Web::dial(address).get("/v1/agent/self").status, open[0].get("/v1/agent/self").status), (200, 200));

@@ -566,7 +566,7 @@ fn a_lone_server_without_its_data_directory_serves_only_reads_and_snapshots() {
     let archive = archive.to_str().unwrap();
     daemon.holdfast(&["var", "put", "before", "k=v"]).ok();
     fs::rename(&data, &moved).unwrap();
-    eventually("the condition", || (daemon.http("GET /readyz").0 == 503).then_some(()));
+    eventually("the condition", || (daemon.http("GET /readyz").status == 503).then_some(()));
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "before"]).ok(), "v");
     daemon.holdfast(&["operator", "snapshot", "save", archive]).ok();
     let writes: [&[&str]; 5] = [

@@ -137,13 +137,13 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let pair = Pair::start();
     let outsider = Setup::new(&pair.database.tables("")).without_leader().start();
     outsider.log.until("another server refused this one");
-    assert_eq!(outsider.http("GET /readyz").0, 503);
-    assert_eq!(pair.servers[1].http("GET /readyz").0, 200);
+    assert_eq!(outsider.http("GET /readyz").status, 503);
+    assert_eq!(pair.servers[1].http("GET /readyz").status, 200);
     let line = outsider.log.until("health condition began: name=refused");
     assert!(line.contains("secret"), "{line}");
     let body = br#"{"Items":{"by":"outsider"}}"#;
     let refused = Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
-    assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").0), (500, 404), "{}", refused.text());
+    assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").status), (500, 404), "{}", refused.text());
     // Neither a client nor a relay may learn the way to the other cluster from it.
     let names_leader = |server: &Daemon| {
         let query = json!({ "Region": "global", "AllowStale": true });
@@ -154,7 +154,7 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     assert_eq!([&pair.servers[1], &outsider].map(names_leader), [[true; 2], [false; 2]]);
     pair.database.halt();
     pair.servers[0].log.until("health condition began: name=database_unreachable");
-    assert_eq!(pair.servers[0].http("GET /readyz").0, 503);
+    assert_eq!(pair.servers[0].http("GET /readyz").status, 503);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_relay_leaves_a_follower_that_has_lost_its_database() {
     pair.database.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'follower'");
     until_alive("no");
     write(&relay, "after");
-    assert_eq!(relay.http("GET /v1/var/after?consistent").0, 200);
+    assert_eq!(relay.http("GET /v1/var/after?consistent").status, 200);
     pair.database.sql("ALTER ROLE follower LOGIN");
     until_alive("yes");
 }

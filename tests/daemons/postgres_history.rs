@@ -149,7 +149,7 @@ fn a_server_refuses_a_database_without_its_cluster_and_creates_nothing() {
     // Another cluster moves in, under the publication.
     let stranger = on(&Setup::new(""), &wrong).start();
     write(&stranger, "theirs");
-    assert_eq!([put(&server, "mine", "again"), server.http("GET /readyz").0], [500, 503]);
+    assert_eq!([put(&server, "mine", "again"), server.http("GET /readyz").status], [500, 503]);
     assert_eq!((status(&stranger, "mine"), server.log.count("serving requests")), (404, 0));
     server.stop();
     reads(&on(&server.setup, &right).start(), "mine");
@@ -320,7 +320,7 @@ fn a_restarted_follower_answers_no_stale_read_before_it_has_the_log() {
         let mut web = Web::dial(second.http);
         let read = scope.spawn(move || web.get("/v1/var/there?stale").status);
         quiet_for(Duration::from_millis(300));
-        let readiness = (second.http("GET /readyz").0, second.log.count("serving requests"));
+        let readiness = (second.http("GET /readyz").status, second.log.count("serving requests"));
         database.sql(&format!("SELECT pg_cancel_backend(pid) {sleeper}"));
         assert_eq!((readiness, read.join().unwrap()), ((503, 0), 200));
         assert!(!second.log.until("serving requests").ends_with("index=0"));

@@ -10,7 +10,7 @@ fn start(region: &str, more: &str) -> Daemon {
 fn relay_of(server: &Daemon, region: &str) -> Daemon {
     let config = format!("role = \"relay\"\nregion = {region:?}\n[relay]\nservers = [\"{}\"]\n", server.rpc);
     let relay = Setup::new(&config).without_leader().start();
-    eventually("a relay that has a server", || (relay.http("GET /readyz").0 == 200).then_some(()));
+    eventually("a relay that has a server", || (relay.http("GET /readyz").status == 200).then_some(()));
     relay
 }
 
@@ -25,7 +25,7 @@ fn calls_for_another_region_are_forwarded_or_refused() {
         assert_eq!(members(&[])[0]["region"], "east");
         let status = process.holdfast(&["status", "--region", "west"]).ok();
         assert!(status.contains("region west") && !status.contains("region east"), "{status}");
-        assert!(process.http("GET /v1/agent/members?region=west").2.contains("\"ServerRegion\":\"west\""));
+        assert!(process.http("GET /v1/agent/members?region=west").text().contains("\"ServerRegion\":\"west\""));
 
         let file = process.setup.folder().join("west.snap");
         let saved = process.holdfast(&["operator", "snapshot", "save", "--region", "west", file.to_str().unwrap()]);
@@ -42,7 +42,8 @@ fn calls_for_another_region_are_forwarded_or_refused() {
                 assert!(error.contains("No path to region") && error.contains("east"), "{error}");
             }
         }
-        let (status, _, text) = process.http("PUT /v1/agent/reload?region=west");
+        let answer = process.http("PUT /v1/agent/reload?region=west");
+        let (status, text) = (answer.status, answer.text());
         assert!(status == 400 && text.contains("connect to a server of the other region"), "{status} {text}");
         for method in ["AgentSelf", "Drain", "ForceLeave", "Health", "Join", "Relay", "RelayMove", "Reload"] {
             let error = call_once(process.rpc, &format!("Holdfast.{method}"), &json!({ "Region": "west" })).err();
@@ -50,10 +51,10 @@ fn calls_for_another_region_are_forwarded_or_refused() {
         }
         // Released clients send `global` if their user named no region.
         call_once(process.rpc, "Holdfast.Connections", &json!({ "Region": "global" })).ok();
-        assert_eq!(process.http("GET /v1/agent/self?region=west").0, 200);
+        assert_eq!(process.http("GET /v1/agent/self?region=west").status, 200);
     }
     assert_eq!(east.log.count("configuration reloaded"), 0);
-    assert_eq!((east.http("GET /readyz").0, west.http("GET /readyz").0), (200, 200));
+    assert_eq!((east.http("GET /readyz").status, west.http("GET /readyz").status), (200, 200));
 }
 
 #[test]
@@ -62,7 +63,7 @@ fn without_the_option_a_command_stays_in_the_servers_region() {
     let east = start("east", &format!("[regions]\nglobal = [\"{}\"]\n", global.rpc)).with_keys();
     east.holdfast(&["var", "put", "near", "k=v"]).ok();
     east.holdfast(&["var", "put", "--region", "global", "far", "k=v"]).ok();
-    let has = |daemon: &Daemon, path: &str| daemon.http(&format!("GET /v1/var/{path}")).0 == 200;
+    let has = |daemon: &Daemon, path: &str| daemon.http(&format!("GET /v1/var/{path}")).status == 200;
     assert_eq!(
         [has(&east, "near"), has(&east, "far"), has(&global, "near"), has(&global, "far")],
         [true, false, false, true]

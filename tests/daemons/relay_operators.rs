@@ -59,16 +59,17 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
         call(&server, "", "Variables.Apply", json!({ "Op": "set", "Var": var })).ok();
     }
     for query in ["", "?stale", "?consistent"] {
-        let (status, head, body) = relay.http(&format!("GET /v1/vars{query}"));
+        let answer = relay.http(&format!("GET /v1/vars{query}"));
+        let (status, body) = (answer.status, answer.text());
         assert!(status == 500 && body.contains("rpc.max_message") && body.contains("per_page"), "{status} {body}");
-        assert!(!head.contains("Retry-After"), "{head}");
+        assert_eq!(answer.header("retry-after"), None);
     }
-    assert_eq!(relay.http("GET /v1/vars?per_page=100").0, 200);
+    assert_eq!(relay.http("GET /v1/vars?per_page=100").status, 200);
 
     let body = json!({ "Items": { "k": "v".repeat(65_500) } }).to_string();
     let answer = Web::dial(relay.http).ask("PUT", "/v1/var/large", &[], body.as_bytes());
     assert!(answer.status == 413 && answer.text().contains("rpc.max_message"), "{} {}", answer.status, answer.text());
-    assert_eq!(relay.http("GET /v1/var/large").0, 404);
+    assert_eq!(relay.http("GET /v1/var/large").status, 404);
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn relay_of(server: &Daemon) -> Daemon {
     let config =
         format!("role = \"relay\"\n[cluster]\n[relay]\nservers = [\"{}\"]\ntransfer_timeout = \"1s\"", server.rpc);
     let relay = Setup::new(&config).without_leader().start();
-    eventually("a relay that has a server", || (relay.http("GET /readyz").0 == 200).then_some(()));
+    eventually("a relay that has a server", || (relay.http("GET /readyz").status == 200).then_some(()));
     relay
 }
 

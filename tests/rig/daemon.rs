@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -14,6 +14,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::http::{self, Answer};
 use super::{PATIENCE, eventually, patience, require, within};
 
 /// In the line that names the ports, ` rpc=HOST:PORT http=HOST:PORT`.
@@ -328,22 +329,17 @@ impl Daemon {
         self.setup.start()
     }
 
-    /// An HTTP request; gives status, head and body.
-    pub fn http(&self, request: &str) -> (u16, String, String) {
-        let mut stream = TcpStream::connect(self.http).unwrap();
-        stream.set_read_timeout(Some(self.setup.timeout)).unwrap();
-        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{text}"));
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        (status, head.to_owned(), body.to_owned())
+    /// Makes an HTTP request without a body, given as `METHOD TARGET`.
+    #[track_caller]
+    pub fn http(&self, request: &str) -> Answer {
+        let (method, target) = request.split_once(' ').unwrap();
+        http::try_once(self.http, method, target, &[], b"", self.setup.timeout).unwrap()
     }
 
     pub fn metrics(&self) -> Metrics {
-        let (status, _, body) = self.http("GET /v1/metrics");
-        assert_eq!(status, 200, "{body}");
-        Metrics(serde_json::from_str(&body).unwrap())
+        let answer = self.http("GET /v1/metrics");
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        Metrics(answer.json())
     }
 
     /// A counter's or gauge's value.

@@ -1,21 +1,36 @@
 //! An HTTP client that reads answers by hand: whole, chunked, in pieces as they come.
+//!
+//! A method whose name starts with `try_` returns a failure of the connection. The others panic.
 
-use std::io::Read;
-use std::net::SocketAddr;
-use std::time::Instant;
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::patience;
 use super::peer::{Peer, Read1};
-use super::{PATIENCE, patience};
 
 /// One connection.
 pub struct Web {
     pub peer: Peer,
+    /// Deadline of all reads. Without it, each read has the default time limit.
+    pub deadline: Option<Instant>,
     held: Vec<u8>,
     ended: bool,
     /// Of a chunked body: what was read of it and not looked at.
     pieces: Vec<u8>,
+}
+
+/// The reason why a request got no response. A text holds the I/O error or the incomplete input.
+#[derive(Debug)]
+pub enum Trouble {
+    /// No connection was made, so the request had no effect.
+    NotSent(io::Error),
+    /// The connection ended before the response was complete. The request may have taken effect.
+    NoAnswer(String),
+    /// The deadline passed.
+    TooLate(String),
 }
 
 /// An answer.
@@ -39,6 +54,24 @@ impl Answer {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
+    }
+
+    /// Returns the body, or null if it is not JSON.
+    pub fn json_or_null(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or(Value::Null)
+    }
+
+    /// Returns `X-Nomad-Index`, or 0 if it is missing.
+    pub fn index(&self) -> u64 {
+        self.header("x-nomad-index").map_or(0, |text| text.parse().unwrap())
+    }
+
+    pub fn known_leader(&self) -> Option<bool> {
+        self.header("x-nomad-knownleader").map(|text| text == "true")
+    }
+
+    pub fn last_contact_ms(&self) -> Option<u64> {
+        self.header("x-nomad-lastcontact")?.parse().ok()
     }
 
     /// The body, unpacked when it is packed.
@@ -65,13 +98,33 @@ pub fn request(method: &str, target: &str, headers: &[&str], body: &[u8]) -> Vec
     [text.as_bytes(), b"\r\n", body].concat()
 }
 
+/// Makes one request on a new connection, and waits until the server has closed it and so no longer counts it.
+pub fn try_once(
+    to: SocketAddr,
+    method: &str,
+    target: &str,
+    headers: &[&str],
+    body: &[u8],
+    timeout: Duration,
+) -> Result<Answer, Trouble> {
+    let mut web = Web::try_dial(to, timeout)?;
+    web.deadline = Some(Instant::now() + timeout);
+    let answer = web.try_ask(method, target, &[&["Connection: close"], headers].concat(), body)?;
+    assert_eq!(web.try_rest()?, b"", "bytes follow the response");
+    Ok(answer)
+}
+
 impl Web {
     pub fn dial(address: SocketAddr) -> Web {
         Web::over(Peer::dial(address))
     }
 
+    pub fn try_dial(address: SocketAddr, timeout: Duration) -> Result<Web, Trouble> {
+        TcpStream::connect_timeout(&address, timeout).map(Peer::over).map(Web::over).map_err(Trouble::NotSent)
+    }
+
     pub fn over(peer: Peer) -> Web {
-        Web { peer, held: Vec::new(), ended: false, pieces: Vec::new() }
+        Web { peer, deadline: None, held: Vec::new(), ended: false, pieces: Vec::new() }
     }
 
     /// A GET and its answer.
@@ -83,8 +136,14 @@ impl Web {
     /// A request and its answer.
     #[track_caller]
     pub fn ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Answer {
-        self.peer.write(&request(method, target, headers, body));
-        self.answer_to(method)
+        self.try_ask(method, target, headers, body).unwrap()
+    }
+
+    pub fn try_ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Result<Answer, Trouble> {
+        self.peer
+            .try_write(&request(method, target, headers, body))
+            .map_err(|error| Trouble::NoAnswer(error.to_string()))?;
+        self.try_answer_to(method)
     }
 
     #[track_caller]
@@ -95,56 +154,54 @@ impl Web {
     /// The next answer, whole.
     #[track_caller]
     pub fn answer_to(&mut self, method: &str) -> Answer {
-        let mut answer = self.head();
+        self.try_answer_to(method).unwrap()
+    }
+
+    fn try_answer_to(&mut self, method: &str) -> Result<Answer, Trouble> {
+        let mut answer = self.try_head()?;
         if method == "HEAD" || matches!(answer.status, 100 | 204 | 304) {
-            return answer;
+            return Ok(answer);
         }
         if answer.header("transfer-encoding") == Some("chunked") {
-            while let Some(chunk) = self.chunk() {
+            while let Some(chunk) = self.try_chunk()? {
                 answer.body.extend(chunk);
             }
         } else if let Some(length) = answer.header("content-length") {
-            answer.body = self.take(length.parse().unwrap());
+            answer.body = self.take(length.parse().unwrap())?;
         } else {
-            while self.more() {}
-            answer.body = std::mem::take(&mut self.held);
+            answer.body = self.try_rest()?;
         }
-        answer
+        Ok(answer)
     }
 
     /// The head of the next answer.
     #[track_caller]
     pub fn head(&mut self) -> Answer {
-        let end = loop {
-            if let Some(at) = self.held.windows(4).position(|four| four == b"\r\n\r\n") {
-                break at + 4;
-            }
-            assert!(self.more(), "no answer: {:?}", String::from_utf8_lossy(&self.held));
-        };
-        let head = String::from_utf8(self.take(end)).unwrap();
-        let mut lines = head.trim_end().split("\r\n");
+        self.try_head().unwrap()
+    }
+
+    fn try_head(&mut self) -> Result<Answer, Trouble> {
+        let head = self.take_until(b"\r\n\r\n")?;
+        let mut lines = head.split("\r\n");
         let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
         let headers = lines.map(|line| {
             let (name, value) = line.split_once(": ").unwrap();
             (name.to_ascii_lowercase(), value.to_owned())
         });
-        Answer { status, headers: headers.collect(), body: Vec::new() }
+        Ok(Answer { status, headers: headers.collect(), body: Vec::new() })
     }
 
     /// The next chunk of the answer; `None` for the last one.
     #[track_caller]
     pub fn chunk(&mut self) -> Option<Vec<u8>> {
-        let end = loop {
-            if let Some(at) = self.held.windows(2).position(|two| two == b"\r\n") {
-                break at;
-            }
-            assert!(self.more(), "it ends within its body");
-        };
-        let size = usize::from_str_radix(std::str::from_utf8(&self.held[..end]).unwrap(), 16).unwrap();
-        self.take(end + 2);
-        let chunk = self.take(size);
-        assert_eq!(self.take(2), b"\r\n");
-        (size > 0).then_some(chunk)
+        self.try_chunk().unwrap()
+    }
+
+    fn try_chunk(&mut self) -> Result<Option<Vec<u8>>, Trouble> {
+        let size = usize::from_str_radix(&self.take_until(b"\r\n")?, 16).unwrap();
+        let chunk = self.take(size)?;
+        assert_eq!(self.take(2)?, b"\r\n");
+        Ok((size > 0).then_some(chunk))
     }
 
     /// The next line of a chunked answer; `None` at its end.
@@ -174,30 +231,51 @@ impl Web {
     /// Reads until the daemon closes, or fails to in time; gives what came.
     #[track_caller]
     pub fn rest(&mut self) -> Vec<u8> {
-        while self.more() {}
-        std::mem::take(&mut self.held)
+        self.try_rest().unwrap()
     }
 
-    #[track_caller]
-    fn take(&mut self, count: usize) -> Vec<u8> {
+    fn try_rest(&mut self) -> Result<Vec<u8>, Trouble> {
+        while !self.ended {
+            self.read_more()?;
+        }
+        Ok(std::mem::take(&mut self.held))
+    }
+
+    /// Consumes the input through `delimiter`, and returns the text before it.
+    fn take_until(&mut self, delimiter: &[u8]) -> Result<String, Trouble> {
+        loop {
+            if let Some(at) = self.held.windows(delimiter.len()).position(|window| window == delimiter) {
+                let text = String::from_utf8(self.take(at)?).unwrap();
+                self.take(delimiter.len())?;
+                return Ok(text);
+            }
+            self.read_more()?;
+        }
+    }
+
+    fn take(&mut self, count: usize) -> Result<Vec<u8>, Trouble> {
         while self.held.len() < count {
-            assert!(self.more(), "it ends {} bytes early", count - self.held.len());
+            self.read_more()?;
         }
-        self.held.drain(..count).collect()
+        let rest = self.held.split_off(count);
+        Ok(std::mem::replace(&mut self.held, rest))
     }
 
-    /// Reads more; false at the end.
-    #[track_caller]
-    fn more(&mut self) -> bool {
+    /// Reads once. Fails if an earlier read has found the end of the connection.
+    fn read_more(&mut self) -> Result<(), Trouble> {
+        let input = || String::from_utf8_lossy(&self.held).into_owned();
         if self.ended {
-            return false;
+            return Err(Trouble::NoAnswer(input()));
         }
-        let deadline: Instant = patience();
+        let deadline = self.deadline.unwrap_or_else(patience);
+        if Instant::now() >= deadline {
+            return Err(Trouble::TooLate(input()));
+        }
         match self.peer.read(deadline) {
             Read1::Bytes(bytes) => self.held.extend(bytes),
             Read1::End(_) => self.ended = true,
-            Read1::Nothing => panic!("nothing in {PATIENCE:?}: {:?}", String::from_utf8_lossy(&self.held)),
+            Read1::Nothing => return Err(Trouble::TooLate(input())),
         }
-        !self.ended
+        Ok(())
     }
 }

@@ -4,6 +4,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+use rustix::net::RecvFlags;
+
 use super::{PATIENCE, patience};
 
 /// A connection.
@@ -150,6 +153,11 @@ impl Peer {
     /// Whether nothing comes, not even an end, for this long.
     pub fn stays_silent(&mut self, time: Duration) -> bool {
         self.read(Instant::now() + time) == Read1::Nothing
+    }
+
+    /// Returns whether the connection is open and has nothing to read. Does not wait.
+    pub fn is_idle(&self) -> bool {
+        rustix::net::recv(self.socket(), &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) == Err(Errno::AGAIN)
     }
 
     /// We send no more.

@@ -39,7 +39,7 @@ fn run(folder: &Path, script: &str) {
 }
 
 fn health(daemon: &Daemon) -> String {
-    daemon.http("GET /v1/agent/health").2
+    daemon.http("GET /v1/agent/health").text()
 }
 
 fn since_1970() -> Duration {
@@ -97,7 +97,8 @@ fn a_reload_answers_with_its_result() {
     let daemon = site.setup.start();
     let before = site.shown(&daemon);
     let refuse = |words: &str| {
-        let (status, _, body) = daemon.http(RELOAD);
+        let answer = daemon.http(RELOAD);
+        let (status, body) = (answer.status, answer.text());
         assert!(status == 400 && body.contains("the old one stays in force") && body.contains(words), "{body}");
         assert_eq!((site.shown(&daemon), daemon.metric("holdfast.config.reload_failed")), (before.clone(), 1.0));
     };
@@ -128,7 +129,7 @@ fn a_reload_answers_with_its_result() {
     fs::write(site.at("server.pem"), renewed.certificate.pem()).unwrap();
     refuse("does not match the key");
     site.files.show(&renewed);
-    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_eq!(daemon.http(RELOAD).status, 200);
     assert_ne!(site.shown(&daemon), before);
     assert_eq!(daemon.metric("holdfast.config.reload_failed"), 0.0);
 }
@@ -148,7 +149,7 @@ fn a_single_server_still_starts_and_renews_with_a_certificate_that_cannot_dial()
     let daemon = site.setup.start();
     let before = site.shown(&daemon);
     site.files.show(&listening_only(&site.authority, 3));
-    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_eq!(daemon.http(RELOAD).status, 200);
     assert_ne!(site.shown(&daemon), before);
     assert!(!health(&daemon).contains("certificate"), "{}", health(&daemon));
 }
@@ -163,14 +164,14 @@ fn health_follows_the_certificate_in_force() {
     site.files.show(&site.authority.issue_with(SERVER, 3, |params| {
         params.not_after = date_time_ymd(1970, 1, 1) + since_1970() + Duration::from_secs(4);
     }));
-    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_eq!(daemon.http(RELOAD).status, 200);
     daemon.log.until("health condition ended: name=certificate_refused");
     daemon.log.until("health condition began: name=certificate_expired severity=unavailable");
-    assert_ne!(daemon.http("GET /v1/agent/health").0, 200);
+    assert_ne!(daemon.http("GET /v1/agent/health").status, 200);
 
     site.files.show(&site.authority.issue(SERVER, 4));
-    assert_eq!(daemon.http(RELOAD).0, 200);
-    eventually("good health", || (daemon.http("GET /v1/agent/health").0 == 200).then_some(()));
+    assert_eq!(daemon.http(RELOAD).status, 200);
+    eventually("good health", || (daemon.http("GET /v1/agent/health").status == 200).then_some(()));
 }
 
 #[test]
@@ -185,11 +186,12 @@ fn a_relay_keeps_its_certificate_through_a_reload_and_an_upgrade_with_a_bad_one(
     fs::write(&key_file, dials.key.serialize_pem()).unwrap();
     let relay = format!("servers = [\"{}\"]\ncert_file = {cert_file:?}\nkey_file = {key_file:?}", server.rpc);
     let relay = setup.config(&format!("role = \"relay\"\n[cluster]\n[relay]\n{relay}\n{}", files.table(""))).start();
-    assert_eq!(relay.http(RELOAD).0, 200);
+    assert_eq!(relay.http(RELOAD).status, 200);
     let before = site.shown(&relay);
 
     files.show(&site.authority.issue_for(SERVER, 4, 0));
-    let (status, _, body) = relay.http(RELOAD);
+    let answer = relay.http(RELOAD);
+    let (status, body) = (answer.status, answer.text());
     assert!(status == 400 && body.contains("has expired"), "{status}: {body}");
     relay.signal(Signal::USR2);
     relay.log.until("the new process did not become ready, this one continues");
@@ -290,10 +292,10 @@ fn a_reload_with_the_same_files_keeps_an_expired_peer_until_it_is_revoked() {
     let mut talk = rig::Talk::over(peer, 1);
     talk.call(0, "Status.Ping", &rig::json!({})).ok();
     eventually("the expiry", || (since_1970() > ends + Duration::from_secs(1)).then_some(()));
-    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_eq!(daemon.http(RELOAD).status, 200);
     talk.call(0, "Status.Ping", &rig::json!({})).ok();
 
     site.files.revocations(&site.authority.revoke(&[7]));
-    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_eq!(daemon.http(RELOAD).status, 200);
     talk.until_closed();
 }

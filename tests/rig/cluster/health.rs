@@ -9,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::caller::{Answer, Caller, Trouble};
+use super::caller::Caller;
+use crate::rig::http::{Answer, Trouble};
 
 /// Time for which calls may fail without a condition.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -91,7 +92,7 @@ impl WatchedCall {
                 return;
             }
             Ok(answer) if FAILURES.iter().any(|part| answer.text().contains(part)) => answer.text(),
-            Err(Trouble::TooLate) => "no answer".to_owned(),
+            Err(Trouble::TooLate(_)) => "no answer".to_owned(),
             _ => return,
         };
         let from = calls.succeeded_at.map_or(self.began, |at| at.max(self.began));
@@ -117,7 +118,7 @@ fn poll() {
             let answer = Caller::default().ask(key.0, "GET", "/v1/holdfast/health", b"", POLL_LIMIT);
             let mut all = calls();
             let calls = all.entry(key).or_default();
-            match answer.is_ok_and(|answer| answer.json()["Status"] == "ok") {
+            match answer.is_ok_and(|answer| answer.json_or_null()["Status"] == "ok") {
                 true => calls.well_at = Some(asked),
                 false => calls.unwell_at = Some(Instant::now()),
             }

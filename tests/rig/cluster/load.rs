@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::caller::{Answer, Caller, Trouble, number_of};
+use super::caller::{Caller, number_of};
 use super::history::{History, Outcome, Read, Write};
 use super::servers::{Addresses, Cluster};
+use crate::rig::http::{Answer, Trouble};
 use crate::rig::{breathe, eventually};
 
 /// Who works against which servers.
@@ -212,7 +213,7 @@ impl Client {
                 None => "no server".to_owned(),
                 Some(server) => match ask(&mut self.caller, server) {
                     Ok(answer) => return Ok(Some(answer)),
-                    Err(Trouble::TooLate) => return Err("no answer in time".to_owned()),
+                    Err(Trouble::TooLate(_)) => return Err("no answer in time".to_owned()),
                     Err(Trouble::NoAnswer(_)) => {
                         self.shared.unanswered.fetch_add(1, Ordering::Relaxed);
                         self.home += 1;
@@ -333,9 +334,9 @@ impl Client {
             return None;
         }
         let (number, modify_index) = number_of(&answer).unwrap_or((0, 0));
-        let read = Read { path: path.to_owned(), number, modify_index, index: answer.index, begin, end, waited };
+        let read = Read { path: path.to_owned(), number, modify_index, index: answer.index(), begin, end, waited };
         self.shared.history.lock().unwrap().reads.push(read);
-        Some(answer.index)
+        Some(answer.index())
     }
 }
 

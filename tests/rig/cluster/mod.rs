@@ -14,7 +14,7 @@ pub mod secured;
 pub mod servers;
 
 pub use agents::Fleet;
-pub use caller::{Caller, Trouble};
+pub use caller::Caller;
 pub use disks::SmallDisk;
 pub use doors::{Door, Net, Rule};
 pub use history::{History, Verdict};

@@ -20,7 +20,7 @@ use crate::rig::cli::{self, Follow, Ran};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{Daemon, Setup, require, until};
+use crate::rig::{Daemon, Setup, http, require, until};
 
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -108,20 +108,11 @@ impl Host {
     }
 
     pub fn ask_with_token(&self, token: &str, method: &str, target: &str, body: &str) -> (u16, String) {
-        let exchange = || {
-            let mut stream = TcpStream::connect(self.ports.http)?;
-            stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
-            let head = format!("Host: localhost\r\nConnection: close\r\nX-Nomad-Token: {token}");
-            let request =
-                format!("{method} {target} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-            stream.write_all(request.as_bytes())?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).map(|_| text)
-        };
-        let text = exchange().unwrap_or_else(|error| error.to_string());
-        let response = text.split_once("\r\n\r\n");
-        let parsed = response.and_then(|(head, body)| Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned())));
-        parsed.unwrap_or((0, text))
+        let token = format!("X-Nomad-Token: {token}");
+        match http::try_once(self.ports.http, method, target, &[&token], body.as_bytes(), HTTP_TIMEOUT) {
+            Ok(answer) => (answer.status, answer.text()),
+            Err(error) => (0, format!("{error:?}")),
+        }
     }
 
     /// Makes an HTTP request that must have status 200, and returns its JSON body.

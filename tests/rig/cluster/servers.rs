@@ -275,7 +275,7 @@ impl Cluster {
     /// Whom a server takes for the leader.
     pub fn leader_by(&self, at: usize) -> Option<usize> {
         let answer = Caller::default().get(self.http(at), "/v1/status/leader").ok()?;
-        let address = answer.json().as_str()?.parse::<SocketAddr>().ok()?;
+        let address = answer.json_or_null().as_str()?.parse::<SocketAddr>().ok()?;
         (0..self.servers.len()).find(|server| self.address(*server) == address)
     }
 

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::rig::cluster::clock::YEAR;
 use crate::rig::cluster::load::Work;
-use crate::rig::cluster::secured::{Host, SecuredCluster, until_whole};
-use crate::rig::cluster::{Cluster, Load, Shape};
+use crate::rig::cluster::secured::until_whole;
+use crate::rig::cluster::{Cluster, Load, Server, Shape};
 use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
@@ -110,17 +110,17 @@ fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
 }
 
 /// Stops a host's server and starts this version on its data.
-fn upgrade_host(cluster: &mut SecuredCluster, at: usize) {
-    cluster.hosts[at].stop();
-    cluster.hosts[at].setup = cluster.hosts[at].setup.clone().program(None);
-    cluster.start(at);
-    until_whole(&cluster.hosts);
+fn upgrade_host(cluster: &mut Cluster, at: usize) {
+    cluster.servers[at].stop();
+    cluster.servers[at].setup = cluster.servers[at].setup.clone().program(None);
+    cluster.run(at);
+    until_whole(&cluster.servers);
 }
 
 /// Writes until all servers have computed a digest at the same new index, and asserts that the digests are equal.
 #[track_caller]
-fn assert_digests_agree(hosts: &[Host]) {
-    let digest = |host: &Host| {
+fn assert_digests_agree(hosts: &[Server]) {
+    let digest = |host: &Server| {
         let stats = &host.get("/v1/agent/self")?["stats"]["holdfast"];
         Ok((stats["digest_index"].as_str().unwrap().parse::<u64>().unwrap(), stats["digest"].clone()))
     };
@@ -136,39 +136,39 @@ fn assert_digests_agree(hosts: &[Host]) {
 
 /// Spoils the calendar of servers that cannot correct it, with one write under a wrong clock, and upgrades them one at
 /// a time.
-fn upgrade_spoiled(mut cluster: SecuredCluster) {
+fn upgrade_spoiled(mut cluster: Cluster) {
     let program = released::before_calendar_correction();
-    for host in &mut cluster.hosts {
+    for host in &mut cluster.servers {
         host.setup = host.setup.clone().program(Some(&program));
-        host.cluster_lines.insert_str(0, "digest_entries = 5\n");
     }
+    cluster.shape.cluster.insert_str(0, "digest_entries = 5\n");
     cluster.fake_clocks();
     cluster.bootstrap();
     cluster.set_clocks_ahead(YEAR);
     // The first writes may still get the right date.
     let spoiled = until("a write under the wrong clock", || {
-        let var = cluster.hosts[0].put("calendar/spoiled")?;
+        let var = cluster.servers[0].put("calendar/spoiled")?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().cast_signed();
         require(var["ModifyTime"].as_i64().unwrap() / 1_000_000_000 > now + YEAR / 2, &var).map(|()| var)
     });
     cluster.set_clocks_ahead(0);
     // The spoiled time stands still whenever no leader runs, so it is only roughly a year ahead.
-    let assert_spoiled = |host: &Host| {
+    let assert_spoiled = |host: &Server| {
         let var = until("a write", || host.put("calendar/dated"));
         assert!(var["ModifyTime"].as_i64() >= spoiled["ModifyTime"].as_i64(), "the calendar was corrected early");
     };
-    assert_spoiled(&cluster.hosts[0]);
+    assert_spoiled(&cluster.servers[0]);
     (0..2).for_each(|at| upgrade_host(&mut cluster, at));
-    assert_spoiled(&cluster.hosts[0]);
+    assert_spoiled(&cluster.servers[0]);
 
     // After their restart, the upgraded servers have never heard from the released one.
-    cluster.hosts[2].stop();
-    cluster.hosts[..2].iter_mut().for_each(|host| host.daemon = None);
-    (0..2).for_each(|at| cluster.start(at));
-    assert_spoiled(&cluster.hosts[0]);
-    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.hosts[0]));
-    let lock = |cluster: &SecuredCluster, verb| {
-        until("a call on a lock", || cluster.hosts[0].lock(verb, "own/lock", "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12"))
+    cluster.servers[2].stop();
+    cluster.servers[..2].iter_mut().for_each(|host| host.daemon = None);
+    (0..2).for_each(|at| cluster.run(at));
+    assert_spoiled(&cluster.servers[0]);
+    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.servers[0]));
+    let lock = |cluster: &Cluster, verb| {
+        until("a call on a lock", || cluster.servers[0].lock(verb, "own/lock", "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12"))
     };
     cluster.snapshot("save").ok();
     lock(&cluster, "acquire");
@@ -177,13 +177,13 @@ fn upgrade_spoiled(mut cluster: SecuredCluster) {
     lock(&cluster, "release");
 
     // The released server cannot get past an entry with a command that it does not know.
-    cluster.start(2);
-    until_whole(&cluster.hosts);
-    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.hosts[0]));
-    assert_digests_agree(&cluster.hosts);
+    cluster.run(2);
+    until_whole(&cluster.servers);
+    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.servers[0]));
+    assert_digests_agree(&cluster.servers);
 
     upgrade_host(&mut cluster, 2);
-    let host = &cluster.hosts[0];
+    let host = &cluster.servers[0];
     until("the calendar to be corrected", || {
         let var = host.put("calendar/dated")?;
         require(var["ModifyTime"].as_i64() < spoiled["ModifyTime"].as_i64(), var)
@@ -191,18 +191,18 @@ fn upgrade_spoiled(mut cluster: SecuredCluster) {
     host.assert_dates_ahead(0);
     host.assert_token_stays(&host.token_with_ttl());
     assert_eq!(until("a read", || host.get("/v1/var/calendar/spoiled")), spoiled);
-    assert_digests_agree(&cluster.hosts);
+    assert_digests_agree(&cluster.servers);
 }
 
 #[test]
 fn a_spoiled_calendar_is_corrected_once_the_last_server_is_upgraded() {
-    upgrade_spoiled(SecuredCluster::prepare());
+    upgrade_spoiled(Cluster::secured());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 fn a_spoiled_calendar_on_postgres_is_corrected_once_the_last_server_is_upgraded() {
-    upgrade_spoiled(SecuredCluster::prepare().on_postgres());
+    upgrade_spoiled(Cluster::secured().on_postgres());
 }
 
 /// Kills a released server after a write, and reads it from this version.

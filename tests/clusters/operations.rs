@@ -6,10 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::cluster::SmallDisk;
-use crate::rig::cluster::secured::{
-    Host, Member, SecuredCluster, assert_figures, copies_of, ports_of, start_all, until_whole,
-};
+use crate::rig::cluster::secured::{assert_figures, copies_of, until_whole};
+use crate::rig::cluster::{Cluster, Member, Server, SmallDisk, join_list};
 use crate::rig::{json, quiet_for, require, throughout, until};
 
 /// Duration of an abnormal state that outlasts the 10 s within which a server must report an outage.
@@ -20,7 +18,7 @@ const BRIEF: Duration = Duration::from_secs(2);
 const DUPLICATE: &str = "duplicate server ID";
 
 /// An operation, which keeps its abnormal state for the given time.
-type Operation = fn(&mut SecuredCluster, Duration);
+type Operation = fn(&mut Cluster, Duration);
 
 const OPERATIONS: [(&str, Operation); 5] = [
     ("clone-all", clone_all_servers),
@@ -36,7 +34,7 @@ fn length() -> (usize, Duration) {
 }
 
 /// Bootstraps the cluster and performs `operations` under the bench.
-fn run(mut cluster: SecuredCluster, round: usize, operations: &[(&str, Operation)], time: Duration) {
+fn run(mut cluster: Cluster, round: usize, operations: &[(&str, Operation)], time: Duration) {
     cluster.bootstrap();
     let mode = ["session", "library"][round % 2];
     let bench = cluster.start_bench(&format!("--mode {mode} {}", cluster.health_option()));
@@ -44,7 +42,7 @@ fn run(mut cluster: SecuredCluster, round: usize, operations: &[(&str, Operation
         eprintln!("round {round}: {name}");
         let begun = Instant::now();
         operation(&mut cluster, time);
-        until_whole(&cluster.hosts);
+        until_whole(&cluster.servers);
         eprintln!("round {round}: {name} took {:.1?}", begun.elapsed());
     }
     let results = cluster.finish_bench(bench);
@@ -68,7 +66,7 @@ fn a_cluster_survives_clones_a_wipe_a_rollback_and_a_move() {
     }
     let (rounds, time) = length();
     for round in 0..rounds {
-        run(SecuredCluster::prepare(), round, &operations, time);
+        run(Cluster::secured(), round, &operations, time);
         // Each round has another order, so that each operation meets what the others leave behind.
         operations.rotate_left(1);
     }
@@ -78,7 +76,7 @@ fn a_cluster_survives_clones_a_wipe_a_rollback_and_a_move() {
 #[test]
 fn a_cluster_survives_full_disks() {
     for round in 0..length().0 {
-        let mut cluster = SecuredCluster::prepare();
+        let mut cluster = Cluster::secured();
         cluster.mount_small_disks("160m");
         run(cluster, round, &[("fill", fill_all_disks)], LASTING);
     }
@@ -86,17 +84,18 @@ fn a_cluster_survives_full_disks() {
 
 /// Asserts that the cluster of `hosts` has exactly these members.
 #[track_caller]
-fn assert_members(hosts: &[Host], expected: &[Member]) {
+fn assert_members(hosts: &[Server], expected: &[Member]) {
     for host in hosts {
         assert_eq!(until("the members", || host.members()), expected, "according to {}", host.name);
     }
 }
 
 /// Starts copies of all three servers beside the originals, with their own names, addresses and join list.
-fn clone_all_servers(cluster: &mut SecuredCluster, time: Duration) {
-    let (originals, members) = (&cluster.hosts, until_whole(&cluster.hosts));
+fn clone_all_servers(cluster: &mut Cluster, time: Duration) {
+    let (originals, members) = (&cluster.servers, until_whole(&cluster.servers));
     let mut copies = copies_of(originals);
-    start_all(&mut copies);
+    let join = join_list(&copies);
+    copies.iter_mut().for_each(|copy| copy.start(&cluster.shape, &join));
     until("a cluster of the copies", || {
         assert_members(originals, &members);
         copies[0].put("clones/of-copies")
@@ -121,88 +120,88 @@ fn clone_all_servers(cluster: &mut SecuredCluster, time: Duration) {
 }
 
 /// Starts a copy of the leader that has another name and address but the join list of the originals.
-fn clone_the_leader(cluster: &mut SecuredCluster, time: Duration) {
-    let (members, original) = (until_whole(&cluster.hosts), cluster.leader());
-    let mut copy = copies_of(&cluster.hosts[original..=original]).remove(0);
-    copy.start(&ports_of(&cluster.hosts));
-    let logs_duplicate = |host: &Host| host.daemon().log.count(DUPLICATE) > 0;
+fn clone_the_leader(cluster: &mut Cluster, time: Duration) {
+    let (members, original) = (until_whole(&cluster.servers), cluster.leader());
+    let mut copy = copies_of(&cluster.servers[original..=original]).remove(0);
+    copy.start(&cluster.shape, &join_list(&cluster.servers));
+    let logs_duplicate = |host: &Server| host.daemon().log.count(DUPLICATE) > 0;
     until("both sides to log the duplicate", || {
-        let sides = (logs_duplicate(&copy), cluster.hosts.iter().any(logs_duplicate));
+        let sides = (logs_duplicate(&copy), cluster.servers.iter().any(logs_duplicate));
         require(sides == (true, true), ("the copy, the originals", sides))
     });
-    let assert_refused = |originals: &[Host]| {
+    let assert_refused = |originals: &[Server]| {
         assert_ne!(copy.ask("GET", "/readyz", "").0, 200, "the copy is ready");
         assert_members(originals, &members);
         originals.iter().for_each(|host| drop(until("a ready original", || host.get("/readyz"))));
     };
-    throughout(time, || assert_refused(&cluster.hosts));
-    cluster.hosts[original].stop();
+    throughout(time, || assert_refused(&cluster.servers));
+    cluster.servers[original].stop();
     let other = (original + 1) % 3;
-    throughout(time, || assert_refused(&cluster.hosts[other..=other]));
-    cluster.start(original);
-    throughout(time, || assert_refused(&cluster.hosts));
+    throughout(time, || assert_refused(&cluster.servers[other..=other]));
+    cluster.run(original);
+    throughout(time, || assert_refused(&cluster.servers));
     drop(copy);
-    assert_eq!(until_whole(&cluster.hosts), members);
+    assert_eq!(until_whole(&cluster.servers), members);
 }
 
 /// Stops the leader, deletes its data and starts it again. Its certificate is all that it needs to join.
-fn wipe_a_server(cluster: &mut SecuredCluster, time: Duration) {
-    let (before, wiped) = (until_whole(&cluster.hosts), cluster.leader());
-    cluster.hosts[wiped].stop();
-    cluster.hosts[wiped].wipe();
-    cluster.start(wiped);
-    let address = cluster.hosts[wiped].ports.rpc.to_string();
+fn wipe_a_server(cluster: &mut Cluster, time: Duration) {
+    let (before, wiped) = (until_whole(&cluster.servers), cluster.leader());
+    cluster.servers[wiped].stop();
+    cluster.servers[wiped].wipe();
+    cluster.run(wiped);
+    let address = cluster.servers[wiped].ports.rpc.to_string();
     until("the wiped server to replace its former self under a new ID", || {
-        let after = until_whole(&cluster.hosts);
+        let after = until_whole(&cluster.servers);
         let changed: Vec<&Member> = after.iter().filter(|member| !before.contains(member)).collect();
         require(changed.len() == 1 && changed[0].address == address, &after)
     });
     let restarted = (wiped + 1) % 3;
-    cluster.hosts[restarted].stop();
-    throughout(time, || drop(until("a write with one server down", || cluster.hosts[wiped].put("wipe/after"))));
-    cluster.start(restarted);
+    cluster.servers[restarted].stop();
+    throughout(time, || drop(until("a write with one server down", || cluster.servers[wiped].put("wipe/after"))));
+    cluster.run(restarted);
 }
 
 /// Puts a follower's data directory back to a copy that lacks entries which the follower has acknowledged.
-fn roll_back_a_follower(cluster: &mut SecuredCluster, time: Duration) {
+fn roll_back_a_follower(cluster: &mut Cluster, time: Duration) {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    let backup = copies_of(&cluster.hosts[follower..=follower]).remove(0);
+    let backup = copies_of(&cluster.servers[follower..=follower]).remove(0);
     quiet_for(time);
-    let replicate = |cluster: &SecuredCluster, path: &str| {
-        until("a write", || cluster.hosts[leader].put(path));
-        until("the follower to catch up", || cluster.hosts[follower].get(&format!("/v1/var/{path}?stale")));
+    let replicate = |cluster: &Cluster, path: &str| {
+        until("a write", || cluster.servers[leader].put(path));
+        until("the follower to catch up", || cluster.servers[follower].get(&format!("/v1/var/{path}?stale")));
     };
     replicate(cluster, "rollback/before");
-    cluster.hosts[follower].stop();
-    cluster.hosts[follower].copy_data_from(&backup);
-    cluster.start(follower);
+    cluster.servers[follower].stop();
+    cluster.servers[follower].copy_data_from(&backup);
+    cluster.run(follower);
     replicate(cluster, "rollback/after");
-    until("the write that the copy lacked", || cluster.hosts[follower].get("/v1/var/rollback/before?stale"));
+    until("the write that the copy lacked", || cluster.servers[follower].get("/v1/var/rollback/before?stale"));
 }
 
 /// Kills all servers and starts them at other addresses, with a new join list.
-fn move_all_servers(cluster: &mut SecuredCluster, time: Duration) {
+fn move_all_servers(cluster: &mut Cluster, time: Duration) {
     let ids =
         |members: Vec<Member>| members.into_iter().map(|member| member.id).collect::<std::collections::BTreeSet<_>>();
-    let before = ids(until_whole(&cluster.hosts));
-    for (host, spare) in cluster.hosts.iter_mut().zip(&mut cluster.spare) {
+    let before = ids(until_whole(&cluster.servers));
+    for (host, spare) in cluster.servers.iter_mut().zip(&mut cluster.spare) {
         // Killed, because a server without a quorum takes long to finish its calls.
         host.daemon = None;
         std::mem::swap(&mut host.ports, spare);
     }
     // The first server cannot serve alone, and must say so.
-    cluster.start(0);
-    throughout(time, || assert!(cluster.hosts[0].green().is_err(), "a server without a quorum reports no condition"));
-    (1..3).for_each(|at| cluster.start(at));
-    assert_eq!(ids(until_whole(&cluster.hosts)), before);
+    cluster.run(0);
+    throughout(time, || assert!(cluster.servers[0].green().is_err(), "a server without a quorum reports no condition"));
+    (1..3).for_each(|at| cluster.run(at));
+    assert_eq!(ids(until_whole(&cluster.servers)), before);
 }
 
 /// Fills every disk beyond `cluster.min_free_space` while a lock is held, then frees the space.
-fn fill_all_disks(cluster: &mut SecuredCluster, time: Duration) {
+fn fill_all_disks(cluster: &mut Cluster, time: Duration) {
     // Filling takes long, so most of it happens before the lock needs renewals.
     cluster.disks.iter().for_each(|disk| disk.fill(48 << 20));
-    let hosts = &cluster.hosts;
+    let hosts = &cluster.servers;
     let lock = json!({ "Lock": { "ID": "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12", "TTL": "8s" } }).to_string();
     until("a lock", || hosts[0].json("PUT", "/v1/var/full/lock?lock-acquire", &lock));
     // A renewal may meet an election, but must never be refused for lack of space or find the lock gone.
@@ -217,7 +216,7 @@ fn fill_all_disks(cluster: &mut SecuredCluster, time: Duration) {
         renew();
         disk.fill(8 << 20);
     }
-    let refuses = |host: &Host| {
+    let refuses = |host: &Server| {
         let answer = host.put("full/refused");
         require(answer.as_ref().is_err_and(|text| text.contains("writes are refused")), answer)
     };
@@ -235,6 +234,6 @@ fn fill_all_disks(cluster: &mut SecuredCluster, time: Duration) {
         }
     });
     until("a release", || hosts[0].json("PUT", "/v1/var/full/lock?lock-release", &lock));
-    assert!(cluster.hosts.iter_mut().all(Host::is_running), "a server has died");
+    assert!(cluster.servers.iter_mut().all(Server::is_running), "a server has died");
     cluster.disks.iter().for_each(SmallDisk::clear);
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::thread;
 
-use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, until_whole};
+use crate::rig::cluster::secured::{assert_figures, until_whole};
+use crate::rig::cluster::{Cluster, Server};
 use crate::rig::{Value, json, require, until};
 
 /// Two lock IDs.
@@ -26,8 +27,8 @@ fn number(value: &Value, field: &str) -> u64 {
 }
 
 /// Saves a snapshot under load, then changes a variable, creates another and takes a lock.
-fn save_and_go_on(cluster: &SecuredCluster) -> Unsaved {
-    let hosts = &cluster.hosts;
+fn save_and_go_on(cluster: &Cluster) -> Unsaved {
+    let hosts = &cluster.servers;
     until("a write", || hosts[0].put("own/changed"));
     cluster.until_bench_advances();
     cluster.snapshot("save").ok();
@@ -38,7 +39,7 @@ fn save_and_go_on(cluster: &SecuredCluster) -> Unsaved {
 }
 
 /// Asserts that every server has the snapshot's variables, under an index that wakes their watchers.
-fn assert_restored(hosts: &[Host], unsaved: &Unsaved) {
+fn assert_restored(hosts: &[Server], unsaved: &Unsaved) {
     for host in hosts {
         let changed = until("the snapshot's value", || {
             let var = host.get("/v1/var/own/changed?stale")?;
@@ -51,13 +52,13 @@ fn assert_restored(hosts: &[Host], unsaved: &Unsaved) {
 }
 
 /// Asserts that the test's lock is granted with a higher fence than before the restore.
-fn assert_fence_grows(host: &Host, unsaved: &Unsaved) {
+fn assert_fence_grows(host: &Server, unsaved: &Unsaved) {
     let granted = until("the lock", || host.lock("acquire", LOCK, SECOND));
     assert!(number(&granted, "Fence") > unsaved.fence, "fence {} is followed by {granted}", unsaved.fence);
 }
 
 /// Asserts that the bench saw one restore, and that the writes which it undid count as lost unless it is recorded.
-fn assert_one_restore(cluster: &SecuredCluster, results: &Value) {
+fn assert_one_restore(cluster: &Cluster, results: &Value) {
     assert_figures(results, &["undone", "watches_changed", "locks_acquired"]);
     assert_eq!(results["restores"].as_f64(), Some(1.0), "{results:#}");
     let history = fs::read_to_string(cluster.folder().join("history")).unwrap();
@@ -68,11 +69,11 @@ fn assert_one_restore(cluster: &SecuredCluster, results: &Value) {
     assert_eq!((unexcused.status, &report["results"]["lost"]), (Some(1), &results["undone"]), "{report:#}");
 }
 
-fn restore_in_place(mut cluster: SecuredCluster, mode: &str) {
+fn restore_in_place(mut cluster: Cluster, mode: &str) {
     cluster.bootstrap();
     let bench = cluster.start_bench(&format!("--mode {mode} --restores in-place {}", cluster.health_option()));
     let unsaved = save_and_go_on(&cluster);
-    let hosts = &cluster.hosts;
+    let hosts = &cluster.servers;
     let watch = format!("/v1/var/own/changed?index={}&wait=5m", unsaved.index);
     thread::scope(|scope| {
         let watchers: Vec<_> = hosts.iter().map(|host| scope.spawn(|| until("a wake", || host.get(&watch)))).collect();
@@ -95,28 +96,28 @@ fn restore_in_place(mut cluster: SecuredCluster, mode: &str) {
 }
 
 /// Returns the names and contents of the files in a host's key ring.
-fn key_ring(host: &Host) -> Vec<(String, Vec<u8>)> {
+fn key_ring(host: &Server) -> Vec<(String, Vec<u8>)> {
     let files = fs::read_dir(host.setup.data_dir().join("keyring")).unwrap().map(Result::unwrap);
     files.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect()
 }
 
-fn restore_onto_new_machines(mut cluster: SecuredCluster, mode: &str) {
+fn restore_onto_new_machines(mut cluster: Cluster, mode: &str) {
     cluster.bootstrap();
     // Health is not watched: until the restore, healthy servers refuse the bench's token.
     let bench = cluster.start_bench(&format!("--mode {mode} --restores new-cluster"));
     let unsaved = save_and_go_on(&cluster);
-    let (keys, token) = (key_ring(&cluster.hosts[cluster.leader()]), cluster.token());
+    let (keys, token) = (key_ring(&cluster.servers[cluster.leader()]), cluster.token());
     cluster.lose_everything();
     cluster.bootstrap();
 
     let refusal = cluster.snapshot("restore").failed(1);
     let ids: BTreeSet<&str> = keys.iter().filter_map(|(name, _)| name.strip_suffix(".pk8")).collect();
     assert!(!ids.is_empty() && refusal.contains("lacks") && ids.iter().all(|id| refusal.contains(id)), "{refusal}");
-    assert_eq!(until("a list", || cluster.hosts[0].get("/v1/vars?prefix=own/")), json!([]), "a refusal restored");
+    assert_eq!(until("a list", || cluster.servers[0].get("/v1/vars?prefix=own/")), json!([]), "a refusal restored");
 
     // Only the leader gets the keys, and the others must fetch them. It may lose the lead before the restore.
     until("a restore with the keys", || {
-        let ring = cluster.hosts[cluster.leader()].setup.data_dir().join("keyring");
+        let ring = cluster.servers[cluster.leader()].setup.data_dir().join("keyring");
         for (name, key) in &keys {
             fs::write(ring.join(name), key).unwrap();
             fs::set_permissions(ring.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
@@ -126,12 +127,12 @@ fn restore_onto_new_machines(mut cluster: SecuredCluster, mode: &str) {
         require(restored.status == Some(0), restored)
     });
     cluster.set_token(&token);
-    assert_restored(&cluster.hosts, &unsaved);
-    for host in &cluster.hosts {
+    assert_restored(&cluster.servers, &unsaved);
+    for host in &cluster.servers {
         until("the keys at every server", || require(keys.iter().all(|key| key_ring(host).contains(key)), &host.name));
     }
-    assert_fence_grows(&cluster.hosts[0], &unsaved);
-    until_whole(&cluster.hosts);
+    assert_fence_grows(&cluster.servers[0], &unsaved);
+    until_whole(&cluster.servers);
     cluster.until_bench_advances();
     let results = cluster.finish_bench(bench);
     assert_one_restore(&cluster, &results);
@@ -139,22 +140,22 @@ fn restore_onto_new_machines(mut cluster: SecuredCluster, mode: &str) {
 
 #[test]
 fn a_restore_in_place_keeps_locks_and_wakes_watchers() {
-    restore_in_place(SecuredCluster::prepare(), "session");
+    restore_in_place(Cluster::secured(), "session");
 }
 
 #[test]
 fn a_restore_onto_new_machines_needs_the_keys_and_reuses_no_index() {
-    restore_onto_new_machines(SecuredCluster::prepare(), "library");
+    restore_onto_new_machines(Cluster::secured(), "library");
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 fn a_restore_in_place_on_postgres_keeps_locks_and_wakes_watchers() {
-    restore_in_place(SecuredCluster::prepare().on_postgres(), "library");
+    restore_in_place(Cluster::secured().on_postgres(), "library");
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 fn a_restore_into_a_new_database_needs_the_keys_and_reuses_no_index() {
-    restore_onto_new_machines(SecuredCluster::prepare().on_postgres(), "session");
+    restore_onto_new_machines(Cluster::secured().on_postgres(), "session");
 }

@@ -4,7 +4,8 @@ use std::fs;
 
 use holdfast::wire::archive;
 
-use crate::rig::cluster::secured::{Host, SecuredCluster, until_whole};
+use crate::rig::cluster::secured::until_whole;
+use crate::rig::cluster::{Cluster, Server};
 use crate::rig::{Value, json, released, require, until};
 
 /// A token, a session of that token, and a lock that is acquired in the session.
@@ -18,7 +19,7 @@ struct Client {
 }
 
 impl Client {
-    fn new(host: &Host, path: &str) -> Client {
+    fn new(host: &Server, path: &str) -> Client {
         let text = |value: &Value| value.as_str().unwrap().to_owned();
         let made = until("a token", || host.json("POST", "/v1/acl/token", r#"{"Type":"management"}"#));
         let opened = until("a session", || host.json("POST", "/v1/holdfast/session", r#"{"TTL":"1h"}"#));
@@ -36,7 +37,7 @@ impl Client {
     }
 
     /// Sends the session's first write, or repeats it.
-    fn acquire(&self, host: &Host) -> String {
+    fn acquire(&self, host: &Server) -> String {
         let headers = format!("{}\r\nX-Holdfast-Session: {}\r\nX-Holdfast-Sequence: 1", self.token, self.session);
         let (target, body) = (format!("/v1/var/{}?lock-acquire", self.path), json!({ "Lock": { "TTL": "1h" } }));
         until("a lock", || {
@@ -55,7 +56,7 @@ fn found(secrets: &[Vec<u8>], bytes: &[u8]) -> usize {
     secrets.iter().filter(|secret| bytes.windows(secret.len()).any(|part| part == *secret)).count()
 }
 
-fn saved_state(cluster: &SecuredCluster) -> Vec<u8> {
+fn saved_state(cluster: &Cluster) -> Vec<u8> {
     let file = cluster.folder().join("saved.snap");
     let _ = fs::remove_file(&file);
     cluster.snapshot("save").ok();
@@ -63,33 +64,33 @@ fn saved_state(cluster: &SecuredCluster) -> Vec<u8> {
 }
 
 /// Returns the secrets from before the upgrade, and those from after it.
-fn upgrade(cluster: &mut SecuredCluster) -> [Vec<Vec<u8>>; 2] {
+fn upgrade(cluster: &mut Cluster) -> [Vec<Vec<u8>>; 2] {
     let program = released::latest();
-    cluster.hosts.iter_mut().for_each(|host| host.setup = host.setup.clone().program(Some(&program)));
+    cluster.servers.iter_mut().for_each(|host| host.setup = host.setup.clone().program(Some(&program)));
     cluster.bootstrap();
-    let old = Client::new(&cluster.hosts[0], "secrets/old");
+    let old = Client::new(&cluster.servers[0], "secrets/old");
     let before = [&old.secrets()[..], &[cluster.token().into()]].concat();
     assert_eq!(found(&before, &saved_state(cluster)), before.len(), "the search finds what the release stores");
 
     let bench = cluster.start_bench(&cluster.health_option());
     for at in 0..3 {
-        cluster.hosts[at].stop();
-        cluster.hosts[at].setup = cluster.hosts[at].setup.clone().program(None);
-        cluster.start(at);
-        until_whole(&cluster.hosts);
-        assert_eq!(old.acquire(&cluster.hosts[at]), old.lock);
+        cluster.servers[at].stop();
+        cluster.servers[at].setup = cluster.servers[at].setup.clone().program(None);
+        cluster.run(at);
+        until_whole(&cluster.servers);
+        assert_eq!(old.acquire(&cluster.servers[at]), old.lock);
     }
     until("the conversion", || require(found(&before, &saved_state(cluster)) == 0, "secrets"));
     cluster.until_bench_advances();
     cluster.finish_bench(bench);
 
     // The servers' own sessions may be from before the conversion too.
-    for host in &cluster.hosts {
+    for host in &cluster.servers {
         let lock = host.json("PUT", &format!("/v1/var/secrets/{}?lock-acquire", host.name), "{}").unwrap();
         assert_eq!(lock["Lock"]["ID"].as_str().map(str::len), Some(36));
     }
-    let new = Client::new(&cluster.hosts[1], "secrets/new");
-    for (host, client) in cluster.hosts.iter().flat_map(|host| [(host, &old), (host, &new)]) {
+    let new = Client::new(&cluster.servers[1], "secrets/new");
+    for (host, client) in cluster.servers.iter().flat_map(|host| [(host, &old), (host, &new)]) {
         assert_eq!(client.acquire(host), client.lock);
         until("a renewal", || host.lock("renew", &client.path, &client.lock));
         let read = until("the token", || host.get(&format!("/v1/acl/token/{}?stale", client.accessor)));
@@ -102,9 +103,9 @@ fn upgrade(cluster: &mut SecuredCluster) -> [Vec<Vec<u8>>; 2] {
 
 #[test]
 fn after_an_upgrade_no_snapshot_and_no_new_entry_has_a_secret() {
-    let mut cluster = SecuredCluster::prepare();
+    let mut cluster = Cluster::secured();
     let [before, after] = upgrade(&mut cluster);
-    let files = fs::read_dir(cluster.hosts[0].setup.data_dir().join("raft")).unwrap();
+    let files = fs::read_dir(cluster.servers[0].setup.data_dir().join("raft")).unwrap();
     let log: Vec<u8> = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap_or_default()).collect();
     assert_eq!((found(&before, &log) > 0, found(&after, &log)), (true, 0));
 }
@@ -112,7 +113,7 @@ fn after_an_upgrade_no_snapshot_and_no_new_entry_has_a_secret() {
 #[cfg(feature = "postgres")]
 #[test]
 fn after_an_upgrade_the_database_has_no_secret() {
-    let mut cluster = SecuredCluster::prepare().on_postgres();
+    let mut cluster = Cluster::secured().on_postgres();
     let secrets = upgrade(&mut cluster).concat();
     let rows = "SELECT entry FROM holdfast.log UNION ALL SELECT bytes FROM holdfast.snapshot_part";
     let secrets: Vec<Vec<u8>> = secrets.iter().map(|secret| crate::rig::hex(secret).into()).collect();

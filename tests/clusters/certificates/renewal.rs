@@ -10,7 +10,8 @@ use rustix::process::Signal;
 
 use super::{SERVER, Site, said};
 use crate::rig::cli::{Follow, Ran};
-use crate::rig::cluster::secured::{Host, SecuredCluster, assert_figures, until_whole};
+use crate::rig::cluster::secured::{assert_figures, until_whole};
+use crate::rig::cluster::{Cluster, Server};
 use crate::rig::tls::{Authority, Files, Identity};
 use crate::rig::{self, Daemon, Setup, Value, eventually, require, until};
 
@@ -199,30 +200,30 @@ fn a_relay_keeps_its_certificate_through_a_reload_and_an_upgrade_with_a_bad_one(
 }
 
 /// Returns the members' health by name, according to the metrics of the leader.
-fn members_in_metrics(cluster: &SecuredCluster) -> Result<[f64; 3], String> {
-    let metrics = rig::daemon::Metrics(cluster.hosts[cluster.leader()].get("/v1/metrics")?);
+fn members_in_metrics(cluster: &Cluster) -> Result<[f64; 3], String> {
+    let metrics = rig::daemon::Metrics(cluster.servers[cluster.leader()].get("/v1/metrics")?);
     Ok(["s1", "s2", "s3"].map(|name| metrics.labelled("holdfast.member.healthy", name)))
 }
 
 /// Reloads one server after the other, each time into a healthy cluster, and waits until the bench has made progress.
-fn reload_all(cluster: &SecuredCluster) {
-    for host in &cluster.hosts {
+fn reload_all(cluster: &Cluster) {
+    for host in &cluster.servers {
         host.json("PUT", "/v1/agent/reload", "").unwrap();
-        until_whole(&cluster.hosts);
+        until_whole(&cluster.servers);
     }
     cluster.until_bench_advances();
 }
 
 /// Returns the number of servers that admit each certificate. All calls run at once, as a refused one may be retried
 /// until its timeout.
-fn admitted<const N: usize>(cluster: &SecuredCluster, stems: [&str; N]) -> [usize; N] {
-    let start = |stem: &str, host: &Host| {
+fn admitted<const N: usize>(cluster: &Cluster, stems: [&str; N]) -> [usize; N] {
+    let start = |stem: &str, host: &Server| {
         let mut command = cluster.cli();
         command.args(["--cert-file", &format!("{stem}.pem"), "--key-file", &format!("{stem}-key.pem")]);
         command.args(["--address", &host.ports.rpc.to_string(), "--timeout", "3s", "var", "list", "none"]);
         Follow::start(&mut command)
     };
-    let calls = stems.map(|stem| cluster.hosts.iter().map(|host| start(stem, host)).collect::<Vec<_>>());
+    let calls = stems.map(|stem| cluster.servers.iter().map(|host| start(stem, host)).collect::<Vec<_>>());
     calls.map(|mut calls| calls.iter_mut().map(Follow::status).filter(|status| *status == Some(0)).count())
 }
 
@@ -236,7 +237,7 @@ fn assert_no_call_failed(results: &Value) {
 // R1.13, R8.13
 #[test]
 fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
-    let mut cluster = SecuredCluster::prepare();
+    let mut cluster = Cluster::secured();
     cluster.use_revocation_lists();
     let folder = cluster.folder().to_owned();
     let [trust_both, reissue, drop_old] = &blocks("ROTATING THE CA")[..] else { panic!("the steps have changed") };
@@ -251,7 +252,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     run(&folder, trust_both);
     run(&folder, "holdfast tls cert --cli --name stolen --dir new");
     run(&folder, "holdfast tls crl --dir new --out new/crl.pem --revoke new/stolen.pem; cp old/crl.pem crl.pem");
-    let (status, text) = cluster.hosts[0].ask("PUT", "/v1/agent/reload", "");
+    let (status, text) = cluster.servers[0].ask("PUT", "/v1/agent/reload", "");
     assert!(status == 400 && text.contains("no list of CA 2"), "{status}: {text}");
     run(&folder, trust_both.lines().last().unwrap());
     let bench = cluster.start_bench(&cluster.health_option());
@@ -274,7 +275,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     let follower = if cluster.leader() == 2 { 1 } else { 2 };
     let mut expected = [1.0; 3];
     until("healthy members", || members_in_metrics(&cluster).and_then(|seen| require(seen == expected, seen)));
-    cluster.hosts[follower].daemon = None;
+    cluster.servers[follower].daemon = None;
     expected[follower] = 0.0;
     until("an unhealthy member", || members_in_metrics(&cluster).and_then(|seen| require(seen == expected, seen)));
 }

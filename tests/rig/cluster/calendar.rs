@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::clock::unix_seconds;
-use super::secured::Host;
+use super::server::Server;
 use crate::rig::{require, throughout, until};
 
 /// Time in which a leader runs at least two rounds of token expiry.
@@ -13,7 +13,7 @@ const EXPIRY_ROUNDS: Duration = Duration::from_millis(2500);
 /// Error that a date may have, in seconds: the server's tolerance, plus rounding.
 const DATE_ERROR: i64 = 2;
 
-impl Host {
+impl Server {
     /// Asserts that the next write is dated `seconds` after the real time.
     #[track_caller]
     pub fn assert_dates_ahead(&self, seconds: i64) {

@@ -47,17 +47,19 @@ impl FakeClock {
     }
 
     /// Starts a server on this clock.
-    pub fn start(&self, setup: Setup) -> Daemon {
-        let daemon = setup
+    pub fn spawn(&self, setup: Setup) -> Daemon {
+        setup
             .env("LD_PRELOAD", library().to_str().unwrap())
             .env("FAKETIME_TIMESTAMP_FILE", self.file.to_str().unwrap())
             .env("FAKETIME_NO_CACHE", "1")
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-            .start();
-        // The library has these open by now, and would leave them behind when the server is killed.
+            .spawn()
+    }
+
+    /// Removes the files that the library would leave behind after a kill. It has them open once the daemon listens.
+    pub fn unlink_shared_memory(daemon: &Daemon) {
         for name in ["faketime_shm", "sem.faketime_sem"] {
             let _ = fs::remove_file(format!("/dev/shm/{name}_{}", daemon.child.id()));
         }
-        daemon
     }
 }

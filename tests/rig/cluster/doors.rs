@@ -265,46 +265,28 @@ fn socket_number(local: SocketAddr, remote: SocketAddr) -> Option<String> {
     })
 }
 
-/// The door of one server.
-pub struct Door {
-    pub address: SocketAddr,
-    server: usize,
-    net: Arc<Net>,
-    listener: Option<TcpListener>,
-}
+/// The door of one server. After it is dropped, new connections are refused and existing ones go on.
+pub struct Door(TcpListener);
 
 impl Door {
-    /// One that is shut, at an address that nobody else has.
-    pub fn new(net: &Arc<Net>, server: usize) -> Door {
-        Door { address: own_address(), server, net: net.clone(), listener: None }
-    }
-
-    /// Who dials it reaches this address.
-    pub fn open(&mut self, to: SocketAddr) {
-        self.shut();
-        let listener = TcpListener::bind(self.address).unwrap();
-        self.listener = Some(listener.try_clone().unwrap());
-        let (net, server) = (self.net.clone(), self.server);
+    /// Listens at `address`, and forwards connections to the server at `to`.
+    pub fn open(net: Arc<Net>, server: usize, address: SocketAddr, to: SocketAddr) -> Door {
+        let listener = TcpListener::bind(address).unwrap();
+        let door = Door(listener.try_clone().unwrap());
         thread::spawn(move || {
             while let Ok((dialled, _)) = listener.accept() {
                 let net = net.clone();
                 thread::spawn(move || net.carry(dialled, server, to));
             }
         });
-    }
-
-    /// Who dials it is refused. Connections that are there go on.
-    pub fn shut(&mut self) {
-        if let Some(listener) = self.listener.take() {
-            // Wakes the thread that accepts, which then lets go of the socket.
-            let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);
-        }
+        door
     }
 }
 
 impl Drop for Door {
     fn drop(&mut self) {
-        self.shut();
+        // Wakes the thread that accepts, which then lets go of the socket.
+        let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both);
     }
 }
 

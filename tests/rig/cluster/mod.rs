@@ -11,6 +11,7 @@ pub mod health;
 pub mod history;
 pub mod load;
 pub mod secured;
+pub mod server;
 pub mod servers;
 
 pub use agents::Fleet;
@@ -19,4 +20,5 @@ pub use disks::SmallDisk;
 pub use doors::{Door, Net, Rule};
 pub use history::{History, Verdict};
 pub use load::{Load, Report};
-pub use servers::{Cluster, Shape};
+pub use server::{Member, Server, Shape, join_list};
+pub use servers::Cluster;

@@ -2,15 +2,18 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::rig::{Daemon, Setup, eventually};
 
 use super::caller::{Caller, number_of};
+use super::disks::SmallDisk;
 use super::doors::{Door, Net};
+use super::server::{Ports, Server, Shape, join_list};
 
 /// Clusters that may run at once: more would take each other's time, and elections would be lost for it.
 const AT_ONCE: usize = 2;
@@ -39,66 +42,24 @@ impl Drop for Turn {
     }
 }
 
-/// What servers are started with.
-#[derive(Clone)]
-pub struct Shape {
-    pub count: usize,
-    pub expect: usize,
-    /// Lines of their configuration that stand in no table.
-    pub top: String,
-    /// Tables, after ours.
-    pub tables: String,
-    /// Lines of `[cluster]`.
-    pub cluster: String,
-    /// Servers reach each other without doors: for measurements.
-    pub direct: bool,
-}
-
-impl Shape {
-    /// As many servers, which found one cluster.
-    pub fn of(count: usize) -> Shape {
-        let empty = String::new;
-        Shape { count, expect: count, top: empty(), tables: empty(), cluster: empty(), direct: false }
-    }
-
-    pub fn tables(mut self, tables: &str) -> Shape {
-        tables.clone_into(&mut self.tables);
-        self
-    }
-
-    pub fn cluster(mut self, lines: &str) -> Shape {
-        lines.clone_into(&mut self.cluster);
-        self
-    }
-
-    pub fn direct(mut self) -> Shape {
-        self.direct = true;
-        self
-    }
-}
-
-/// One server, running or not.
-pub struct Server {
-    pub name: String,
-    pub setup: Setup,
-    pub daemon: Option<Daemon>,
-    pub door: Door,
-    /// More tables of its own.
-    pub own_tables: String,
-    /// Whom it joins, where that is not all others.
-    pub join: Option<Vec<SocketAddr>>,
-    pub is_paused: bool,
-}
-
 /// HTTP addresses by server, `None` while it is down: what clients know.
 pub type Addresses = Arc<Mutex<Vec<Option<SocketAddr>>>>;
 
 /// All of them.
 pub struct Cluster {
+    /// The servers' small disks, if any. They are unmounted before the servers' folders are removed.
+    pub disks: Vec<SmallDisk>,
     pub servers: Vec<Server>,
     pub net: Arc<Net>,
     pub shape: Shape,
     pub addresses: Addresses,
+    /// Unused addresses that the servers can move to. The bench knows them from its start.
+    pub spare: Vec<Ports>,
+    /// The database of the engine postgres, which outlives the servers.
+    #[cfg(feature = "postgres")]
+    pub(super) database: Option<crate::rig::postgres::Postgres>,
+    /// The operator's folder, for certificates and snapshots.
+    pub(super) folder: TempDir,
     _turn: Option<Turn>,
 }
 
@@ -107,7 +68,7 @@ impl Cluster {
     #[track_caller]
     pub fn start(shape: Shape) -> Cluster {
         let mut cluster = Cluster::prepare(shape);
-        (0..cluster.shape.count).for_each(|at| cluster.run(at));
+        cluster.run_all();
         cluster.until_ready();
         cluster
     }
@@ -128,8 +89,18 @@ impl Cluster {
 
     /// One more beside one that is there.
     pub fn beside(shape: Shape) -> Cluster {
-        let mut cluster =
-            Cluster { servers: Vec::new(), net: Net::new(), shape, addresses: Arc::default(), _turn: None };
+        let mut cluster = Cluster {
+            disks: Vec::new(),
+            servers: Vec::new(),
+            net: Net::new(),
+            shape,
+            addresses: Arc::default(),
+            spare: Vec::new(),
+            #[cfg(feature = "postgres")]
+            database: None,
+            folder: tempfile::tempdir().unwrap(),
+            _turn: None,
+        };
         (0..cluster.shape.count).for_each(|_| {
             cluster.more();
         });
@@ -139,20 +110,12 @@ impl Cluster {
     /// One more, with an empty disk, not started yet.
     pub fn more(&mut self) -> usize {
         let at = self.servers.len();
-        let door = Door::new(&self.net, at);
-        let setup = Setup::new("").without_leader().filter("info");
-        let setup = if self.shape.direct { setup.rpc(&door.address.to_string()) } else { setup };
-        // One that comes later is given the secret of those that are there.
-        let setup = match self.running().first() {
-            Some(there) => {
-                let folder = self.credential(*there, &setup);
-                setup.env("CREDENTIALS_DIRECTORY", &folder)
-            }
-            None => setup,
-        };
-        let (name, own_tables) = (format!("s{}", at + 1), String::new());
-        self.servers.push(Server { name, setup, daemon: None, door, own_tables, join: None, is_paused: false });
+        self.servers.push(Server::new(format!("s{}", at + 1)));
         self.addresses.lock().unwrap().push(None);
+        // One that comes later is given the secret of those that are there.
+        if !self.running().is_empty() {
+            self.give_secret(at);
+        }
         at
     }
 
@@ -178,45 +141,29 @@ impl Cluster {
 
     /// The address that others are told.
     pub fn address(&self, at: usize) -> SocketAddr {
-        self.servers[at].door.address
-    }
-
-    fn config_of(&self, at: usize) -> String {
-        let server = &self.servers[at];
-        let others = || (0..self.servers.len()).filter(|other| *other != at).map(|other| self.address(other)).collect();
-        let join: Vec<SocketAddr> = server.join.clone().unwrap_or_else(others);
-        let join: Vec<String> = join.iter().map(|address| format!("\"{address}\"")).collect();
-        let Shape { top, cluster, tables, expect, .. } = &self.shape;
-        format!(
-            "name = \"{}\"\n{top}\n[advertise]\nrpc = \"{}\"\n[cluster]\nbootstrap_expect = {expect}\njoin = [{}]\n\
-             {cluster}\n[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n{tables}\n{}\n",
-            server.name,
-            server.door.address,
-            join.join(", "),
-            server.own_tables,
-        )
+        self.servers[at].ports.rpc
     }
 
     /// Starts one, on the data that it has.
     #[track_caller]
     pub fn run(&mut self, at: usize) {
-        let config = self.config_of(at);
+        let join = join_list(&self.servers);
         let server = &mut self.servers[at];
-        assert!(server.daemon.is_none(), "{} runs", server.name);
-        server.setup = server.setup.clone().config(&config);
-        let mut daemon = server.setup.spawn();
-        self.net.runs(daemon.child.id(), at);
-        daemon.take_ports();
+        server.spawn(&self.shape, &join);
+        self.net.runs(server.daemon().child.id(), at);
+        server.until_listening();
         if !self.shape.direct {
-            server.door.open(daemon.rpc);
+            server.door = Some(Door::open(self.net.clone(), at, server.ports.rpc, server.daemon().rpc));
         }
-        self.addresses.lock().unwrap()[at] = Some(daemon.http);
-        server.daemon = Some(daemon);
-        server.is_paused = false;
+        self.addresses.lock().unwrap()[at] = Some(server.ports.http);
+    }
+
+    pub fn run_all(&mut self) {
+        (0..self.servers.len()).for_each(|at| self.run(at));
     }
 
     pub fn daemon(&self, at: usize) -> &Daemon {
-        self.servers[at].daemon.as_ref().unwrap_or_else(|| panic!("{} is down", self.servers[at].name))
+        self.servers[at].daemon()
     }
 
     pub fn http(&self, at: usize) -> SocketAddr {
@@ -235,8 +182,9 @@ impl Cluster {
 
     /// Ends it as a loss of power would. Who dials it is refused from then on.
     pub fn kill(&mut self, at: usize) {
-        let mut daemon = self.down(at);
-        daemon.kill();
+        self.servers[at].door = None;
+        self.addresses.lock().unwrap()[at] = None;
+        self.servers[at].daemon.take().unwrap().kill();
     }
 
     /// Stops it in order; gives its exit status. Its door is shut when it no longer listens itself.
@@ -245,16 +193,10 @@ impl Cluster {
         let mut daemon = self.servers[at].daemon.take().unwrap();
         daemon.signal(Signal::TERM);
         eventually("the end of listening", || TcpStream::connect(daemon.rpc).is_err().then_some(()));
-        self.servers[at].door.shut();
+        self.servers[at].door = None;
         let status = daemon.exit().code();
         self.addresses.lock().unwrap()[at] = None;
         status
-    }
-
-    fn down(&mut self, at: usize) -> Daemon {
-        self.servers[at].door.shut();
-        self.addresses.lock().unwrap()[at] = None;
-        self.servers[at].daemon.take().unwrap()
     }
 
     pub fn pause(&mut self, at: usize) {
@@ -269,7 +211,8 @@ impl Cluster {
 
     /// It is reached at another address from its next start on.
     pub fn moves(&mut self, at: usize) {
-        self.servers[at].door = Door::new(&self.net, at);
+        self.servers[at].door = None;
+        self.servers[at].ports = Ports::unused();
     }
 
     /// Whom a server takes for the leader.

@@ -10,7 +10,7 @@ use crate::rig::heard::{ACK, Item, WINDOW, frame};
 use crate::rig::http::request;
 use crate::rig::nodes::{Callers, registration, session};
 use crate::rig::talk::call_once;
-use crate::rig::{self, Talk, Value, Web, eventually, json, msgpack, quiet_for, tls};
+use crate::rig::{self, Talk, Value, Web, eventually, json, msgpack, own_address, quiet_for, tls};
 
 const NODE: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
 
@@ -29,7 +29,7 @@ fn two_regions_reach_each_other() {
     west.more();
     west.servers[0].own_tables = format!("[regions]\nglobal = [\"{}\"]", global.address(0));
     // Nobody listens at the other one's address.
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = own_address();
     global.servers[0].own_tables = format!("[regions]\nwest = [\"{nobody}\", \"{}\"]", west.address(0));
     west.run(0);
     (0..3).for_each(|at| global.run(at));

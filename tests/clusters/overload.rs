@@ -12,7 +12,7 @@ use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
 use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, eventually, json, patience};
+use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, eventually, json, own_address, patience};
 
 /// An index that no state reaches.
 const FAR: u64 = 1 << 40;
@@ -168,9 +168,7 @@ fn strangers_that_would_be_servers_are_few_and_brief() {
 // R1.64: news of one region costs no work for all others, and a hello does not name them all.
 #[test]
 fn servers_that_know_very_many_regions_found_a_cluster() {
-    let closed = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-    closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
-    let address = closed.local_addr().unwrap().as_socket().unwrap();
+    let address = own_address();
     let regions: String = (0..10_000).map(|nth| format!("region-{nth} = [\"{address}\"]\n")).collect();
     let cluster = Cluster::start(Shape::of(3).tables(&format!("[regions]\n{regions}")));
     let known = call_once(cluster.daemon(0).rpc, "Region.List", &json!({})).ok();

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Setup, Value, eventually, json, nodes};
+use crate::rig::{self, Daemon, Setup, Value, eventually, json, nodes, own_address};
 
 /// Runs `holdfast tls` in a folder.
 fn tls(folder: &Path, line: &[&str]) {
@@ -119,7 +119,7 @@ fn the_doctor_tells_what_is_taken_gone_or_silent() {
     // Takes connections, and says nothing.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = silent.local_addr().unwrap();
-    let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let gone = own_address();
     let config = format!(
         "data_dir = \"/nowhere/at/all\"\n[listen]\nrpc = \"{taken}\"\nhttp = \"127.0.0.1:0\"\n\
          [cluster]\nbootstrap_expect = 3\njoin = [\"{}\", \"{gone}\", \"nowhere.invalid:4647\"]\n\
@@ -283,7 +283,7 @@ fn without_a_token_or_a_server_there_is_an_archive_that_says_so() {
     let refused = index["files"].as_array().unwrap().iter().filter(|entry| entry["error"] == "Permission denied");
     assert!(refused.count() > 3, "{index:#}");
 
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let nobody = own_address().to_string();
     let output = rig::cli::program().args(["--address", &nobody]).args(line).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();

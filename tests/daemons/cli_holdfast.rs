@@ -1,7 +1,6 @@
 //! The program `holdfast` as the system sees it: exit status, which stream, environment. Everything else is tested
 //! beside the code.
 
-use std::net::TcpListener;
 use std::process::{Command, Output};
 
 fn holdfast(line: &[&str], environment: &[(&str, &str)]) -> Output {
@@ -12,9 +11,9 @@ fn holdfast(line: &[&str], environment: &[(&str, &str)]) -> Output {
     command.args(line).envs(environment.iter().copied()).output().unwrap()
 }
 
-/// An address where nobody listens: it was free a moment ago.
+/// An address where nobody listens.
 fn nobody() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    crate::rig::own_address().to_string()
 }
 
 #[test]

@@ -8,7 +8,7 @@ use holdfast::wire::body::service::ServiceRegistration;
 
 use crate::rig::cli::Ran;
 use crate::rig::talk::call_once;
-use crate::rig::{Daemon, PATIENCE, Setup, Value, eventually, json, nodes};
+use crate::rig::{Daemon, PATIENCE, Setup, Value, eventually, json, nodes, own_address};
 
 const LONG_TTL: &str = "[heartbeat]\nmin_ttl = \"10m\"\nfailover_ttl = \"10m\"";
 const ESCAPE: &str = "\u{1b}[2J";
@@ -185,7 +185,7 @@ fn next_ports(watch: &mut Watch<Vec<ServiceRegistration>>) -> Vec<i64> {
 
 #[test]
 fn the_client_watches_a_service_across_a_restart_and_into_a_new_cluster() {
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = own_address().to_string();
     let server = Setup::new(LONG_TTL).rpc(&address).start();
     let services =
         Services::new(&Client::new(Settings { timeout: PATIENCE, ..Settings::new(&*address) }), Scope::default());

@@ -1,11 +1,10 @@
 //! The client library against a real daemon, over real sockets: calls from many threads, watches, locks, events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::rig::{Daemon, PATIENCE, Setup, eventually};
+use crate::rig::{Daemon, PATIENCE, Setup, eventually, own_address};
 use holdfast::client::{
     Class, Client, Demands, Error, Events, Heard, LockOptions, Nodes, Scope, Settings, Speech, Thing, Variables,
     Written,
@@ -18,7 +17,7 @@ const SHORT_LOCKS: &str = "[locks]\nmin_ttl = \"2s\"";
 
 /// A daemon whose address stays when it is started again.
 fn started() -> (Daemon, String) {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = own_address().to_string();
     (Setup::new(SHORT_LOCKS).rpc(&address).start(), address)
 }
 

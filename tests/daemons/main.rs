@@ -40,6 +40,7 @@ mod node_agent;
 mod node_host;
 mod operator;
 mod options;
+mod ports;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]

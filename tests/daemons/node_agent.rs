@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::rig::heard::{ACK, Item, WINDOW, frame};
 use crate::rig::talk::call_once;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{self, Daemon, Setup, Talk, Value, Web, eventually, json, msgpack, nodes};
+use crate::rig::{self, Daemon, Setup, Talk, Value, Web, eventually, json, msgpack, nodes, own_address};
 
 const ACLS: &str = "[acl]\nenabled = true\n";
 const QUICK_HEARTBEATS: &str = "heartbeat.min_ttl = \"100ms\"\n";
@@ -37,7 +37,7 @@ fn reconfigure(agent: &Daemon, server: &Daemon, lines: &str) {
 
 /// Returns a listener and the service `web`, whose check connects to it.
 fn web_service() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(own_address()).unwrap();
     let address = listener.local_addr().unwrap();
     let check = format!("{{ tcp = '{address}', interval = '1s', failures = 1 }}");
     (listener, format!("[[node.service]]\nname = 'web'\nport = {}\ncheck = {check}\n", address.port()))

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cli::{self, Ran};
-use crate::rig::{Daemon, Setup, Web, eventually};
+use crate::rig::{Daemon, Setup, Web, eventually, own_address};
 
 /// Returns the configuration of an agent whose state directory is beside the server's files.
 fn config(server: &Daemon, lines: &str) -> String {
@@ -68,7 +68,7 @@ fn a_reload_adds_a_service_that_is_listed_while_its_port_is_open() {
     let server = Daemon::start("");
     let agent = Setup::new(&config(&server, "")).start();
     let get = |path: &str| Web::dial(server.http).get(path);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(own_address()).unwrap();
     let address = listener.local_addr().unwrap();
     let check = format!("{{ tcp = '{address}', interval = '100ms' }}");
     let lines = format!("node.meta.rack = 'r4'\n[[node.service]]\nname = 'web'\nport = 80\ncheck = {check}");

@@ -15,12 +15,15 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::http::{self, Answer};
+use super::ports::ReservedPorts;
 use super::{PATIENCE, eventually, patience, require, within};
 
 /// In the line that names the ports, ` rpc=HOST:PORT http=HOST:PORT`.
 pub const LISTENING: &str = "listening";
 /// In the line that says that it leads and can serve.
 pub const SERVING: &str = "serving requests";
+/// The address for which each start reserves a new port.
+const ANY_PORT: &str = "127.0.0.1:0";
 /// Amount of a log that is kept. Only the long runs can reach it.
 const LOG_BYTES_MAX: usize = 256 << 20;
 
@@ -32,6 +35,8 @@ pub struct Setup {
     env: Vec<(String, String)>,
     rpc: String,
     http: String,
+    /// The ports of earlier starts, shared by all clones, so that a daemon can return to its address.
+    ports: Arc<ReservedPorts>,
     /// The text to wait for after the ports.
     ready: Option<&'static str>,
     folder: Arc<TempDir>,
@@ -53,8 +58,9 @@ impl Setup {
             config: String::new(),
             filter: "debug".to_owned(),
             env: Vec::new(),
-            rpc: "127.0.0.1:0".to_owned(),
-            http: "127.0.0.1:0".to_owned(),
+            rpc: ANY_PORT.to_owned(),
+            http: ANY_PORT.to_owned(),
+            ports: Arc::default(),
             ready: Some(SERVING),
             folder: Arc::new(tempfile::tempdir().unwrap()),
             program: None,
@@ -172,7 +178,9 @@ impl Setup {
 
     /// Starts it, and waits for nothing.
     pub fn spawn(&self) -> Daemon {
-        let mut command = self.command();
+        let [rpc, http] = [&self.rpc, &self.http]
+            .map(|address| if address == ANY_PORT { self.ports.reserve().to_string() } else { address.clone() });
+        let mut command = Setup { rpc, http, ..self.clone() }.command();
         let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).stdin(Stdio::null()).spawn().unwrap();
         let log = Log::read(child.stderr.take().unwrap());
         let nowhere: SocketAddr = ([127, 0, 0, 1], 0).into();

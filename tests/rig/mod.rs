@@ -18,6 +18,7 @@ pub mod http;
 pub mod msgpack;
 pub mod nodes;
 pub mod peer;
+pub mod ports;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod recorded;
@@ -31,6 +32,7 @@ use std::path::PathBuf;
 pub use daemon::{Daemon, Setup};
 pub use http::Web;
 pub use peer::Peer;
+pub use ports::own_address;
 pub use serde_json::{Value, json};
 pub use talk::{Reply, Talk};
 pub use wait::{PATIENCE, breathe, eventually, patience, quiet_for, require, throughout, until, within};

@@ -1,13 +1,16 @@
 //! A PostgreSQL server of a test's own: in a temporary folder, as an ordinary user, on loopback. Ends with the test.
+//!
+//! Unit tests include this file by its path, so it uses nothing else of the rig.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 /// Who runs the server when the tests are root, who may not.
@@ -20,6 +23,8 @@ pub struct Postgres {
     folder: TempDir,
     programs: PathBuf,
     port: u16,
+    /// Keeps the port while the server is down, as `ports.rs` explains.
+    _reservation: Socket,
 }
 
 /// Where Debian has the programs, or the path.
@@ -108,15 +113,18 @@ impl Postgres {
         }
     }
 
-    /// Chooses a port and creates the temporary folder.
+    /// Reserves a port and creates the temporary folder.
     fn without_data() -> Postgres {
         let folder = tempfile::tempdir().unwrap();
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.set_reuse_address(true).unwrap();
+        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        let port = socket.local_addr().unwrap().as_socket().unwrap().port();
         if rustix::process::geteuid().is_root() {
             let owner = Command::new("chown").arg(ORDINARY).arg(folder.path()).status().unwrap();
             assert!(owner.success());
         }
-        Postgres { folder, programs: programs(), port }
+        Postgres { folder, programs: programs(), port, _reservation: socket }
     }
 
     /// Appends this server's addresses to `postgresql.conf`, where the last value of a setting applies.

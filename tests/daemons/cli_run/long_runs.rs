@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{HOLDFAST, fresh, is_held, put};
 use crate::rig::cli::{Follow, Ran, program, runs};
 use crate::rig::tls::{Authority, Files, Identity};
-use crate::rig::{Daemon, Setup, eventually};
+use crate::rig::{Daemon, Setup, eventually, own_address};
 
 /// Returns the children of a process's main thread, zombies included.
 fn children(pid: u32) -> Vec<u32> {
@@ -198,7 +198,7 @@ fn renewals_move_on_from_a_server_that_has_gone_silent() {
     let setup = Setup::new("locks.min_ttl = \"2s\"");
     let daemon = setup.start().with_keys();
     let first = daemon.rpc;
-    let second = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let second = own_address().to_string();
     let addresses = format!("{first},{second}");
     let line = ["--address", &addresses, "--timeout", "2s", "var", "lock", "p", "--", "sh", "-c", "echo up; cat"];
     let mut holder = Follow::start(program().args(line).stdin(Stdio::piped()));

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -288,13 +287,4 @@ impl Drop for Door {
         // Wakes the thread that accepts, which then lets go of the socket.
         let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both);
     }
-}
-
-/// An address of this process alone: no other process takes it between two uses, not even for a moment, since what is
-/// dialled without a choice of address comes from 127.0.0.1.
-pub fn own_address() -> SocketAddr {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let [_, a, b, c] = std::process::id().to_be_bytes();
-    let port = 20_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10_000;
-    SocketAddr::from(([127, 1 + a % 200, b, c], u16::try_from(port).unwrap()))
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::clock::FakeClock;
-use super::doors::{Door, own_address};
-use crate::rig::{Daemon, Setup, http, require};
+use super::doors::Door;
+use crate::rig::{Daemon, Setup, http, own_address, require};
 
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(8);

@@ -14,10 +14,10 @@ use crate::rig::cluster::{Cluster, Load, Shape};
 use crate::rig::{eventually, quiet_for};
 
 /// What is done to a cluster under load.
-type Harm = fn(&mut Cluster, usize, &Load);
+type Fault = fn(&mut Cluster, usize, &Load);
 
-/// Harms, by the name they have in the table, and whether clients of all servers are asked, not only of followers.
-const HARMS: [(&str, bool, Harm); 5] = [
+/// Faults, by the name they have in the table, and whether clients of all servers are asked, not only of followers.
+const FAULTS: [(&str, bool, Fault); 5] = [
     ("kill -9", false, |cluster, leader, _| cluster.kill(leader)),
     ("graceful stop", false, |cluster, leader, _| assert_eq!(cluster.stop(leader), Some(0))),
     ("hand-over", false, |cluster, leader, _| {
@@ -45,7 +45,7 @@ const HARMS: [(&str, bool, Harm); 5] = [
 
 fn main() {
     let rounds = std::env::var("HOLDFAST_FAILOVER_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3);
-    for (what, all, harm) in HARMS {
+    for (what, all, harm) in FAULTS {
         for _ in 0..rounds {
             let mut cluster = Cluster::start(Shape::of(3).direct());
             let leader = cluster.until_leader();

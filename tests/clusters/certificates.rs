@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::peer::Peer;
 use crate::rig::tls::{Authority, Files, Identity};
-use crate::rig::{self, Daemon, PATIENCE, Setup, Value};
+use crate::rig::{self, Daemon, Setup, TIMEOUT, Value};
 use rcgen::{KeyPair, PKCS_ED25519};
 use rustix::process::Signal;
 
@@ -50,18 +50,18 @@ fn spoilt(pem: &str) -> Vec<String> {
     ]
 }
 
-struct Site {
+struct Host {
     setup: Setup,
     authority: Authority,
     files: Files,
 }
 
-impl Site {
-    fn new(more: &str, tls: &str) -> Site {
+impl Host {
+    fn new(more: &str, tls: &str) -> Host {
         let (authority, setup) = (Authority::new(), Setup::new(""));
         let files = Files::write(setup.folder(), &authority, &authority.issue(SERVER, 1));
         let setup = setup.config(&format!("{more}\n{}", files.table(tls)));
-        Site { setup, authority, files }
+        Host { setup, authority, files }
     }
 
     fn at(&self, file: &str) -> String {
@@ -82,7 +82,7 @@ impl Site {
 // R8.15
 #[test]
 fn no_place_that_reads_a_key_says_anything_of_it() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     let daemon = site.setup.start();
     let mut refusals = 0;
     let made = |sample: &str| sample[sample.find("-----BEGIN").unwrap()..].to_owned();
@@ -160,7 +160,7 @@ fn a_token_is_not_said_either() {
 }
 
 /// Certificates that others refuse, and what is said of each.
-fn refused(site: &Site) -> [(&'static str, Identity, &'static str); 3] {
+fn refused(site: &Host) -> [(&'static str, Identity, &'static str); 3] {
     let expired = site.authority.issue_for(SERVER, 11, 0);
     [
         ("expired", expired, "has expired"),
@@ -172,7 +172,7 @@ fn refused(site: &Site) -> [(&'static str, Identity, &'static str); 3] {
 // R8.14
 #[test]
 fn a_reload_refuses_what_others_would_refuse_and_a_start_says_it() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     let daemon = site.setup.start();
     let before = site.shown(&daemon);
     for (what, identity, words) in refused(&site) {
@@ -226,11 +226,11 @@ fn told(manager: &UnixDatagram, line: &str) {
 fn an_expired_certificate_is_replaced_while_the_server_is_not_ready() {
     // Two others that are not there: it waits for them for ever.
     let cluster = "[cluster]\nbootstrap_expect = 3\njoin = [\"127.0.0.1:1\", \"127.0.0.1:2\"]";
-    let site = Site::new(cluster, "");
+    let site = Host::new(cluster, "");
     site.files.show(&site.authority.issue_for(SERVER, 11, 0));
     let path = site.setup.folder().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let setup = site.setup.clone().without_leader().env("NOTIFY_SOCKET", path.to_str().unwrap());
     let daemon = setup.start();
     // The manager passes a reload on only to a service that has started.

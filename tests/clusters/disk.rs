@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
-use crate::rig::talk::call_once;
+use crate::rig::rpc::call_once;
 use holdfast::base::id::Index;
 use holdfast::consensus::raft::{Log, Persist};
 use holdfast::edge::log_store::RaftEngineLog;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::rig::cluster::load::Work;
 use crate::rig::cluster::{Caller, Cluster, Load, Report, Shape};
 use crate::rig::http::request;
-use crate::rig::{Web, eventually, quiet_for};
+use crate::rig::{HttpClient, eventually, quiet_for};
 use rustix::process::Signal;
 
 /// Far above what a change of leader may take, for a machine with other work.
@@ -151,7 +151,7 @@ fn queries_outlive_the_leadership_in_which_they_were_asked() {
     cluster.put(leader, "asked/of", 1).unwrap();
     let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
     let load = Load::start(&cluster, Work::through(&[0, 1, 2]));
-    let mut asked: Vec<Web> = (0..200).map(|_| Web::dial(cluster.http(leader))).collect();
+    let mut asked: Vec<HttpClient> = (0..200).map(|_| HttpClient::dial(cluster.http(leader))).collect();
     let target = format!("/v1/var/asked/of?index={index}&wait=60s");
     asked.iter_mut().for_each(|web| web.peer.write(&request("GET", &target, &[], b"")));
     eventually("all to wait", || (cluster.daemon(leader).metric("holdfast.parked") >= 200.0).then_some(()));
@@ -217,7 +217,7 @@ fn a_leader_that_stops_answers_what_waits_and_ends() {
         let leader = cluster.until_leader();
         cluster.put(leader, "asked/of", 1).unwrap();
         let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
-        let mut web = Web::dial(cluster.http(leader));
+        let mut web = HttpClient::dial(cluster.http(leader));
         let log = cluster.daemon(leader).log.clone();
         let client = if asks {
             // One that goes on asking on the connection that it has, until it is told to use another.

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use crate::rig::cluster::caller::number_of;
 use crate::rig::cluster::{Caller, Cluster, Shape};
-use crate::rig::heard::{ACK, Item, WINDOW, frame};
 use crate::rig::http::request;
 use crate::rig::nodes::{Callers, registration, session};
-use crate::rig::talk::call_once;
-use crate::rig::{self, Talk, Value, Web, eventually, json, msgpack, own_address, quiet_for, tls};
+use crate::rig::received::{ACK, Item, WINDOW, frame};
+use crate::rig::rpc::call_once;
+use crate::rig::{self, HttpClient, RpcConn, Value, eventually, json, msgpack, own_address, quiet_for, tls};
 
 const NODE: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
 
-fn get(to: SocketAddr, target: &str) -> rig::http::Answer {
+fn get(to: SocketAddr, target: &str) -> rig::http::Response {
     Caller::default().ask(to, "GET", target, b"", Duration::from_secs(20)).unwrap()
 }
 
@@ -67,18 +67,18 @@ fn two_regions_reach_each_other() {
     // R1.64: the calls of one server reach all servers over there.
     let served = |at: usize| global.daemon(at).metric("holdfast.rpc.request");
     let before: Vec<f64> = (0..3).map(served).collect();
-    let mut caller = Talk::dial(west.daemon(0).rpc, 6);
+    let mut caller = RpcConn::dial(west.daemon(0).rpc, 6);
     let stream = caller.open();
     eventually("calls at all three", || {
         caller.call(stream, "Status.Leader", &json!({ "Region": "global", "AllowStale": true })).ok();
         (0..3).all(|at| served(at) > before[at] + 1.0).then_some(())
     });
     // Streams too: an archive of over there, and its events.
-    let mut web = Web::dial(global.http(2));
+    let mut web = HttpClient::dial(global.http(2));
     let archive = web.get("/v1/operator/snapshot?region=west");
     assert_eq!((archive.status, &archive.body[..2]), (200, &[0x1f, 0x8b][..]));
     // And its log, of which it is known that it has begun before there is a line.
-    let mut monitor = Web::dial(global.http(2));
+    let mut monitor = HttpClient::dial(global.http(2));
     monitor.peer.write(&request("GET", "/v1/agent/monitor?plain=true&region=west", &[], b""));
     assert_eq!(monitor.head().status, 200);
     west.daemon(0).reload();
@@ -126,7 +126,7 @@ fn streams_go_through_whichever_server_is_asked() {
     let (leader, one, other) = followers(&cluster);
     // An archive is the leader's, whoever is asked; and is restored by it, whoever gets it.
     cluster.put(one, "kept", 1).unwrap();
-    let mut web = Web::dial(cluster.http(one));
+    let mut web = HttpClient::dial(cluster.http(one));
     let saved = web.get("/v1/operator/snapshot");
     assert_eq!((saved.status, saved.header("content-type")), (200, Some("application/x-gzip")));
     assert!(saved.header("digest").unwrap().starts_with("sha-256="));
@@ -136,7 +136,7 @@ fn streams_go_through_whichever_server_is_asked() {
     cluster.put(other, "kept", 2).unwrap();
     // Or a server that is behind would seem to have restored already.
     (0..3).for_each(|at| cluster.until_held(at, "kept", 2));
-    let mut upload = Web::dial(cluster.http(other));
+    let mut upload = HttpClient::dial(cluster.http(other));
     for archive in [&b"garbage"[..], &saved.body[..saved.body.len() / 2]] {
         let answer = upload.ask("PUT", "/v1/operator/snapshot", &[], archive);
         assert_eq!(answer.status, 500);
@@ -166,7 +166,7 @@ fn streams_go_through_whichever_server_is_asked() {
     (0..3).for_each(|at| cluster.until_held(at, "kept", 1));
 
     // Events of what was written through another server.
-    let mut events = Web::dial(cluster.http(one));
+    let mut events = HttpClient::dial(cluster.http(one));
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!(events.head().status, 200);
     cluster.daemon(one).until_metric("holdfast.events.subscribers", 1.0);
@@ -179,7 +179,7 @@ fn streams_go_through_whichever_server_is_asked() {
     for (from, wanted) in
         [(one, name.clone()), (other, format!("{name}.global")), (one, "leader".to_owned()), (one, id)]
     {
-        let mut monitor = Web::dial(cluster.http(from));
+        let mut monitor = HttpClient::dial(cluster.http(from));
         let target = format!("/v1/agent/monitor?log_level=info&plain=true&server_id={wanted}");
         monitor.peer.write(&request("GET", &target, &[], b""));
         let head = monitor.head();
@@ -196,7 +196,7 @@ fn streams_go_through_whichever_server_is_asked() {
 }
 
 /// A streaming call to a node, and the stream by which it reaches it.
-fn stream_to_node(caller: &mut Talk, node: &mut Talk, even: u32) -> u32 {
+fn stream_to_node(caller: &mut RpcConn, node: &mut RpcConn, even: u32) -> u32 {
     let stream = caller.open_kind(5);
     let header = msgpack::pack(&json!({ "Method": "Agent.Monitor" }));
     let argument = json!({ "Region": "global", "NodeID": NODE, "PlainText": true, "LogLevel": "info" });
@@ -222,7 +222,7 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     callers.all_reach(&mut node, 2, "at home");
 
     // A stream to it, by a server that has it not; the node's words come, and what stops it goes there.
-    let mut caller = Talk::dial(cluster.daemon(asked).rpc, 6);
+    let mut caller = RpcConn::dial(cluster.daemon(asked).rpc, 6);
     let stream = stream_to_node(&mut caller, &mut node, 8);
     node.say(8, &msgpack::pack(&json!({ "Payload": "one" })));
     assert_eq!(caller.value(stream)["Payload"], "one");
@@ -239,7 +239,7 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     let message = msgpack::pack(&json!({ "Payload": "x".repeat(8_000) }));
     let (mut sent, mut count, total) = (0u64, 0, 4 << 20);
     loop {
-        let room = |node: &Talk| 256 * 1024 + node.heard.streams.get(&12).map_or(0, |said| said.granted);
+        let room = |node: &RpcConn| 256 * 1024 + node.heard.streams.get(&12).map_or(0, |said| said.granted);
         while sent + message.len() as u64 <= room(&node) && sent < total {
             node.say(12, &message);
             (sent, count) = (sent + message.len() as u64, count + 1);
@@ -268,7 +268,7 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     cluster.daemon(home).until_metric("holdfast.node_conns", 0.0);
     callers.all_reach(&mut moved, 2, "moved");
     // The node goes while it is called from afar.
-    let mut caller = Talk::dial(cluster.daemon(asked).rpc, 6);
+    let mut caller = RpcConn::dial(cluster.daemon(asked).rpc, 6);
     let stream = caller.open();
     caller.request(stream, "NodeMeta.Read", &read);
     assert_eq!(moved.item(8), Item::Kind(1));
@@ -319,9 +319,9 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
 
     // Queries that wait at each server, while the leader stands still and another one takes over.
     let index = answer.index();
-    let asks: Vec<(usize, Web)> = (0..3)
+    let asks: Vec<(usize, HttpClient)> = (0..3)
         .map(|at| {
-            let mut web = Web::dial(cluster.http(at));
+            let mut web = HttpClient::dial(cluster.http(at));
             let target = format!("/v1/var/x?index={index}&wait=6s");
             web.peer.write(&request("GET", &target, &[], b""));
             (at, web)
@@ -332,7 +332,7 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
     let rest = cluster.running();
     cluster.until_leader_of(&rest);
     cluster.put(one, "x", 99).unwrap();
-    let number = |answer: &rig::http::Answer| answer.json()["Items"]["n"].as_str().map(str::to_owned);
+    let number = |answer: &rig::http::Response| answer.json()["Items"]["n"].as_str().map(str::to_owned);
     for (at, mut web) in asks {
         if at == leader {
             // It wakes up when its query is due, and must not answer from what it held then.
@@ -375,7 +375,7 @@ fn calls_that_are_held_are_served_once_there_is_a_leader() {
     let mut cluster = Cluster::prepare(Shape::of(3).tables("[rpc]\nhold_timeout = \"60s\""));
     cluster.run(0);
     let rpc = cluster.daemon(0).rpc;
-    let mut node = Talk::dial(rpc, 6);
+    let mut node = RpcConn::dial(rpc, 6);
     let (writes, reads) = (node.open(), node.open());
     node.request(writes, "Node.Register", &registration(NODE));
     node.request(reads, "Node.List", &json!({ "Region": "global" }));
@@ -389,7 +389,7 @@ fn calls_that_are_held_are_served_once_there_is_a_leader() {
     cluster.until_ready();
     (0..3).for_each(|at| cluster.kill(at));
     cluster.run(1);
-    let mut caller = Talk::dial(cluster.daemon(1).rpc, 6);
+    let mut caller = RpcConn::dial(cluster.daemon(1).rpc, 6);
     let stream = caller.open();
     caller.request(stream, "Node.GetNode", &json!({ "Region": "global", "NodeID": NODE }));
     cluster.daemon(1).until_metric("holdfast.held", 1.0);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::rig::cluster::load::Work;
 use crate::rig::cluster::{Caller, Cluster, Load, Rule, Shape};
-use crate::rig::{PATIENCE, Talk, eventually, json, quiet_for};
+use crate::rig::{RpcConn, TIMEOUT, eventually, json, quiet_for};
 
 const GAP_MAX: Duration = Duration::from_secs(10);
 
-// The rig itself: a door knows who dials it.
+// The rig itself: a proxy knows who dials it.
 #[test]
 fn the_doors_know_who_dials_them() {
     let cluster = Cluster::three();
@@ -143,10 +143,10 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
         pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
         let (large, small) = (cluster.http(at), cluster.http(cluster.running_but(leader)[1]));
         let answer = thread::scope(|scope| {
-            let put = || Caller::default().ask(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE).unwrap();
+            let put = || Caller::default().ask(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), TIMEOUT).unwrap();
             let writer = scope.spawn(put);
             while !writer.is_finished() {
-                Caller::default().ask(small, "PUT", "/v1/var/small", br#"{"Items":{"k":"v"}}"#, PATIENCE).unwrap();
+                Caller::default().ask(small, "PUT", "/v1/var/small", br#"{"Items":{"k":"v"}}"#, TIMEOUT).unwrap();
             }
             writer.join().unwrap()
         });
@@ -189,7 +189,7 @@ fn write_many(cluster: &Cluster, at: usize, count: u64) {
     thread::scope(|scope| {
         for lane in 0..lanes {
             scope.spawn(move || {
-                let mut talk = Talk::dial(rpc, 6);
+                let mut talk = RpcConn::dial(rpc, 6);
                 let streams: Vec<u32> = (0..4).map(|_| talk.open()).collect();
                 for turn in 0..count / lanes / 4 {
                     for (number, stream) in streams.iter().enumerate() {

@@ -8,13 +8,13 @@
 mod rig;
 
 mod backup;
+mod bootstrap;
 mod certificates;
 mod clocks;
 mod consul;
 mod disk;
 mod failover;
 mod forwarding;
-mod founding;
 mod health;
 mod history;
 mod identity;

@@ -11,7 +11,7 @@ use crate::rig::cluster::{Cluster, Load, Server, Shape};
 use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
-use crate::rig::talk::call_once;
+use crate::rig::rpc::call_once;
 use crate::rig::{Setup, eventually, json, released, require, throughout, until};
 
 /// Far above what a change of leader may take, for a machine with other work.

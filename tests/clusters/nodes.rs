@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::rig::cluster::{Caller, Cluster, Fleet, Shape};
 use crate::rig::nodes::{Callers, id, registration, session};
-use crate::rig::{Daemon, Talk, eventually, json, quiet_for, require, within};
+use crate::rig::{Daemon, RpcConn, eventually, json, quiet_for, require, within};
 use rustix::process::Signal;
 
 // R1.57, R1.59, R1.61
@@ -52,7 +52,7 @@ fn the_latest_session_is_the_one_that_is_called() {
 #[test]
 fn a_node_on_a_plain_connection_is_reached_by_nobody() {
     let cluster = Cluster::three();
-    let mut plain = Talk::dial(cluster.daemon(0).rpc, 1);
+    let mut plain = RpcConn::dial(cluster.daemon(0).rpc, 1);
     plain.call(0, "Node.Register", &registration(&id(3))).ok();
     Callers::at((0..3).map(|at| cluster.daemon(at).rpc), &id(3)).none_reaches();
     plain.call(0, "Status.Ping", &json!({})).ok();

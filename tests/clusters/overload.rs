@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
-use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, eventually, json, own_address, patience};
+use crate::rig::rpc::call_once;
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, default_deadline, eventually, json, own_address};
 
 /// An index that no state reaches.
 const FAR: u64 = 1 << 40;
@@ -22,8 +22,8 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 const NO_LIMITS: &str = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n";
 
 /// A session with so many streams on which this was asked, and no answer is there.
-fn asked(rpc: SocketAddr, count: u32, method: &str, body: &Value) -> (Talk, Vec<u32>) {
-    let mut talk = Talk::dial(rpc, 6);
+fn asked(rpc: SocketAddr, count: u32, method: &str, body: &Value) -> (RpcConn, Vec<u32>) {
+    let mut talk = RpcConn::dial(rpc, 6);
     let mut streams = Vec::new();
     for number in 0..count {
         let stream = talk.open();
@@ -39,7 +39,7 @@ fn asked(rpc: SocketAddr, count: u32, method: &str, body: &Value) -> (Talk, Vec<
 
 /// Calls that need nobody are answered at once, on a connection that is there and on new ones.
 #[track_caller]
-fn answers_at_once(rpc: SocketAddr, talk: &mut Talk, stream: u32) {
+fn answers_at_once(rpc: SocketAddr, talk: &mut RpcConn, stream: u32) {
     for _ in 0..50 {
         let from = Instant::now();
         talk.call(stream, "Status.Ping", &json!({})).ok();
@@ -58,7 +58,7 @@ fn what_waits_holds_up_no_handler() {
          [regions]\nwest = [\"{west}\"]\n{NO_LIMITS}"
     );
     let daemon = Setup::new(&config).without_leader().start();
-    let mut pinging = Talk::dial(daemon.rpc, 6);
+    let mut pinging = RpcConn::dial(daemon.rpc, 6);
     let ping = pinging.open();
     answers_at_once(daemon.rpc, &mut pinging, ping);
     let threads = daemon.threads();
@@ -91,19 +91,19 @@ fn what_waits_holds_up_no_handler() {
 #[test]
 fn handlers_that_have_too_much_to_do_refuse_the_rest() {
     let daemon = Daemon::start(&format!("[rpc]\nhandler_threads = 1\n{NO_LIMITS}"));
-    let mut writer = Talk::dial(daemon.rpc, 6);
+    let mut writer = RpcConn::dial(daemon.rpc, 6);
     let writing = writer.open();
     for number in 0..40 {
         writer.call(writing, "Node.Register", &registration(&id(number))).ok();
     }
-    let mut pinging = Talk::dial(daemon.rpc, 6);
+    let mut pinging = RpcConn::dial(daemon.rpc, 6);
     let ping = pinging.open();
     // Much to look at, and nothing to answer.
     let never = r#"Name contains "never" and Datacenter matches "^d.+1x$" and Status != "ready""#;
     let search = json!({ "Region": "global", "Filter": never });
-    let mut talks: Vec<(Talk, Vec<u32>)> = (0..8)
+    let mut talks: Vec<(RpcConn, Vec<u32>)> = (0..8)
         .map(|_| {
-            let mut talk = Talk::dial(daemon.rpc, 6);
+            let mut talk = RpcConn::dial(daemon.rpc, 6);
             let streams: Vec<u32> = (0..1_000)
                 .map(|number| {
                     let stream = talk.open();
@@ -157,11 +157,11 @@ fn strangers_that_would_be_servers_are_few_and_brief() {
     eventually("room", || (raft() <= 64.0).then_some(()));
     let mut loud = Peer::dial(daemon.rpc);
     loud.write(&[&[2][..], &(300u32 << 10).to_be_bytes()].concat());
-    assert!(matches!(loud.read(patience()), Read1::End(_)));
+    assert!(matches!(loud.read(default_deadline()), Read1::End(_)));
     let line = daemon.log.until("frame before the hello is too large");
     assert!(line.contains("127.0.0.1:"), "{line}");
     // Who never says who it is, is let go.
-    links.iter_mut().for_each(|link| assert!(matches!(link.read(patience()), Read1::End(_))));
+    links.iter_mut().for_each(|link| assert!(matches!(link.read(default_deadline()), Read1::End(_))));
     eventually("the end of all", || (raft() == 0.0).then_some(()));
 }
 
@@ -189,7 +189,7 @@ struct Flood {
 /// Registers a large node again and again without a pause.
 fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
     let large = "x".repeat(700 << 10);
-    let mut talk = Talk::dial(rpc, 1);
+    let mut talk = RpcConn::dial(rpc, 1);
     let mut turn = 0u64;
     while !flood.ends.load(Ordering::Relaxed) {
         turn += 1;
@@ -211,7 +211,7 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
 #[test]
 fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
     let tables = "[heartbeat]\nmin_ttl = \"2s\"\ngrace = \"4s\"\nmax_per_second = 1000.0\n";
-    // Doors are threads of this process, so the servers' heartbeats would compete with the flooders for the processor.
+    // Proxies are threads of this process, so the servers' heartbeats would compete with the flooders for the processor.
     let cluster = Cluster::start(Shape::of(3).tables(tables).direct());
     let leader = cluster.until_leader();
     let follower = cluster.running_but(leader)[0];
@@ -234,7 +234,7 @@ fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
             node.call(stream, "Node.UpdateStatus", &beat(&id(1))).ok();
             slowest = slowest.max(from.elapsed());
             rig::quiet_for(Duration::from_millis(100));
-            assert!(Instant::now() < until + rig::PATIENCE);
+            assert!(Instant::now() < until + rig::TIMEOUT);
         }
     });
     let refused = all.refused.into_inner().unwrap();

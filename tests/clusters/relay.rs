@@ -16,8 +16,8 @@ use crate::rig::cluster::load::Work;
 use crate::rig::cluster::{Cluster, Fleet, Load, Shape};
 use crate::rig::http::request;
 use crate::rig::nodes::{Callers, beat, id, session};
-use crate::rig::talk::{call_bytes, call_once};
-use crate::rig::{Daemon, PATIENCE, Setup, Web, eventually, json, msgpack};
+use crate::rig::rpc::{call_bytes, call_once};
+use crate::rig::{Daemon, HttpClient, Setup, TIMEOUT, eventually, json, msgpack};
 
 /// A relay to all servers of a cluster.
 pub fn relay_to(cluster: &Cluster, lines: &str) -> Daemon {
@@ -78,7 +78,7 @@ fn nobody_behind_a_relay_notices_that_a_server_ends() {
 fn a_write_through_a_relay_is_refused_after_the_hold_timeout_when_the_majority_is_dead() {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let relay = relay_to(&cluster, "");
-    let put = || Web::dial(relay.http).ask("PUT", "/v1/var/a", &[], br#"{"Items":{"k":"v"}}"#);
+    let put = || HttpClient::dial(relay.http).ask("PUT", "/v1/var/a", &[], br#"{"Items":{"k":"v"}}"#);
     eventually("a write", || (put().status == 200).then_some(()));
     let leader = cluster.until_leader();
     cluster.kill(leader);
@@ -155,7 +155,7 @@ fn a_relay_is_replaced_and_nobody_is_refused() {
     let visitors = thread::spawn(move || {
         let mut visits = 0;
         while !until.load(Ordering::Relaxed) {
-            assert_eq!(Web::dial(http).get("/v1/status/leader").status, 200);
+            assert_eq!(HttpClient::dial(http).get("/v1/status/leader").status, 200);
             visits += 1;
         }
         visits
@@ -184,7 +184,7 @@ const HTTP_PING: &[u8] = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n
 /// What comes back from a socket that is a file, up to its end.
 fn by_file(file: &Path, bytes: &[u8]) -> Vec<u8> {
     let mut stream = UnixStream::connect(file).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let mut answer = Vec::new();
@@ -223,7 +223,7 @@ fn an_operator_sees_and_moves_what_a_relay_carries() {
     cluster.until_ready();
     let mut relay = relay_to(&cluster, "");
     let node = session(relay.rpc, &id(1));
-    let mut events = Web::dial(relay.http);
+    let mut events = HttpClient::dial(relay.http);
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!(events.head().status, 200);
     let listed = || relay.holdfast(&["operator", "relay", "--json"]).json();
@@ -272,7 +272,7 @@ fn snapshots_and_logs_pass_through_a_relay() {
     relay.holdfast(&["operator", "snapshot", "restore", file]).ok();
     (0..3).for_each(|at| cluster.until_held(at, "kept", 1));
 
-    let mut monitor = Web::dial(relay.http);
+    let mut monitor = HttpClient::dial(relay.http);
     let target = format!("/v1/agent/monitor?log_level=info&plain=true&server_id={}", cluster.servers[leader].name);
     monitor.peer.write(&request("GET", &target, &[], b""));
     assert_eq!(monitor.head().status, 200);
@@ -281,7 +281,7 @@ fn snapshots_and_logs_pass_through_a_relay() {
 
     // Half of a snapshot, and its server is gone: nothing is restored, and whoever sent it hears of it.
     let saved = fs::read(file).unwrap();
-    let mut upload = Web::dial(relay.http);
+    let mut upload = HttpClient::dial(relay.http);
     let head = format!("Content-Length: {}", saved.len());
     upload.peer.write(&request("PUT", "/v1/operator/snapshot", &[&head, "Expect: 100-continue"], b""));
     assert_eq!(upload.head().status, 100);
@@ -302,7 +302,7 @@ fn without_migration_a_stream_ends_with_its_server() {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     cluster.until_ready();
     let relay = relay_to(&cluster, "migrate = false");
-    let mut events = Web::dial(relay.http);
+    let mut events = HttpClient::dial(relay.http);
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!(events.head().status, 200);
     let listed = relay.holdfast(&["operator", "relay", "--json"]).json();
@@ -313,5 +313,5 @@ fn without_migration_a_stream_ends_with_its_server() {
     // Who asks anew is served by another.
     cluster.until_leader();
     cluster.put(cluster.running()[0], "served", 1).unwrap();
-    assert_eq!(Web::dial(relay.http).get("/v1/var/served").status, 200);
+    assert_eq!(HttpClient::dial(relay.http).get("/v1/var/served").status, 200);
 }

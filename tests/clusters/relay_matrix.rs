@@ -9,8 +9,8 @@ use crate::relay::{relay_setup, relay_to};
 use crate::rig::cluster::{Cluster, Rule, Shape};
 use crate::rig::http::request;
 use crate::rig::nodes::{id, registration};
-use crate::rig::talk::call_bytes;
-use crate::rig::{Daemon, Talk, Value, Web, eventually, json, msgpack};
+use crate::rig::rpc::call_bytes;
+use crate::rig::{Daemon, HttpClient, RpcConn, Value, eventually, json, msgpack};
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ const CLIENTS: [Client; 12] = [
 ];
 
 /// The bytes of the next answer on a stream, which begin there.
-fn answer_bytes(talk: &mut Talk, stream: u32, from: &mut usize) -> Vec<u8> {
+fn answer_bytes(talk: &mut RpcConn, stream: u32, from: &mut usize) -> Vec<u8> {
     let mut found = None;
     talk.until("an answer", |heard| {
         let bytes: &[u8] = heard.streams.get(&stream).map_or(&[], |said| &said.bytes[*from..]);
@@ -65,7 +65,7 @@ fn answer_bytes(talk: &mut Talk, stream: u32, from: &mut usize) -> Vec<u8> {
 
 // R4.9, R4.10, R4.20
 fn read_again_and_again(world: &World, count: &AtomicU64, first: u8, at_once: usize) {
-    let mut talk = Talk::dial(world.rpc, first);
+    let mut talk = RpcConn::dial(world.rpc, first);
     let stream = talk.open();
     // Always with the same number, so that every byte is the same.
     let call = call_bytes(7, "Namespace.ListNamespaces", &json!({ "Region": "global" }));
@@ -87,7 +87,7 @@ fn read_again_and_again(world: &World, count: &AtomicU64, first: u8, at_once: us
 
 // R4.22
 fn read_by_http(world: &World, count: &AtomicU64) {
-    let mut web = Web::dial(world.http);
+    let mut web = HttpClient::dial(world.http);
     let mut wanted = None;
     while world.goes_on() {
         let answer = web.get("/v1/namespaces");
@@ -99,7 +99,7 @@ fn read_by_http(world: &World, count: &AtomicU64) {
 
 // R4.11: one that is made twice is a conflict with itself.
 fn write_again_and_again(world: &World, count: &AtomicU64, first: u8) {
-    let mut talk = Talk::dial(world.rpc, first);
+    let mut talk = RpcConn::dial(world.rpc, first);
     let stream = talk.open();
     let mut index = Value::from(0);
     while world.goes_on() {
@@ -116,7 +116,7 @@ fn write_again_and_again(world: &World, count: &AtomicU64, first: u8) {
 
 /// What others listen to.
 fn tell(world: &World, count: &AtomicU64) {
-    let mut talk = Talk::dial(world.rpc, 6);
+    let mut talk = RpcConn::dial(world.rpc, 6);
     let stream = talk.open();
     let mut is_last = false;
     while !is_last {
@@ -145,7 +145,7 @@ fn is_last(world: &World, count: &AtomicU64, seen: &mut u64, number: &Value) -> 
 
 // R4.14
 fn wait_by_rpc(world: &World, count: &AtomicU64) {
-    let mut talk = Talk::dial(world.rpc, 6);
+    let mut talk = RpcConn::dial(world.rpc, 6);
     let (stream, mut seen, mut index) = (talk.open(), 0, Value::from(0));
     loop {
         let query = json!({
@@ -163,7 +163,7 @@ fn wait_by_rpc(world: &World, count: &AtomicU64) {
 
 // R4.14, R4.22
 fn wait_by_http(world: &World, count: &AtomicU64) {
-    let (mut web, mut seen, mut index) = (Web::dial(world.http), 0, "0".to_owned());
+    let (mut web, mut seen, mut index) = (HttpClient::dial(world.http), 0, "0".to_owned());
     loop {
         let answer = web.get(&format!("/v1/var/matrix/told?wait=2s&index={index}"));
         assert!(matches!(answer.status, 200 | 404), "{}: {}", answer.status, answer.text());
@@ -193,7 +193,7 @@ fn is_last_event(world: &World, count: &AtomicU64, seen: &mut Option<u64>, docum
 
 // R4.17
 fn listen_by_rpc(world: &World, count: &AtomicU64, first: u8) {
-    let mut talk = Talk::dial(world.rpc, first);
+    let mut talk = RpcConn::dial(world.rpc, first);
     let (stream, mut seen) = (talk.open_kind(5), None);
     talk.say(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
     talk.say(stream, &msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 })));
@@ -209,7 +209,7 @@ fn listen_by_rpc(world: &World, count: &AtomicU64, first: u8) {
 
 // R4.17
 fn listen_by_http(world: &World, count: &AtomicU64) {
-    let (mut web, mut seen) = (Web::dial(world.http), None);
+    let (mut web, mut seen) = (HttpClient::dial(world.http), None);
     web.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!(web.head().status, 200);
     while !is_last_event(world, count, &mut seen, &web.document().unwrap()) {}
@@ -262,7 +262,7 @@ fn all_go_on(what: &str, harm: fn(&mut Cluster, usize), heal: fn(&mut Cluster, u
     cluster.put(leader, "before", 1).unwrap();
     let relay = relay_to(&cluster, "");
     // These ask nothing before it is over.
-    let mut idle = [1, 6].map(|first| Talk::dial(relay.rpc, first));
+    let mut idle = [1, 6].map(|first| RpcConn::dial(relay.rpc, first));
     let clients = Clients::start(&relay);
     clients.until_more(5);
     for leads in [true, false] {
@@ -310,7 +310,7 @@ fn all_go_on_when_a_server_stands_still() {
     all_go_on("standing still", Cluster::pause, Cluster::resume);
 }
 
-/// The number by which the cluster's doors know the relay.
+/// The number by which the cluster's proxies know the relay.
 const RELAY: usize = 99;
 
 // R4.17
@@ -321,7 +321,7 @@ fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
     let mut relay = relay_setup(&cluster, "transfer_timeout = \"5s\"").spawn();
     cluster.net.runs(relay.child.id(), RELAY);
     relay.take_ports();
-    eventually("a ready relay", || (Web::dial(relay.http).get("/v1/namespaces").status == 200).then_some(()));
+    eventually("a ready relay", || (HttpClient::dial(relay.http).get("/v1/namespaces").status == 200).then_some(()));
     let clients = Clients::start(&relay);
     clients.until_more(2);
     // The relay refuses a move while it takes all targets for dead.
@@ -345,7 +345,8 @@ fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
     // The move has to begin before the relay notices the stall.
     let (dials, began) = eventually("a move to a stalled server", || {
         cluster.net.rule(RELAY, other, Rule::Pass);
-        let alive = || Web::dial(relay.http).get("/v1/agent/self").json()["stats"]["relay"]["alive_servers"].clone();
+        let alive =
+            || HttpClient::dial(relay.http).get("/v1/agent/self").json()["stats"]["relay"]["alive_servers"].clone();
         eventually("two servers that answer", || (alive() != "1").then_some(()));
         let before = (relay.metric("holdfast.pool.dial"), Instant::now());
         cluster.net.rule(RELAY, other, Rule::Hold { there: true, back: true });

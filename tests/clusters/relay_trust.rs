@@ -14,17 +14,17 @@ use tempfile::TempDir;
 use crate::rig::cli::{Ran, program};
 use crate::rig::nodes::{id, registration};
 use crate::rig::peer::Peer;
-use crate::rig::talk::Talk;
+use crate::rig::rpc::RpcConn;
 use crate::rig::{Daemon, Setup, Value, eventually, json};
 
 const TRUST: &str = "trusted_relays = [\"relay.global.nomad\"]";
 
 /// A CA, a certificate of each kind, and an empty revocation list.
-struct Site(TempDir);
+struct Certificates(TempDir);
 
-impl Site {
-    fn new() -> Site {
-        let site = Site(tempfile::tempdir().unwrap());
+impl Certificates {
+    fn new() -> Certificates {
+        let site = Certificates(tempfile::tempdir().unwrap());
         for line in ["ca", "cert --server", "cert --client", "cert --cli", "cert --relay", "crl"] {
             site.tls(line);
         }
@@ -63,7 +63,7 @@ impl Site {
     }
 
     /// Connects with the certificate `stem`, from an address that is neither the relay's nor the server's.
-    fn dial(&self, to: SocketAddr, stem: &str, first: u8) -> Talk {
+    fn dial(&self, to: SocketAddr, stem: &str, first: u8) -> RpcConn {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(self.path("ca.pem")).unwrap()).unwrap();
         let chain = vec![CertificateDer::from_pem_file(self.path(&format!("{stem}.pem"))).unwrap()];
@@ -72,19 +72,19 @@ impl Site {
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let config = Arc::new(builder.with_client_auth_cert(chain, key).unwrap());
         let peer = Peer::dial_from([127, 0, 0, 7].into(), to).unwrap();
-        Talk::over(peer.secure(&config, "localhost").unwrap(), first)
+        RpcConn::over(peer.secure(&config, "localhost").unwrap(), first)
     }
 }
 
 /// Returns the error of a call, which is empty on success.
-fn error_of(mut talk: Talk, method: &str, body: &Value) -> String {
+fn error_of(mut talk: RpcConn, method: &str, body: &Value) -> String {
     let stream = talk.open();
     talk.call(stream, method, body).error.replace("rpc error: ", "")
 }
 
-fn dial_unix(file: &Path) -> Talk {
+fn dial_unix(file: &Path) -> RpcConn {
     let socket = std::os::fd::OwnedFd::from(UnixStream::connect(file).unwrap());
-    Talk::over(Peer::over_unix(socket), 6)
+    RpcConn::over(Peer::over_unix(socket), 6)
 }
 
 /// Runs `holdfastd -t`. Returns whether it succeeded, and what it printed.
@@ -95,7 +95,7 @@ fn check(setup: &Setup) -> (bool, String) {
 
 #[test]
 fn callers_get_the_same_verdict_through_a_relay_with_any_certificate() {
-    let site = Site::new();
+    let site = Certificates::new();
     let (own, none) = (site.pair("relay-client"), String::new());
     for (trust, listens, dials, warning) in [
         (TRUST, "relay", &own, None),
@@ -148,7 +148,7 @@ fn callers_get_the_same_verdict_through_a_relay_with_any_certificate() {
 
 #[test]
 fn the_certificate_that_a_relay_listens_with_proves_no_membership() {
-    let site = Site::new();
+    let site = Certificates::new();
     let (passes, said) = check(&site.relay(([127, 0, 0, 1], 1).into(), "relay", ""));
     assert!(!passes && said.contains("relay.cert_file"), "{said}");
 

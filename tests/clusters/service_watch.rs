@@ -5,8 +5,8 @@ use std::time::Duration;
 use holdfast::client::{Client, Scope, Services, Settings};
 
 use crate::rig::cluster::{Cluster, Shape};
-use crate::rig::talk::call_once;
-use crate::rig::{PATIENCE, json, nodes};
+use crate::rig::rpc::call_once;
+use crate::rig::{TIMEOUT, json, nodes};
 
 #[test]
 fn a_watch_of_a_service_survives_the_loss_of_the_leader() {
@@ -23,14 +23,14 @@ fn a_watch_of_a_service_survives_the_loss_of_the_leader() {
 
     let servers = [leader].into_iter().chain(cluster.running_but(leader));
     let addresses: Vec<String> = servers.map(|at| cluster.daemon(at).rpc.to_string()).collect();
-    let client = Client::new(Settings { timeout: PATIENCE, ..Settings::new(addresses.join(",")) });
+    let client = Client::new(Settings { timeout: TIMEOUT, ..Settings::new(addresses.join(",")) });
     let mut watch = Services::new(&client, Scope::default()).watch("web");
     let mut next_ports = |limit: Duration| -> Vec<i64> {
         watch.next_within(limit).unwrap().unwrap().iter().map(|instance| instance.port).collect()
     };
-    assert_eq!(next_ports(PATIENCE), [80]);
+    assert_eq!(next_ports(TIMEOUT), [80]);
     std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| next_ports(2 * PATIENCE));
+        let watcher = scope.spawn(|| next_ports(2 * TIMEOUT));
         cluster.kill(leader);
         publish(&cluster, cluster.until_leader(), 81).ok();
         assert_eq!(watcher.join().unwrap(), [81]);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
-use crate::rig::talk::call_once;
+use crate::rig::rpc::call_once;
 
 const MIB: u64 = 1 << 20;
 /// Size of a variable's value.

@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Talk, Value, Web, json};
+use crate::rig::rpc::call_once;
+use crate::rig::{self, Daemon, HttpClient, RpcConn, Value, json};
 
 const NODE: &str = "a1b2c3d4-0001-0002-0003-00000000abcd";
 const SECRET: &str = "5ec7e700-0001-0002-0003-00000000abcd";
@@ -107,7 +107,7 @@ fn roles_and_tokens_can_be_edited_after_their_links_are_deleted() {
 #[test]
 fn agents_go_on_with_acls_on() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let mut talk = Talk::dial(daemon.rpc, 1);
+    let mut talk = RpcConn::dial(daemon.rpc, 1);
     let node = json!({
         "ID": NODE, "SecretID": SECRET, "Name": "n", "Datacenter": "dc1", "Status": "initializing",
         "HTTPAddr": "127.0.0.1:1", "Attributes": { "nomad.version": "1.1.2" },
@@ -173,7 +173,7 @@ fn events_show_locks_only_to_tokens_that_may_read_them() {
     call(&daemon, &root, "Variables.Apply", json!({ "Op": "lock-acquire", "Var": { "Path": "job" } })).ok();
     for (capability, sees_lock) in [("read", true), ("list", false)] {
         let header = format!("X-Nomad-Token: {}", variables_token(&daemon, &root, capability));
-        let mut stream = Web::dial(daemon.http);
+        let mut stream = HttpClient::dial(daemon.http);
         stream.peer.write(&rig::http::request("GET", "/v1/event/stream?index=0&topic=Variable", &[&header], b""));
         assert_eq!(stream.head().status, 200);
         let shown = stream.document().unwrap()["Events"][0]["Payload"]["Metadata"].clone();
@@ -186,7 +186,8 @@ fn events_show_locks_only_to_tokens_that_may_read_them() {
 fn caches_are_told_not_to_store_secrets() {
     let daemon = Daemon::start("").with_keys();
     daemon.holdfast(&["var", "put", "app/db", "password=secret"]).ok();
-    let cache_control = |path| Web::dial(daemon.http).get(path).header("cache-control").map(str::to_owned).unwrap();
+    let cache_control =
+        |path| HttpClient::dial(daemon.http).get(path).header("cache-control").map(str::to_owned).unwrap();
     assert_eq!(
         ["/v1/var/app/db", "/v1/operator/snapshot", "/ui/"].map(cache_control),
         ["no-store", "no-store", "no-cache"]
@@ -200,7 +201,7 @@ fn with_acls_other_origins_and_hosts_need_a_valid_token() {
     let ask = |line: &str, visitor: &str, token: &str| {
         let head =
             format!("{visitor}\r\nX-Nomad-Token: {token}\r\nAccess-Control-Request-Method: PUT\r\nContent-Length: 0");
-        let mut web = Web::dial(daemon.http);
+        let mut web = HttpClient::dial(daemon.http);
         web.peer.write(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
         web.answer()
     };

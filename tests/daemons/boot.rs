@@ -5,10 +5,10 @@
 use std::cell::RefCell;
 use std::net::Ipv4Addr;
 
-use crate::rig::heard::{Heard, Item};
+use crate::rig::received::{Item, Received};
 use crate::rig::recorded::{Cut, Recorded, Replay};
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Peer, Talk, Value, eventually, json, msgpack};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, Peer, RpcConn, Value, eventually, json, msgpack};
 
 /// A node that is silent for two to three seconds is down.
 const IMPATIENT: &str = "[heartbeat]\nmin_ttl = \"1s\"\ngrace = \"1s\"";
@@ -24,7 +24,7 @@ fn get_node(daemon: &Daemon, id: &Value) -> Value {
 }
 
 /// The answers to heartbeats, in order.
-fn heartbeats(heard: &Heard) -> Vec<Value> {
+fn heartbeats(heard: &Received) -> Vec<Value> {
     let values = heard.values(3);
     let pairs = values.chunks(2).filter(|pair| pair[0]["ServiceMethod"] == "Node.UpdateStatus");
     pairs.map(|pair| pair[1].clone()).collect()
@@ -33,7 +33,7 @@ fn heartbeats(heard: &Heard) -> Vec<Value> {
 /// A second client that calls the node back through the daemon, when the recording does.
 #[derive(Default)]
 struct Caller {
-    talk: Option<Talk>,
+    talk: Option<RpcConn>,
     monitor: u32,
 }
 
@@ -41,7 +41,7 @@ impl Caller {
     fn step(&mut self, daemon: &Daemon, session: &Recorded, turn: usize) {
         match (turn, &mut self.talk) {
             (27, None) => {
-                let mut talk = Talk::dial(daemon.rpc, 6);
+                let mut talk = RpcConn::dial(daemon.rpc, 6);
                 let stream = talk.open();
                 talk.request(stream, "NodeMeta.Read", &session.messages(2)[1]);
                 self.talk = Some(talk);
@@ -135,17 +135,17 @@ fn the_old_agent_in_single_bytes() {
 fn a_cloned_machine_is_told_who_holds_its_id() {
     let daemon = Daemon::start("");
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
-    let register = |talk: &mut Talk, secret: &str, http: &str| {
+    let register = |talk: &mut RpcConn, secret: &str, http: &str| {
         let node = json!({
             "ID": id, "SecretID": secret, "Datacenter": "dc1", "Name": "original", "Status": "initializing",
             "HTTPAddr": http, "Attributes": { "nomad.version": "2.0.5" },
         });
         talk.call(0, "Node.Register", &json!({ "Region": "global", "Node": node }))
     };
-    let mut original = Talk::dial(daemon.rpc, 1);
+    let mut original = RpcConn::dial(daemon.rpc, 1);
     register(&mut original, "11111111-0001-0002-0003-00000000abcd", "10.0.0.1:4646").ok();
     let clone = Ipv4Addr::new(127, 0, 0, 2).into();
-    let mut clone = Talk::over(Peer::dial_from(clone, daemon.rpc).unwrap(), 1);
+    let mut clone = RpcConn::over(Peer::dial_from(clone, daemon.rpc).unwrap(), 1);
     let conflicts = || {
         let events = get_node(&daemon, &json!(id))["Events"].as_array().unwrap().clone();
         events.into_iter().filter(|event| event["Details"]["http_addr"] == "10.0.0.2:4646").collect::<Vec<_>>()

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::rig::heard::{ACK, DATA, FIN, Item, PING, SYN, WINDOW, frame};
 use crate::rig::nodes::{SECRET, answer, registration, session};
-use crate::rig::talk::{call_bytes, call_once};
-use crate::rig::{self, Daemon, Setup, Talk, Value, eventually, json, msgpack, patience};
+use crate::rig::received::{ACK, DATA, FIN, Item, PING, SYN, WINDOW, frame};
+use crate::rig::rpc::{call_bytes, call_once};
+use crate::rig::{self, Daemon, RpcConn, Setup, Value, default_deadline, eventually, json, msgpack};
 use rustix::process::Signal;
 
 const A: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
@@ -37,7 +37,7 @@ fn touch(daemon: &Daemon, id: &str) {
 }
 
 /// Opens streams as a Go peer does: never more than a backlog of them that were not taken.
-fn open_many(talk: &mut Talk, count: u32) -> Vec<u32> {
+fn open_many(talk: &mut RpcConn, count: u32) -> Vec<u32> {
     let mut streams = Vec::new();
     for _ in 0..count {
         streams.push(talk.open());
@@ -53,7 +53,7 @@ fn open_many(talk: &mut Talk, count: u32) -> Vec<u32> {
 fn sixty_four_streams_go_on_beside_a_query_that_waits() {
     let daemon = Daemon::start("");
     for first in [3, 6] {
-        let mut talk = Talk::dial(daemon.rpc, first);
+        let mut talk = RpcConn::dial(daemon.rpc, first);
         let waiting = talk.open();
         talk.request(waiting, "Node.List", &blocking(FAR, 60_000));
         let streams: Vec<u32> = (0..64).map(|_| talk.open()).collect();
@@ -73,7 +73,7 @@ fn sixty_four_streams_go_on_beside_a_query_that_waits() {
 #[test]
 fn ten_thousand_calls_use_one_stream() {
     let daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     for _ in 0..100 {
         let seqs: Vec<u64> = (0..100).map(|_| talk.request(stream, "Status.Ping", &json!({}))).collect();
@@ -90,7 +90,7 @@ fn ten_thousand_calls_use_one_stream() {
 fn a_slow_call_before_a_fast_one_is_answered_before_it() {
     let daemon = Daemon::start("");
     for first in [1, 3, 6] {
-        let mut talk = Talk::dial(daemon.rpc, first);
+        let mut talk = RpcConn::dial(daemon.rpc, first);
         let stream = talk.open();
         let both = [call_bytes(1, "Node.List", &blocking(FAR, 300)), call_bytes(2, "Status.Ping", &json!({}))].concat();
         talk.say(stream, &both);
@@ -104,7 +104,7 @@ fn a_slow_call_before_a_fast_one_is_answered_before_it() {
 #[test]
 fn errors_of_methods_keep_the_stream_and_unknown_methods_end_it() {
     let daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     assert_eq!(talk.call(stream, "Node.GetNode", &region()).err(), "missing node ID");
     talk.call(stream, "Status.Ping", &json!({})).ok();
@@ -118,7 +118,7 @@ fn errors_of_methods_keep_the_stream_and_unknown_methods_end_it() {
     ];
     for (number, (method, text)) in unknown.iter().enumerate() {
         for first in [1, 6] {
-            let mut other = Talk::dial(daemon.rpc, first);
+            let mut other = RpcConn::dial(daemon.rpc, first);
             let stream = other.open();
             assert_eq!(other.call(stream, method, &json!({})).err(), *text);
             match first {
@@ -137,7 +137,7 @@ fn errors_of_methods_keep_the_stream_and_unknown_methods_end_it() {
 #[test]
 fn a_request_over_the_cap_ends_its_stream_only() {
     let daemon = Daemon::start("[rpc]\nmax_message = \"64KiB\"");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let (large, other) = (talk.open(), talk.open());
     let body = json!({ "Region": "global", "Filter": "x".repeat(70_000) });
     talk.request(large, "Node.List", &body);
@@ -154,7 +154,7 @@ fn a_request_over_the_cap_ends_its_stream_only() {
 #[test]
 fn a_half_closed_stream_is_answered_and_a_reset_one_is_forgotten() {
     let daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let (closed, reset) = (talk.open(), talk.open());
     talk.request(closed, "Node.List", &blocking(FAR, 300));
     talk.fin(closed);
@@ -174,7 +174,7 @@ fn a_half_closed_stream_is_answered_and_a_reset_one_is_forgotten() {
 #[test]
 fn go_away_ends_what_it_says() {
     let daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let before = talk.open();
     talk.call(before, "Node.Register", &registration(A)).ok();
     talk.go_away(0);
@@ -185,7 +185,7 @@ fn go_away_ends_what_it_says() {
     let body = json!({ "Region": "global", "NodeID": A });
     assert_eq!(call_once(daemon.rpc, "NodeMeta.Read", &body).err(), "No path to node");
     for code in [1, 2, 77] {
-        let mut other = Talk::dial(daemon.rpc, 6);
+        let mut other = RpcConn::dial(daemon.rpc, 6);
         let stream = other.open();
         other.call(stream, "Status.Ping", &json!({})).ok();
         other.go_away(code);
@@ -198,9 +198,9 @@ fn go_away_ends_what_it_says() {
 #[test]
 fn a_peer_that_answers_no_ping_is_dropped() {
     let daemon = Daemon::start("");
-    let mut silent = Talk::dial(daemon.rpc, 6);
+    let mut silent = RpcConn::dial(daemon.rpc, 6);
     silent.pongs = false;
-    let mut polite = Talk::dial(daemon.rpc, 6);
+    let mut polite = RpcConn::dial(daemon.rpc, 6);
     polite.ping(1);
     silent.ping(1);
     let from = Instant::now();
@@ -220,7 +220,7 @@ fn a_streaming_call_owns_its_stream_until_its_end() {
     let daemon = Daemon::start("");
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
     let argument = msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 }));
-    let begin = |talk: &mut Talk| {
+    let begin = |talk: &mut RpcConn| {
         let stream = talk.open_kind(5);
         // Header and argument in one write.
         talk.say(stream, &[&header[..], &argument].concat());
@@ -228,8 +228,8 @@ fn a_streaming_call_owns_its_stream_until_its_end() {
         assert_eq!(talk.value(stream)["Event"]["Data"], "{}");
         stream
     };
-    begin(&mut Talk::dial(daemon.rpc, 5));
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    begin(&mut RpcConn::dial(daemon.rpc, 5));
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = begin(&mut talk);
     assert_eq!(daemon.metric("holdfast.streaming_rpc.request"), 2.0);
     register(&daemon, A);
@@ -243,7 +243,7 @@ fn a_streaming_call_owns_its_stream_until_its_end() {
     assert!(!talk.has_item(stream) || talk.item(stream) == Item::Fin);
     // R1.50: the ack with the reason comes whole, then the end.
     for first in [5, 6] {
-        let mut talk = Talk::dial(daemon.rpc, first);
+        let mut talk = RpcConn::dial(daemon.rpc, first);
         let stream = talk.open_kind(5);
         talk.say(stream, &msgpack::pack(&json!({ "Method": "Nope.Stream" })));
         assert_eq!(talk.value(stream), json!({ "Error": "Unknown rpc method: \"Nope.Stream\"" }));
@@ -261,9 +261,9 @@ fn a_streaming_call_owns_its_stream_until_its_end() {
 fn the_latest_connection_of_a_node_is_called() {
     let daemon = Daemon::start("");
     let read = json!({ "Region": "global", "NodeID": A });
-    let mut caller = Talk::dial(daemon.rpc, 6);
+    let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
-    let mut call = |node: &mut Talk, even: u32, text: &str| {
+    let mut call = |node: &mut RpcConn, even: u32, text: &str| {
         caller.request(stream, "NodeMeta.Read", &read);
         assert_eq!(answer(node, even, text)["NodeID"], A);
         assert_eq!(caller.reply(stream).ok()["Meta"]["from"], text);
@@ -313,7 +313,7 @@ fn heartbeats_of_one_connection_are_one_entry() {
 #[test]
 fn a_node_on_a_plain_connection_cannot_be_called() {
     let daemon = Daemon::start("");
-    let mut plain = Talk::dial(daemon.rpc, 1);
+    let mut plain = RpcConn::dial(daemon.rpc, 1);
     plain.call(0, "Node.Register", &registration(A)).ok();
     let body = json!({ "Region": "global", "NodeID": A });
     assert_eq!(call_once(daemon.rpc, "NodeMeta.Read", &body).err(), "No path to node");
@@ -326,7 +326,7 @@ fn a_node_that_goes_while_called_is_an_error_of_that_call() {
     let daemon = Daemon::start("");
     for vanish in [false, true] {
         let mut node = session(daemon.rpc, A);
-        let mut caller = Talk::dial(daemon.rpc, 6);
+        let mut caller = RpcConn::dial(daemon.rpc, 6);
         let stream = caller.open();
         caller.request(stream, "NodeMeta.Read", &json!({ "Region": "global", "NodeID": A }));
         assert_eq!(node.item(2), Item::Kind(1));
@@ -345,7 +345,7 @@ fn a_node_that_goes_while_called_is_an_error_of_that_call() {
 #[test]
 fn queries_that_need_not_wait_do_not() {
     let daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     // An empty table has an index to wait for.
     let empty = talk.call(stream, "Node.List", &blocking(0, 60_000)).ok();
@@ -370,7 +370,7 @@ fn a_query_wakes_for_its_own_key_only() {
     let daemon = Daemon::start("");
     let index = register(&daemon, A);
     register(&daemon, B);
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     let mut body = blocking(index, 60_000);
     body["NodeID"] = json!(A);
@@ -398,7 +398,7 @@ fn a_query_wakes_for_its_own_key_only() {
 fn a_wake_up_that_brings_nothing_new_keeps_the_deadline() {
     let daemon = Daemon::start("");
     register(&daemon, A);
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     let before = daemon.metric("holdfast.rpc.query");
     let from = Instant::now();
@@ -409,7 +409,7 @@ fn a_wake_up_that_brings_nothing_new_keeps_the_deadline() {
         daemon.until_metric("holdfast.rpc.query", before + 1.0 + f64::from(wake));
     }
     // Writes go on until it is answered: each would put a new deadline off.
-    let deadline = patience();
+    let deadline = default_deadline();
     while !talk.pump(Instant::now() + Duration::from_millis(50), |heard| heard.values(stream).len() >= 2) {
         touch(&daemon, A);
         assert!(Instant::now() < deadline);
@@ -427,7 +427,7 @@ fn the_time_that_is_asked_for_is_clamped_then_jittered() {
     for (asked, floor) in
         [(json!(3_600_000 * MILLIS), 800), (json!(0), 400), (json!(-1), 400), (json!(300 * MILLIS), 300)]
     {
-        let mut talks: Vec<Talk> = (0..16).map(|_| Talk::dial(daemon.rpc, 1)).collect();
+        let mut talks: Vec<RpcConn> = (0..16).map(|_| RpcConn::dial(daemon.rpc, 1)).collect();
         let from = Instant::now();
         for talk in &mut talks {
             let body = json!({ "Region": "global", "MinQueryIndex": FAR, "MaxQueryTime": asked });
@@ -450,7 +450,7 @@ fn the_time_that_is_asked_for_is_clamped_then_jittered() {
 fn ten_thousand_parked_queries_cost_no_threads() {
     let daemon = Daemon::start("[limits]\nrpc_max_conns_per_client = 0");
     register(&daemon, A);
-    let mut sessions: Vec<Talk> = (0..5).map(|_| Talk::dial(daemon.rpc, 6)).collect();
+    let mut sessions: Vec<RpcConn> = (0..5).map(|_| RpcConn::dial(daemon.rpc, 6)).collect();
     sessions.iter_mut().for_each(|session| session.ping(1));
     let (threads, memory) = (daemon.threads(), daemon.resident());
     for session in &mut sessions {
@@ -497,7 +497,7 @@ fn without_a_leader_stale_reads_are_answered_at_once() {
 #[test]
 fn without_a_leader_calls_are_held_and_then_refused() {
     let daemon = leaderless("1s");
-    let mut session = Talk::dial(daemon.rpc, 6);
+    let mut session = RpcConn::dial(daemon.rpc, 6);
     session.ping(1);
     let threads = daemon.threads();
     let from = Instant::now();
@@ -505,7 +505,7 @@ fn without_a_leader_calls_are_held_and_then_refused() {
     for stream in &streams {
         session.request(*stream, "Node.List", &region());
     }
-    let mut writer = Talk::dial(daemon.rpc, 1);
+    let mut writer = RpcConn::dial(daemon.rpc, 1);
     writer.request(0, "Node.Register", &registration(A));
     daemon.until_metric("holdfast.held", 501.0);
     assert!(daemon.threads() <= threads, "a thread for each");
@@ -525,7 +525,7 @@ fn without_a_leader_calls_are_held_and_then_refused() {
 #[test]
 fn a_stop_ends_the_hold() {
     let mut daemon = leaderless("60s");
-    let mut session = Talk::dial(daemon.rpc, 6);
+    let mut session = RpcConn::dial(daemon.rpc, 6);
     let stream = session.open();
     session.request(stream, "Node.List", &region());
     daemon.until_metric("holdfast.held", 1.0);
@@ -610,12 +610,12 @@ fn metrics_are_the_same_in_both_forms() {
 #[test]
 fn a_monitor_sees_what_the_log_says() {
     let daemon = Daemon::start("");
-    let mut monitor = Talk::dial(daemon.rpc, 5);
+    let mut monitor = RpcConn::dial(daemon.rpc, 5);
     monitor.peer.write(&msgpack::pack(&json!({ "Method": "Agent.Monitor" })));
     monitor.peer.write(&msgpack::pack(&json!({ "Region": "global", "LogLevel": "DEBUG", "PlainText": true })));
     assert_eq!(monitor.value(0), json!({ "Error": "" }));
     let bad = [6, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let deadline = patience();
+    let deadline = default_deadline();
     let mut all = String::new();
     while !all.contains("multiplex_v2 conn accept failed") {
         assert!(Instant::now() < deadline, "{all}");
@@ -634,7 +634,7 @@ fn odd_but_legal_frames_are_served() {
     let daemon = Daemon::start("");
     let call = [&[1][..], &call_bytes(3, "Status.Ping", &json!({}))].concat();
     let whole = |flags: u16, stream: u32| [frame(DATA, flags, stream, call.len() as u32), call.clone()].concat();
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     // Descending ids, everything in one frame; empty frames; pings between.
     talk.peer.write(&[whole(SYN | FIN, 5), whole(SYN | FIN, 3), frame(PING, SYN | ACK, 0, 9), whole(SYN, 1)].concat());
     talk.peer.write(&[frame(DATA, 0, 1, 0), frame(WINDOW, 0, 1, 1), frame(DATA, FIN, 1, 0)].concat());
@@ -644,7 +644,7 @@ fn odd_but_legal_frames_are_served() {
     }
     talk.until("pong", |heard| heard.pongs == [9]);
     // A header of two frames, a body of many.
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     for byte in call_bytes(1, "Status.Leader", &region()) {
         talk.say(stream, &[byte]);

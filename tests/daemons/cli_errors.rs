@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::rig::cli::Ran;
 use crate::rig::daemon::Setup;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{self, Daemon, Value, Web, eventually};
+use crate::rig::{self, Daemon, HttpClient, Value, eventually};
 
 const RULES: &str = r#"namespace "default" { variables { path "app/*" { capabilities = ["read"] } } }"#;
 
@@ -137,7 +137,7 @@ fn a_key_that_ends_with_a_star_selects_a_prefix() {
     events.out.until("app/last");
     assert_eq!((events.out.lines().len(), events.out.count("app/db")), (2, 1), "{:?}", events.out.lines());
     daemon.follow(&words("events --topic Variable:app/")).err.until("selects only this exact key");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     web.peer.write(&rig::http::request("GET", "/v1/event/stream?index=1&topic=Variable:app/*", &[], b""));
     assert_eq!(web.head().status, 200);
     let first = std::iter::from_fn(|| web.document()).find(|document| document["Events"][0].is_object()).unwrap();
@@ -149,7 +149,7 @@ fn http_gives_the_rule_for_paths_and_both_lists_of_servers_give_one_version() {
     let daemon = Daemon::start("").with_keys();
     let txn = r#"{"Ops":[{"Op":"set","Var":{"Path":"a.b","Items":{"k":"v"}}}]}"#;
     for (target, body) in [("/v1/var/a.b", r#"{"Items":{"k":"v"}}"#), ("/v1/holdfast/txn", txn)] {
-        let answer = Web::dial(daemon.http).ask("PUT", target, &[], body.as_bytes());
+        let answer = HttpClient::dial(daemon.http).ask("PUT", target, &[], body.as_bytes());
         assert_eq!(answer.status, 400);
         assert!(answer.text().contains("invalid path \"a.b\"; a path has up to 128"), "{}", answer.text());
     }

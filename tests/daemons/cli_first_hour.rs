@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::rig::talk::call_once;
+use crate::rig::rpc::call_once;
 use crate::rig::{self, Daemon, Setup, Value, eventually, json, nodes, own_address};
 
 /// Runs `holdfast tls` in a folder.

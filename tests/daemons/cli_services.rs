@@ -7,8 +7,8 @@ use holdfast::client::{Client, Scope, Services, Settings, Watch};
 use holdfast::wire::body::service::ServiceRegistration;
 
 use crate::rig::cli::Ran;
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, PATIENCE, Setup, Value, eventually, json, nodes, own_address};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, Setup, TIMEOUT, Value, eventually, json, nodes, own_address};
 
 const LONG_TTL: &str = "[heartbeat]\nmin_ttl = \"10m\"\nfailover_ttl = \"10m\"";
 const ESCAPE: &str = "\u{1b}[2J";
@@ -188,7 +188,7 @@ fn the_client_watches_a_service_across_a_restart_and_into_a_new_cluster() {
     let address = own_address().to_string();
     let server = Setup::new(LONG_TTL).rpc(&address).start();
     let services =
-        Services::new(&Client::new(Settings { timeout: PATIENCE, ..Settings::new(&*address) }), Scope::default());
+        Services::new(&Client::new(Settings { timeout: TIMEOUT, ..Settings::new(&*address) }), Scope::default());
     let mut watch = services.watch("web");
     assert!(next_ports(&mut watch).is_empty());
     let node = Node::register(&server, "11", "web-03");

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use holdfast::wire::archive;
 
 use crate::rig::cli::{self, Follow, Ran};
-use crate::rig::{Daemon, Setup, Value, Web, json};
+use crate::rig::{Daemon, HttpClient, Setup, Value, json};
 
 const FIXTURE: &[u8] = include_bytes!("../released/export/1.jsonl");
 
@@ -23,7 +23,7 @@ fn file(daemon: &Daemon, name: &str) -> String {
 /// Writes the variables `many/0`, `many/1` and so on.
 fn fill(daemon: &Daemon, count: usize) {
     let op = |n: usize| json!({"Op": "set", "Var": {"Path": format!("many/{n}"), "Items": {"n": n.to_string()}}});
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     for batch in (0..count).map(op).collect::<Vec<_>>().chunks(64) {
         assert_eq!(web.ask("PUT", "/v1/holdfast/txn", &[], json!({"Ops": batch}).to_string().as_bytes()).status, 200);
     }
@@ -32,7 +32,7 @@ fn fill(daemon: &Daemon, count: usize) {
 fn lock(daemon: &Daemon, path: &str, items: &Value) {
     let body = json!({"Items": items, "Lock": {"TTL": "1h"}}).to_string();
     let target = format!("/v1/var/{path}?lock-acquire");
-    assert_eq!(Web::dial(daemon.http).ask("PUT", &target, &[], body.as_bytes()).status, 200);
+    assert_eq!(HttpClient::dial(daemon.http).ask("PUT", &target, &[], body.as_bytes()).status, 200);
 }
 
 fn paths(daemon: &Daemon) -> Vec<String> {
@@ -105,7 +105,7 @@ fn a_narrow_token_is_told_which_variable_it_may_not_touch() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     let web = |token: &str, target: &str, body: &Value| {
         let header = format!("X-Nomad-Token: {token}");
-        Web::dial(daemon.http).ask("PUT", target, &[&header], body.to_string().as_bytes())
+        HttpClient::dial(daemon.http).ask("PUT", target, &[&header], body.to_string().as_bytes())
     };
     let secret = |token: Value| token["SecretID"].as_str().unwrap().to_owned();
     let root = secret(web("", "/v1/acl/bootstrap", &json!({})).json());

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::rig::{self, Daemon, Value, Web, eventually, json};
+use crate::rig::{self, Daemon, HttpClient, Value, eventually, json};
 
 /// Makes an authority in a folder, for whoever wants TLS.
 fn authority(folder: &Path) -> String {
@@ -103,7 +103,7 @@ fn a_monitor_at_debug_shows_each_request() {
         daemon.holdfast(&["var", "list"]).ok();
         (follow.out.count("[DEBUG] holdfast::server: rpc: request complete: method=Variables.List") > 0).then_some(())
     });
-    assert_eq!(Web::dial(daemon.http).get("/v1/nodes").status, 200);
+    assert_eq!(HttpClient::dial(daemon.http).get("/v1/nodes").status, 200);
     let line = follow.out.until("http: request complete: method=GET path=/v1/nodes ");
     assert!(line.contains(" status=200 duration="), "{line}");
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::rig::{Daemon, PATIENCE, Setup, eventually, own_address};
+use crate::rig::{Daemon, Setup, TIMEOUT, eventually, own_address};
 use holdfast::client::{
     Class, Client, Demands, Error, Events, Heard, LockOptions, Nodes, Scope, Settings, Speech, Thing, Variables,
     Written,
@@ -22,7 +22,7 @@ fn started() -> (Daemon, String) {
 }
 
 fn client(address: &str) -> Client {
-    Client::new(Settings { timeout: PATIENCE, ..Settings::new(address) })
+    Client::new(Settings { timeout: TIMEOUT, ..Settings::new(address) })
 }
 
 /// Variables that can be written: the key ring is there.
@@ -45,7 +45,7 @@ fn value(var: &holdfast::wire::body::var::Variable) -> String {
 fn many_threads_share_a_client() {
     let (_daemon, address) = started();
     for speech in [Speech::Multiplexed, Speech::Plain] {
-        let client = Client::new(Settings { timeout: PATIENCE, speech, ..Settings::new(&*address) });
+        let client = Client::new(Settings { timeout: TIMEOUT, speech, ..Settings::new(&*address) });
         let vars = variables(&client);
         let indexes = Mutex::new(BTreeSet::new());
         std::thread::scope(|scope| {
@@ -132,7 +132,7 @@ fn a_lock_has_one_holder_who_hears_of_its_loss() {
     let guard = vars.lock("jobs", options.clone()).unwrap().unwrap();
     assert!(guard.fence() > first);
     drop(guard);
-    let waiting = LockOptions { wait: PATIENCE, ..options.clone() };
+    let waiting = LockOptions { wait: TIMEOUT, ..options.clone() };
     let guard = vars.lock("jobs", options).unwrap().unwrap();
     let next = std::thread::scope(|scope| {
         let next = scope.spawn(|| vars.lock("jobs", waiting).unwrap().unwrap());
@@ -145,7 +145,7 @@ fn a_lock_has_one_holder_who_hears_of_its_loss() {
         write: WriteRequest { region: "global".to_owned(), ..WriteRequest::default() },
     };
     client.call::<_, Raw>("Holdfast.LockBreak", &request).unwrap();
-    assert!(next.wait_lost(PATIENCE) && next.is_lost());
+    assert!(next.wait_lost(TIMEOUT) && next.is_lost());
     assert!(next.why_lost().unwrap().contains("lock"), "{:?}", next.why_lost());
     assert!(next.release().is_err());
     assert_eq!(value(&vars.get("jobs").unwrap().unwrap()), "kept");
@@ -204,7 +204,7 @@ fn whoever_holds_a_lock_writes_under_it_and_later_holders_shut_it_out() {
     vars.put_when("other", &index, items("3")).unwrap().done().unwrap();
     assert_eq!(vars.put_when("other", &index, items("4")).unwrap().index(), None, "another write came first");
 
-    let told = eventually("an event", || events.next_within(PATIENCE).unwrap().map(|heard| heard.happened()));
+    let told = eventually("an event", || events.next_within(TIMEOUT).unwrap().map(|heard| heard.happened()));
     let Some(Thing::Variable { path, is_removed: false, .. }) = told.first().map(|one| &one.thing) else {
         panic!("{told:?}")
     };

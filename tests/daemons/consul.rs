@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::rig::consul::{Consul, LISTEN, SHORT_TTL, index_of};
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{Daemon, Peer, Setup, Value, Web, eventually, json};
+use crate::rig::{Daemon, HttpClient, Peer, Setup, Value, eventually, json};
 
 const LONG: &str = r#"{"TTL":"1h","LockDelay":"0s"}"#;
 
@@ -50,7 +50,7 @@ fn keys_are_written_read_listed_and_deleted() {
 
     assert_eq!(consul.get("agent/self").json()["Config"]["NodeName"], "hf1");
     assert_eq!(consul.get("status/leader").json(), daemon.rpc.to_string());
-    assert_eq!(Web::dial(daemon.http).get("/v1/kv/a").status, 404, "the HTTP port has no keys");
+    assert_eq!(HttpClient::dial(daemon.http).get("/v1/kv/a").status, 404, "the HTTP port has no keys");
 }
 
 #[test]
@@ -100,7 +100,10 @@ fn bad_requests_are_refused_and_change_nothing() {
         let answer = consul.ask(method, path, body);
         assert!(answer.status == status && answer.text().contains(text), "{path}: {} {}", answer.status, answer.text());
     }
-    assert_eq!(Web::dial(consul.address).ask("PUT", "/v1/kv/k", &["Origin: https://example.org"], b"x").status, 403);
+    assert_eq!(
+        HttpClient::dial(consul.address).ask("PUT", "/v1/kv/k", &["Origin: https://example.org"], b"x").status,
+        403
+    );
     assert_eq!((index_of(&consul.get("kv/?keys")), consul.get("session/list").json()), (before, json!([])));
 }
 
@@ -192,14 +195,17 @@ fn the_connection_limit_answers_500_and_is_reloaded() {
     let limit = |count| format!("{LISTEN}[limits]\nconsul_max_conns_per_client = {count}\n");
     let daemon = Daemon::start(&limit(26));
     let address = Consul::of(&daemon).address;
-    let mut open: Vec<Web> = (0..26).map(|_| Web::dial(address)).collect();
+    let mut open: Vec<HttpClient> = (0..26).map(|_| HttpClient::dial(address)).collect();
     open.iter_mut().for_each(|web| assert_eq!(web.get("/v1/agent/self").status, 200));
-    assert_eq!(Web::dial(address).get("/v1/agent/self").status, 500);
+    assert_eq!(HttpClient::dial(address).get("/v1/agent/self").status, 500);
     daemon.log.until("option=limits.consul_max_conns_per_client");
     assert_eq!(daemon.http("GET /v1/agent/self").status, 200);
     daemon.setup.clone().config(&limit(0));
     daemon.reload();
-    assert_eq!((Web::dial(address).get("/v1/agent/self").status, open[0].get("/v1/agent/self").status), (200, 200));
+    assert_eq!(
+        (HttpClient::dial(address).get("/v1/agent/self").status, open[0].get("/v1/agent/self").status),
+        (200, 200)
+    );
 }
 
 #[test]
@@ -209,8 +215,8 @@ fn the_connection_limit_answers_500_inside_tls() {
     let config = format!("{LISTEN}[limits]\nconsul_max_conns_per_client = 26\n{}", files.table("http = true"));
     let daemon = setup.config(&config).start();
     let (address, client) = (Consul::of(&daemon).address, authority.client(None));
-    let dial = || Web::over(Peer::dial(address).shake_hands(&client, "server.global.nomad").unwrap());
-    let mut open: Vec<Web> = (0..27).map(|_| dial()).collect();
+    let dial = || HttpClient::over(Peer::dial(address).shake_hands(&client, "server.global.nomad").unwrap());
+    let mut open: Vec<HttpClient> = (0..27).map(|_| dial()).collect();
     assert_eq!((open[26].get("/v1/kv/a").status, open[25].get("/v1/kv/a").status), (500, 404));
 }
 
@@ -219,7 +225,7 @@ fn the_listener_has_the_tls_of_the_http_port() {
     let (setup, authority) = (Setup::new(""), Authority::new());
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
     let daemon = setup.config(&format!("{LISTEN}{}", files.table("http = true"))).start();
-    let mut web = Web::over(
+    let mut web = HttpClient::over(
         Peer::dial(Consul::of(&daemon).address).shake_hands(&authority.client(None), "server.global.nomad").unwrap(),
     );
     assert_eq!(web.get("/v1/kv/a").status, 404);
@@ -233,9 +239,9 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
     let daemon = setup.config(&config).start();
     let post = |path: &str, token: &str, body: Value| {
         let header = format!("X-Nomad-Token: {token}");
-        Web::dial(daemon.http).ask("PUT", path, &[&header], body.to_string().as_bytes())
+        HttpClient::dial(daemon.http).ask("PUT", path, &[&header], body.to_string().as_bytes())
     };
-    let secret = |answer: crate::rig::http::Answer| answer.json()["SecretID"].as_str().unwrap().to_owned();
+    let secret = |answer: crate::rig::http::Response| answer.json()["SecretID"].as_str().unwrap().to_owned();
     let root = secret(post("/v1/acl/bootstrap", "", json!({})));
     let token = |namespace: &str| {
         let paths = r#"path "pg/*" { capabilities = ["read", "write", "destroy"] }"#;
@@ -264,7 +270,7 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
     assert_eq!(nobody.ask("PUT", "kv/pg/a", vec![0; 100_000]).status, 403);
     assert_eq!(nobody.get(&format!("kv/pg/a?token={own_token}")).status, 200);
     let bearer = format!("Authorization: Bearer {own_token}");
-    assert_eq!(Web::dial(nobody.address).ask("GET", "/v1/kv/pg/a", &[&bearer], b"").status, 200);
+    assert_eq!(HttpClient::dial(nobody.address).ask("GET", "/v1/kv/pg/a", &[&bearer], b"").status, 200);
 
     assert!(own.renew(&own.session(LONG)) == 200 && own.done("DELETE", "kv/pg/?recurse", ""));
     let text =

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::rig::consul::{Consul, LISTEN};
-use crate::rig::{Daemon, Setup, Value, Web, eventually, json};
+use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, json};
 
 /// What `tests/data_dirs/make` wrote.
 const TOKEN_FILE: &str = "fixture-token";
@@ -78,7 +78,7 @@ fn holds_keys_and_service(daemon: &Daemon, token: &str, name: &str) {
     assert_eq!(consul.get(&format!("session/info/{session}")).json()[0]["Name"], name);
     assert_eq!(consul.renew(session), 200);
     let header = format!("X-Nomad-Token: {token}");
-    let instances = Web::dial(daemon.http).ask("GET", &format!("/v1/service/{name}"), &[&header], b"").json();
+    let instances = HttpClient::dial(daemon.http).ask("GET", &format!("/v1/service/{name}"), &[&header], b"").json();
     assert_eq!((&instances[0]["Port"], &instances[0]["Tags"]), (&json!(8080), &json!(["fixture"])), "{instances}");
 }
 

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use crate::rig::peer::Read1;
 use crate::rig::tls::{Authority, Files, Identity};
-use crate::rig::{self, Daemon, PATIENCE, Peer, Setup, Talk, json, msgpack, patience, talk};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, TIMEOUT, default_deadline, json, msgpack, rpc};
 use rustls::{AlertDescription, ClientConfig};
 
 const SERVER: &str = "server.global.nomad";
 const CLIENT: &str = "client.global.nomad";
 
-fn ping(talk: &mut Talk) {
+fn ping(talk: &mut RpcConn) {
     talk.call(0, "Status.Ping", &json!({})).ok();
 }
 
@@ -46,7 +46,7 @@ fn silence_has_an_end_and_a_line() {
     let line = told(&daemon, "ERROR", "failed to read first RPC byte");
     assert!(line.contains("timeout"), "{line}");
     // R1.16: after the byte silence is legal.
-    let mut talk = Talk::dial(daemon.rpc, 1);
+    let mut talk = RpcConn::dial(daemon.rpc, 1);
     assert!(talk.peer.stays_silent(Duration::from_millis(1200)));
     ping(&mut talk);
     assert_eq!(daemon.log.errors().len(), 1);
@@ -57,11 +57,11 @@ fn silence_has_an_end_and_a_line() {
 fn without_a_handshake_timeout_silence_has_no_end() {
     let daemon = Daemon::start("[rpc]\nhandshake_timeout = \"0s\"");
     let mut peer = Peer::dial(daemon.rpc);
-    let mut stream = Talk::dial(daemon.rpc, 6);
+    let mut stream = RpcConn::dial(daemon.rpc, 6);
     let silent = stream.fresh_stream();
-    stream.peer.write(&rig::heard::frame(rig::heard::WINDOW, rig::heard::SYN, silent, 0));
+    stream.peer.write(&rig::received::frame(rig::received::WINDOW, rig::received::SYN, silent, 0));
     assert!(peer.stays_silent(Duration::from_millis(1500)));
-    ping(&mut Talk::over(peer, 1));
+    ping(&mut RpcConn::over(peer, 1));
     stream.listen(Duration::from_millis(1));
     assert!(!stream.heard.reset(silent));
 }
@@ -77,7 +77,7 @@ fn an_end_is_no_error_and_a_reset_is_one() {
         peer.finish();
         assert_eq!(peer.read_to_end(), b"");
     }
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
     daemon.until_metric("holdfast.rpc.request", 1.0);
     assert_eq!(daemon.log.errors(), Vec::<String>::new());
     Peer::dial(daemon.rpc).abort();
@@ -100,7 +100,7 @@ fn what_is_no_protocol_is_closed_without_a_byte() {
     refused(&daemon, &[2, 1, 2, 3, 4]);
     told(&daemon, "WARN", "raft link failed");
     assert_eq!(daemon.metric("holdfast.rpc.raft_handoff"), 1.0);
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
 }
 
 // R1.29
@@ -111,7 +111,7 @@ fn a_flood_of_unknown_bytes_makes_few_lines() {
     for _ in 0..1000 {
         refused(&daemon, &[0x53]);
     }
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
     let lines = daemon.log.count("unrecognized RPC byte") as u64;
     assert!(lines <= 10 * (from.elapsed().as_secs() + 2), "{lines} lines");
     let suppressed = daemon.metric("holdfast.log.suppressed");
@@ -126,9 +126,9 @@ fn a_flood_of_unknown_bytes_makes_few_lines() {
 // R1.35, R1.36, R1.39, R1.45, R1.49, R1.102: broken input, each with its line and level.
 #[test]
 fn broken_input_is_told_in_the_words_of_the_protocol() {
-    let frame = rig::heard::frame;
+    let frame = rig::received::frame;
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
-    let call = talk::call_bytes(1, "Status.Ping", &json!({}));
+    let call = rpc::call_bytes(1, "Status.Ping", &json!({}));
     let syn = frame(1, 1, 1, 0);
     let cut = [&[6][..], &syn[..5]].concat();
     let cases: [(&str, Vec<u8>, &str); 9] = [
@@ -153,7 +153,7 @@ fn broken_input_is_told_in_the_words_of_the_protocol() {
         peer.write(&bytes);
         if what.contains("stream") && bytes[0] == 3 {
             // Only that stream ends.
-            let mut talk = Talk::after(peer, 3);
+            let mut talk = RpcConn::after(peer, 3);
             talk.until("end of the stream", |heard| heard.finished(1) || heard.reset(1));
             talk.ping(3);
         } else {
@@ -176,7 +176,7 @@ fn broken_input_is_told_in_the_words_of_the_protocol() {
         peer.finish();
         peer.read_to_end();
     }
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
     daemon.until_metric("holdfast.rpc.request", 1.0);
     assert_eq!(daemon.log.errors(), Vec::<String>::new());
 }
@@ -215,7 +215,7 @@ impl Secure {
 
 /// Whether a protocol serves, over a connection that has said nothing.
 fn served(peer: Peer, first: u8) {
-    let mut talk = Talk::over(peer, first);
+    let mut talk = RpcConn::over(peer, first);
     match first {
         5 => {
             talk.peer.write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
@@ -308,7 +308,7 @@ fn tls_in_single_bytes_and_in_one_piece() {
         for dripping in [false, true] {
             let mut stream = TcpStream::connect(secure.daemon.rpc).unwrap();
             stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             let mut tls = rustls::ClientConnection::new(config.clone(), name.clone()).unwrap();
             let mut hello = vec![4];
             tls.write_tls(&mut hello).unwrap();
@@ -318,7 +318,7 @@ fn tls_in_single_bytes_and_in_one_piece() {
             } else {
                 stream.write_all(&hello).unwrap()
             }
-            let call = [&[1][..], &talk::call_bytes(7, "Status.Ping", &json!({}))].concat();
+            let call = [&[1][..], &rpc::call_bytes(7, "Status.Ping", &json!({}))].concat();
             let mut answer = Vec::new();
             let mut read = |secured: &mut dyn Read| {
                 while !answer.ends_with(&[0x80]) {
@@ -402,7 +402,7 @@ fn a_handshake_that_fails_is_told_on_both_sides() {
     one_more("silence");
     let from = Instant::now();
     let mut peer = Peer::dial(daemon.rpc);
-    let deadline = patience();
+    let deadline = default_deadline();
     let mut rest = [&[4, 0x16, 3, 1, 2, 0][..], &[1; 500]].concat().into_iter();
     loop {
         let _ = peer.try_write(&[rest.next().unwrap()]);
@@ -424,12 +424,12 @@ fn a_new_certificate_is_shown_to_the_next_and_the_old_finish_their_call() {
     let secure = Secure::start("", "");
     let old = secure.dial();
     let old_certificate = old.server_certificate();
-    let mut session = Talk::over(old, 6);
+    let mut session = RpcConn::over(old, 6);
     let (query, idle) = (session.open(), session.open());
     session.call(idle, "Status.Ping", &json!({})).ok();
     let body = json!({ "Region": "global", "MinQueryIndex": 1u64 << 40, "MaxQueryTime": 1_500_000_000 });
     session.request(query, "Node.List", &body);
-    let mut plain = Talk::over(secure.dial(), 1);
+    let mut plain = RpcConn::over(secure.dial(), 1);
     plain.request(0, "Node.List", &body);
     secure.daemon.until_metric("holdfast.parked", 2.0);
     // Nothing has changed: nobody is put out.
@@ -458,10 +458,10 @@ fn a_revoked_certificate_is_out_at_once() {
     let daemon = setup.config(&files.table(&format!("crl_file = {crl:?}"))).start();
     let (good, stolen) = (authority.issue(CLIENT, 100), authority.issue(CLIENT, 666));
     let dial = |identity: &Identity| Peer::dial(daemon.rpc).secure(&authority.client(Some(identity)), SERVER);
-    let mut session = Talk::over(dial(&stolen).unwrap(), 6);
+    let mut session = RpcConn::over(dial(&stolen).unwrap(), 6);
     let stream = session.open();
     session.call(stream, "Status.Ping", &json!({})).ok();
-    let mut other = Talk::over(dial(&good).unwrap(), 1);
+    let mut other = RpcConn::over(dial(&good).unwrap(), 1);
     ping(&mut other);
     files.revocations(&authority.revoke(&[666]));
     daemon.reload();
@@ -502,12 +502,12 @@ fn http_speaks_tls_too() {
     let daemon = setup.config(&files.table("").replace("rpc = true", "http = true")).start();
     let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
     let mut stream = TcpStream::connect(daemon.http).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut tls = rustls::ClientConnection::new(authority.client(None), name).unwrap();
     let mut secured = rustls::Stream::new(&mut tls, &mut stream);
     secured.write_all(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     secured.read_to_string(&mut text).unwrap();
     assert!(text.starts_with("HTTP/1.1 200") && text.ends_with(&format!("{:?}", daemon.rpc.to_string())), "{text}");
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
 }

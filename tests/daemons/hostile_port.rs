@@ -20,7 +20,7 @@ use crate::rig::hostile::mutate::{conversations, http_requests, mutate, noise, p
 use crate::rig::hostile::peer::{
     Frames, Plain, closes_within, connect, connect_from, data, frame, http, read_all, request, vanish,
 };
-use crate::rig::hostile::{PATIENCE, nodes, number_from_env, seed, wait_until};
+use crate::rig::hostile::{TIMEOUT, nodes, number_from_env, seed, wait_until};
 use crate::rig::{Daemon, Setup};
 
 /// No limit of connections, so that a test can make many.
@@ -206,7 +206,7 @@ fn a_body_of_64_mib_is_refused() {
         let mut peer = Plain::connect(daemon.rpc);
         peer.stream.write_all(&request(1, "Node.GetNode", &declared(64 << 20))).unwrap();
         pour(&mut peer.stream, &[b'x'; 1 << 16], 64 << 20);
-        assert!(closes_within(&peer.stream, PATIENCE));
+        assert!(closes_within(&peer.stream, TIMEOUT));
     });
     // Never told: a map of many small pairs. It grows to the cap of 16 MiB, and no buffer is over twice that.
     let pairs: Vec<u8> = b"\xa3abc\xa3def".repeat(8192);
@@ -214,7 +214,7 @@ fn a_body_of_64_mib_is_refused() {
         let mut peer = Plain::connect(daemon.rpc);
         peer.stream.write_all(&request(1, "Node.GetNode", b"\xdf\x00\x40\x00\x00")).unwrap();
         assert!(!pour(&mut peer.stream, &pairs, 64 << 20), "64 MiB were taken");
-        assert!(closes_within(&peer.stream, PATIENCE));
+        assert!(closes_within(&peer.stream, TIMEOUT));
     });
     // In a session only the stream ends.
     let mut peer = Frames::connect(daemon.rpc);
@@ -626,7 +626,7 @@ fn dripping_heads_are_read_like_whole_ones() {
             break;
         }
     }
-    assert!(closes_within(&peer.stream, PATIENCE), "an unknown method is the stream's last");
+    assert!(closes_within(&peer.stream, TIMEOUT), "an unknown method is the stream's last");
     assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
     let text = b"GET /v1/regions HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let mut stream = connect(daemon.http);

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::http::{Answer, Web, request};
+use crate::rig::http::{HttpClient, Response, request};
 use crate::rig::peer::Read1;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, eventually, json};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, eventually, json};
 use ring::digest::{SHA256, digest};
 use rustix::process::Signal;
 
@@ -20,11 +20,11 @@ fn register(daemon: &Daemon, name: &str) {
         "ID": A, "SecretID": "bbbbbbbb-1111-4111-8111-111111111111", "Datacenter": "dc1", "Name": name,
         "Status": "initializing", "HTTPAddr": "10.0.0.1:4646", "Attributes": { "nomad.version": "2.0.5" },
     });
-    Talk::dial(daemon.rpc, 1).call(0, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
+    RpcConn::dial(daemon.rpc, 1).call(0, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
 }
 
 /// Writes a variable.
-fn put(web: &mut Web, path: &str, value: &str) -> Answer {
+fn put(web: &mut HttpClient, path: &str, value: &str) -> Response {
     let body = json!({ "Items": { "k": value } }).to_string();
     // A fresh server has its first key a moment after it leads.
     eventually("a key to seal with", || {
@@ -35,19 +35,19 @@ fn put(web: &mut Web, path: &str, value: &str) -> Answer {
     })
 }
 
-fn index(answer: &Answer) -> u64 {
+fn index(answer: &Response) -> u64 {
     answer.header("x-nomad-index").unwrap().parse().unwrap()
 }
 
 /// Waits until the daemon has closed a connection; gives what it said before.
-fn closed(mut web: Web) -> String {
+fn closed(mut web: HttpClient) -> String {
     String::from_utf8_lossy(&web.rest()).into_owned()
 }
 
 #[test]
 fn one_connection_serves_one_request_after_another() {
     let daemon = Daemon::start("");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     for _ in 0..3 {
         let answer = web.get("/v1/status/leader");
         assert_eq!((answer.status, answer.json()), (200, json!(daemon.rpc.to_string())));
@@ -97,7 +97,7 @@ fn one_connection_serves_one_request_after_another() {
 #[test]
 fn answers_are_packed_for_whoever_asks() {
     let daemon = Daemon::start("[variables]\nmax_size = \"512KiB\"");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     put(&mut web, "small", "x");
     // Made and packed on another thread.
     let large: String = (0..40_000).map(|n| format!("{n},")).collect();
@@ -131,7 +131,7 @@ fn answers_are_packed_for_whoever_asks() {
 #[test]
 fn bodies_come_in_chunks_and_after_a_word() {
     let daemon = Daemon::start("");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     put(&mut web, "c", "whole");
     let body = json!({ "Items": { "k": "chunked" } }).to_string();
     let mut bytes = request("PUT", "/v1/var/c", &[CHUNKED], b"");
@@ -156,12 +156,12 @@ fn bodies_come_in_chunks_and_after_a_word() {
 #[test]
 fn a_parked_query_ends_with_its_client_and_with_the_server() {
     let mut daemon = Daemon::start("");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     let waits = format!("/v1/var/w?index={}&wait=5m", index(&put(&mut web, "w", "1")));
     let park = |count: usize| {
-        let waiters: Vec<Web> = (0..count)
+        let waiters: Vec<HttpClient> = (0..count)
             .map(|_| {
-                let mut waiter = Web::dial(daemon.http);
+                let mut waiter = HttpClient::dial(daemon.http);
                 waiter.peer.write(&request("GET", &waits, &[], b""));
                 waiter
             })
@@ -170,7 +170,7 @@ fn a_parked_query_ends_with_its_client_and_with_the_server() {
         waiters
     };
     for leave in [
-        (|waiter: Web| drop(waiter)) as fn(Web),
+        (|waiter: HttpClient| drop(waiter)) as fn(HttpClient),
         |waiter| waiter.peer.abort(),
         |mut waiter| {
             waiter.peer.finish();
@@ -196,7 +196,7 @@ fn a_parked_query_ends_with_its_client_and_with_the_server() {
         assert_eq!((answer.status, index(&answer), &answer.json()["Items"]["k"]), (200, written, &json!("2")));
     }
     let waits = format!("/v1/var/w?index={written}&wait=5m");
-    let mut waiter = Web::dial(daemon.http);
+    let mut waiter = HttpClient::dial(daemon.http);
     waiter.peer.write(&request("GET", &waits, &[], b""));
     daemon.until_metric("holdfast.parked", 1.0);
     daemon.signal(Signal::TERM);
@@ -219,7 +219,7 @@ fn a_client_that_has_closed_its_half_is_answered() {
 #[test]
 fn events_come_as_lines() {
     let mut daemon = Daemon::start("");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     let target = "/v1/event/stream?topic=Node";
     web.peer.write(&request("GET", target, &[GZIP], b""));
     let head = web.head();
@@ -235,14 +235,14 @@ fn events_come_as_lines() {
     old.write(format!("GET {target}&index={} HTTP/1.0\r\n\r\n", event["Index"]).as_bytes());
     let mut heard = Vec::new();
     while !String::from_utf8_lossy(&heard).contains("NodeRegistration") {
-        match old.read(rig::patience()) {
+        match old.read(rig::default_deadline()) {
             Read1::Bytes(bytes) => heard.extend(bytes),
             other => panic!("{other:?} after {:?}", String::from_utf8_lossy(&heard)),
         }
     }
     assert!(!String::from_utf8_lossy(&heard).contains("chunked"));
     // What is decided before the beginning has a status.
-    let mut other = Web::dial(daemon.http);
+    let mut other = HttpClient::dial(daemon.http);
     for (target, status, text) in [
         ("/v1/event/stream?topic=a:b:c", 400, "Invalid topic query: "),
         ("/v1/event/stream?index=x", 400, "Unable to parse index: "),
@@ -254,7 +254,7 @@ fn events_come_as_lines() {
     // A reader that goes, or says that it will say no more, is seen to.
     daemon.until_metric("holdfast.events.subscribers", 2.0);
     for finish in [false, true] {
-        let mut gone = Web::dial(daemon.http);
+        let mut gone = HttpClient::dial(daemon.http);
         gone.peer.write(&request("GET", target, &[], b""));
         assert_eq!(gone.head().status, 200);
         daemon.until_metric("holdfast.events.subscribers", 3.0);
@@ -275,11 +275,11 @@ fn events_come_as_lines() {
 #[test]
 fn log_lines_come_plain_and_in_frames() {
     let daemon = Daemon::start("");
-    let mut plain = Web::dial(daemon.http);
+    let mut plain = HttpClient::dial(daemon.http);
     plain.peer.write(&request("GET", "/v1/agent/monitor?log_level=info&plain=true", &[], b""));
     let head = plain.head();
     assert_eq!((head.status, head.header("content-type")), (200, Some("text/plain")));
-    let mut framed = Web::dial(daemon.http);
+    let mut framed = HttpClient::dial(daemon.http);
     framed.peer.write(&request("GET", "/v1/agent/monitor?log_level=info", &[], b""));
     let head = framed.head();
     assert_eq!((head.status, head.header("content-type")), (200, Some("application/json")));
@@ -296,7 +296,7 @@ fn log_lines_come_plain_and_in_frames() {
             break;
         }
     }
-    let mut other = Web::dial(daemon.http);
+    let mut other = HttpClient::dial(daemon.http);
     for (target, status, text) in [
         ("/v1/agent/monitor?log_level=bogus", 400, "Unknown log level: bogus"),
         ("/v1/agent/monitor?plain=perhaps", 400, "Unknown option for plain: "),
@@ -312,7 +312,7 @@ fn log_lines_come_plain_and_in_frames() {
 #[test]
 fn a_snapshot_is_saved_and_restored() {
     let daemon = Daemon::start("");
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     put(&mut web, "kept", "before");
     let saved = web.get("/v1/operator/snapshot");
     assert_eq!((saved.status, saved.header("content-type")), (200, Some("application/x-gzip")));
@@ -346,7 +346,7 @@ fn a_snapshot_is_saved_and_restored() {
     assert_eq!((answer.status, answer.body.len()), (200, 0), "{}", answer.text());
     assert_eq!(web.get("/v1/var/kept").json()["Items"]["k"], "before");
     // Whoever goes away in the middle of it leaves the place to the next.
-    let mut gone = Web::dial(daemon.http);
+    let mut gone = HttpClient::dial(daemon.http);
     let asks = ["Content-Length: 1000000", "Expect: 100-continue"];
     gone.peer.write(&request("PUT", "/v1/operator/snapshot", &asks, b""));
     assert_eq!(gone.answer().status, 100);
@@ -355,7 +355,7 @@ fn a_snapshot_is_saved_and_restored() {
     assert_eq!((answer.status, answer.text().as_str()), (429, "another snapshot is being restored"));
     drop(gone);
     eventually("it is free again", || {
-        let mut web = Web::dial(daemon.http);
+        let mut web = HttpClient::dial(daemon.http);
         (web.ask("PUT", "/v1/operator/snapshot", &[], &saved.body).status == 200).then_some(())
     });
 }
@@ -366,7 +366,7 @@ fn all_of_it_goes_through_tls() {
     let setup = Setup::new("");
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
     let daemon = setup.config(&files.table("").replace("rpc = true", "http = true")).start();
-    let dial = || Web::over(Peer::dial(daemon.http).shake_hands(&authority.client(None), "localhost").unwrap());
+    let dial = || HttpClient::over(Peer::dial(daemon.http).shake_hands(&authority.client(None), "localhost").unwrap());
     let mut web = dial();
     let large = "0123456789".repeat(6_000);
     put(&mut web, "large", &large);
@@ -431,10 +431,10 @@ fn malformed() -> Vec<(&'static str, Vec<u8>, u16)> {
 #[test]
 fn what_is_no_request_harms_nobody_else() {
     let daemon = Daemon::start("");
-    let mut events = Web::dial(daemon.http);
+    let mut events = HttpClient::dial(daemon.http);
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!((events.head().status, events.line().as_deref()), (200, Some("{}")));
-    let mut web = Web::dial(daemon.http);
+    let mut web = HttpClient::dial(daemon.http);
     let cases = malformed();
     let round = || {
         for (what, bytes, status) in &cases {
@@ -470,10 +470,10 @@ fn what_is_no_request_harms_nobody_else() {
 #[test]
 fn a_slow_head_is_told_and_closed() {
     let daemon = Daemon::start("");
-    let mut slow = Web::dial(daemon.http);
+    let mut slow = HttpClient::dial(daemon.http);
     slow.peer.write(b"GET /v1/regions HTTP/1.1\r\nHo");
     let begun = Instant::now();
-    assert_eq!(Web::dial(daemon.http).get("/v1/regions").status, 200);
+    assert_eq!(HttpClient::dial(daemon.http).get("/v1/regions").status, 200);
     let answer = slow.answer();
     assert_eq!((answer.status, answer.text().as_str()), (408, "request timed out"));
     assert_eq!(answer.header("connection"), Some("close"));
@@ -487,7 +487,7 @@ fn a_slow_head_is_told_and_closed() {
 fn without_a_leader_the_answer_says_when_to_ask_again() {
     let setup = Setup::new("[cluster]\nbootstrap_expect = 3\n[rpc]\nhold_timeout = \"200ms\"").without_leader();
     let daemon = setup.start();
-    let answer = Web::dial(daemon.http).get("/v1/nodes");
+    let answer = HttpClient::dial(daemon.http).get("/v1/nodes");
     assert_eq!((answer.status, answer.text().as_str()), (500, "No cluster leader"));
     let seconds: u64 = answer.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=10).contains(&seconds));

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::rig::heard::{FIN, Item, WINDOW, frame};
 use crate::rig::peer::Read1;
-use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, eventually, json, patience};
+use crate::rig::received::{FIN, Item, WINDOW, frame};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, default_deadline, eventually, json};
 use rustix::process::Signal;
 
 /// What a client knows of a write.
@@ -40,7 +40,7 @@ enum Keeps {
 struct Pool {
     server: SocketAddr,
     keeps: Keeps,
-    talk: Option<Talk>,
+    talk: Option<RpcConn>,
     /// Streams, and how many messages came on them.
     kept: Vec<(u32, usize)>,
 }
@@ -68,7 +68,7 @@ impl Pool {
                 let first = if self.keeps == Keeps::Streams { 6 } else { 1 };
                 let mut peer = Peer::over(stream);
                 peer.try_write(&[first]).ok()?;
-                self.talk = Some(Talk::after(peer, first));
+                self.talk = Some(RpcConn::after(peer, first));
             }
             let talk = self.talk.as_mut()?;
             // What has come by now, the pool's reader has seen.
@@ -105,14 +105,14 @@ impl Pool {
             self.drop_session();
             return Fate::NotSent;
         }
-        let call = rig::talk::call_bytes(7, "Variables.Apply", &body(path));
+        let call = rig::rpc::call_bytes(7, "Variables.Apply", &body(path));
         let mut bytes = Vec::new();
         if self.keeps == Keeps::Streams {
             bytes.extend(frame(0, 0, stream, u32::try_from(call.len()).unwrap()));
         }
         bytes.extend(call);
         let written = talk.peer.try_write(&bytes);
-        let answered = talk.pump(patience(), |heard| {
+        let answered = talk.pump(default_deadline(), |heard| {
             let items = heard.items(stream);
             heard.values(stream).len() >= seen + 2 || items.contains(&Item::Rst) || items.contains(&Item::Fin)
         });
@@ -140,7 +140,7 @@ impl Pool {
             let Ok(stream) = std::net::TcpStream::connect_timeout(&self.server, Duration::from_secs(5)) else {
                 return Fate::NotSent;
             };
-            self.talk = Some(Talk::after(Peer::over(stream), 0));
+            self.talk = Some(RpcConn::after(Peer::over(stream), 0));
         }
         let Some(talk) = &mut self.talk else { return Fate::NotSent };
         if matches!(talk.peer.read(Instant::now()), Read1::End(_)) {
@@ -150,7 +150,7 @@ impl Pool {
         let text = json!({ "Namespace": "default", "Path": path, "Items": { "a": "b" } }).to_string();
         let request = rig::http::request("PUT", &format!("/v1/var/{path}"), &[], text.as_bytes());
         let written = talk.peer.try_write(&request);
-        let (mut all, deadline) = (Vec::new(), patience());
+        let (mut all, deadline) = (Vec::new(), default_deadline());
         loop {
             let text = String::from_utf8_lossy(&all).into_owned();
             if let Some((head, body)) = text.split_once("\r\n\r\n") {
@@ -228,7 +228,7 @@ fn no_write_through_a_stop_has_an_unknown_fate() {
     }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut wrong = Vec::new();
-    let mut session = Talk::dial(daemon.rpc, 1);
+    let mut session = RpcConn::dial(daemon.rpc, 1);
     for (path, fate) in &all {
         let name = match fate {
             Fate::Done | Fate::NotSent => format!("{fate:?}"),

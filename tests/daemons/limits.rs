@@ -6,26 +6,26 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use crate::rig::peer::Read1;
-use crate::rig::{self, Daemon, PATIENCE, Peer, Setup, Talk, eventually, json, msgpack, patience};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, TIMEOUT, default_deadline, eventually, json, msgpack};
 use rustix::process::Signal;
 
 const LIMIT_26: &str = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26";
 const REJECTED: &str = "rejecting client for exceeding maximum RPC connections";
 
-fn ping(talk: &mut Talk) {
+fn ping(talk: &mut RpcConn) {
     talk.call(0, "Status.Ping", &json!({})).ok();
 }
 
 /// So many connections that all answer.
-fn open(address: SocketAddr, count: usize) -> Vec<Talk> {
-    let mut talks: Vec<Talk> = (0..count).map(|_| Talk::dial(address, 1)).collect();
+fn open(address: SocketAddr, count: usize) -> Vec<RpcConn> {
+    let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::dial(address, 1)).collect();
     talks.iter_mut().for_each(ping);
     talks
 }
 
 /// Whether a connection is closed without a byte.
 fn is_rejected(mut peer: Peer) -> bool {
-    matches!(peer.read(patience()), Read1::End(_))
+    matches!(peer.read(default_deadline()), Read1::End(_))
 }
 
 // R1.8, R1.11
@@ -40,13 +40,13 @@ fn one_address_has_its_limit_and_another_its_own() {
     assert_eq!(daemon.metric("holdfast.rpc.reject_conn"), 1.0);
     talks.iter_mut().for_each(ping);
     let elsewhere = Peer::dial_from(Ipv4Addr::new(127, 0, 0, 2).into(), daemon.rpc).unwrap();
-    ping(&mut Talk::over(elsewhere, 1));
+    ping(&mut RpcConn::over(elsewhere, 1));
     // A place that is given back is free.
     drop(talks.pop());
     eventually("a free place", || {
-        let mut talk = Talk::dial(daemon.rpc, 1);
-        let _ = talk.peer.try_write(&rig::talk::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(patience(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut talk = RpcConn::dial(daemon.rpc, 1);
+        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
     });
     talks.iter_mut().for_each(ping);
 }
@@ -85,8 +85,8 @@ fn an_address_counts_the_same_by_both_protocols() {
     let daemon = Setup::new(LIMIT_26).rpc("[::]:0").start();
     let port = daemon.rpc.port();
     let mapped = IpAddr::from(Ipv4Addr::LOCALHOST.to_ipv6_mapped());
-    let dial = |address: IpAddr| Talk::dial(SocketAddr::new(address, port), 1);
-    let mut talks: Vec<Talk> = Vec::new();
+    let dial = |address: IpAddr| RpcConn::dial(SocketAddr::new(address, port), 1);
+    let mut talks: Vec<RpcConn> = Vec::new();
     for _ in 0..13 {
         talks.extend([dial(Ipv4Addr::LOCALHOST.into()), dial(mapped)]);
     }
@@ -110,7 +110,7 @@ fn every_way_out_gives_the_place_back() {
     ]
     .concat();
     let bad_frame = [6, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let call = [[1].as_slice(), &rig::talk::call_bytes(1, "Status.Ping", &json!({}))].concat();
+    let call = [[1].as_slice(), &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
     let ways: [&[u8]; 13] =
         [b"", &[1], &[2], &[3], &[4], &[5], &[6], &[0xff], &garbage, &unknown_stream, &event_stream, &bad_frame, &call];
     for way in ways {
@@ -156,30 +156,30 @@ fn a_lower_limit_puts_nobody_out() {
 }
 
 /// Opens an event stream; false when the connection is closed without an ack.
-fn event_stream(talk: &mut Talk) -> bool {
+fn event_stream(talk: &mut RpcConn) -> bool {
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
     let _ = talk.peer.try_write(&header);
-    if !talk.pump(patience(), |heard| !heard.values(0).is_empty()) {
+    if !talk.pump(default_deadline(), |heard| !heard.values(0).is_empty()) {
         return false;
     }
     talk.peer.write(&msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })));
     // Its first message.
-    talk.pump(patience(), |heard| heard.values(0).len() >= 2)
+    talk.pump(default_deadline(), |heard| heard.values(0).len() >= 2)
 }
 
 // R1.28
 #[test]
 fn streaming_connections_leave_room_for_calls() {
     let daemon = Daemon::start("[limits]\nrpc_max_conns_per_client = 30");
-    let mut streams: Vec<Talk> = (0..10).map(|_| Talk::dial(daemon.rpc, 5)).collect();
+    let mut streams: Vec<RpcConn> = (0..10).map(|_| RpcConn::dial(daemon.rpc, 5)).collect();
     assert!(streams.iter_mut().all(event_stream));
-    let mut eleventh = Talk::dial(daemon.rpc, 5);
+    let mut eleventh = RpcConn::dial(daemon.rpc, 5);
     assert!(!event_stream(&mut eleventh) && eleventh.heard.total == 0);
     let line = daemon.log.until("rejecting client for exceeding maximum streaming RPC connections");
     assert!(line.contains(" ERROR ") && line.contains("stream_limit=10"), "{line}");
     open(daemon.rpc, 5);
     // Streams within a session are not counted among them.
-    let mut session = Talk::dial(daemon.rpc, 6);
+    let mut session = RpcConn::dial(daemon.rpc, 6);
     for _ in 0..25 {
         let stream = session.open_kind(5);
         session.say(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
@@ -189,7 +189,7 @@ fn streaming_connections_leave_room_for_calls() {
     }
     // A place that ends is free again.
     drop(streams.pop());
-    eventually("a free place", || event_stream(&mut Talk::dial(daemon.rpc, 5)).then_some(()));
+    eventually("a free place", || event_stream(&mut RpcConn::dial(daemon.rpc, 5)).then_some(()));
 }
 
 /// The delays that were logged, in order.
@@ -221,11 +221,11 @@ fn without_descriptors_it_waits_and_forgets_nobody() {
         (daemon.descriptors() == before).then_some(())
     });
     exhaust(&daemon);
-    let calls = rig::talk::call_bytes(1, "Status.Ping", &json!({}));
-    let queued = || -> Vec<Talk> {
+    let calls = rig::rpc::call_bytes(1, "Status.Ping", &json!({}));
+    let queued = || -> Vec<RpcConn> {
         (0..10)
             .map(|_| {
-                let mut talk = Talk::dial(daemon.rpc, 1);
+                let mut talk = RpcConn::dial(daemon.rpc, 1);
                 talk.peer.write(&calls);
                 talk
             })
@@ -255,7 +255,7 @@ fn without_descriptors_it_waits_and_forgets_nobody() {
     assert_eq!(delays(&daemon)[before..before + 3], ["5ms", "10ms", "20ms"]);
     // And a stop waits for no delay.
     daemon.signal(Signal::TERM);
-    assert_eq!(daemon.exit_within(PATIENCE).code(), Some(0));
+    assert_eq!(daemon.exit_within(TIMEOUT).code(), Some(0));
     drop(second);
 }
 

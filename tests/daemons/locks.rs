@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, PATIENCE, Reply, Setup, Talk, Value, eventually, json, quiet_for};
+use crate::rig::rpc::call_once;
+use crate::rig::{self, Daemon, Reply, RpcConn, Setup, TIMEOUT, Value, eventually, json, quiet_for};
 use rustix::process::Signal;
 
 const SHORT_LOCKS: &str = "[locks]\nmin_ttl = \"2s\"";
@@ -53,7 +53,7 @@ fn a_lock_that_is_not_renewed_ends_within_its_time_and_delay() {
     assert_eq!(taken["Result"], "ok");
     let first_fence = taken["Fence"].as_u64().unwrap();
     // R8.28: who waits has it as soon as it is free.
-    let mut waiter = Talk::dial(daemon.rpc, 1);
+    let mut waiter = RpcConn::dial(daemon.rpc, 1);
     let next = waiter.call(0, "Variables.Apply", &acquire(&uuid(2), 2 * SECOND, SECOND, 30 * SECOND)).ok();
     let took = begun.elapsed();
     assert_eq!(next["Result"], "ok");
@@ -92,7 +92,7 @@ fn a_restart_gives_a_grace_and_no_more() {
     let renewal = json!({ "Region": "global", "Path": PATH, "LockID": uuid(1) });
     // Nobody is early or late: the holder finds its lock, and does not come again.
     call_once(daemon.rpc, "Variables.RenewLock", &renewal).ok();
-    let mut waiter = Talk::dial(daemon.rpc, 1);
+    let mut waiter = RpcConn::dial(daemon.rpc, 1);
     let next = waiter.call(0, "Variables.Apply", &acquire(&uuid(2), 3 * SECOND, 1, 40 * SECOND)).ok();
     assert_eq!(next["Result"], "ok");
     assert!(begun.elapsed() >= Duration::from_secs(3), "{:?}", begun.elapsed());
@@ -104,7 +104,7 @@ fn a_restart_gives_a_grace_and_no_more() {
 fn a_lock_outlives_a_server_that_stood_still() {
     let daemon = started(&Setup::new(SHORT_LOCKS));
     assert_eq!(apply(&daemon, &acquire(&uuid(1), 3 * SECOND, SECOND, 0)).ok()["Result"], "ok");
-    let mut holder = Talk::dial(daemon.rpc, 1);
+    let mut holder = RpcConn::dial(daemon.rpc, 1);
     let renewal = json!({ "Region": "global", "Path": PATH, "LockID": uuid(1) });
     holder.call(0, "Variables.RenewLock", &renewal).ok();
     daemon.signal(Signal::STOP);
@@ -124,7 +124,7 @@ fn fifty_waiters_have_their_turns_in_order() {
     apply(&daemon, &acquire(&uuid(0), 60 * SECOND, 1, 0)).ok();
     let mut waiters = Vec::new();
     for number in 1..=WAITERS {
-        let mut talk = Talk::dial(daemon.rpc, 1);
+        let mut talk = RpcConn::dial(daemon.rpc, 1);
         talk.request(0, "Variables.Apply", &acquire(&uuid(number), 60 * SECOND, 1, 300 * SECOND));
         daemon.until_metric("holdfast.locks.waiters", number as f64);
         waiters.push(talk);
@@ -157,11 +157,11 @@ fn a_wait_for_a_turn_ends() {
     let mut daemon = started(&Setup::new(SHORT_LOCKS));
     apply(&daemon, &acquire(&uuid(1), 60 * SECOND, 1, 0)).ok();
     let begun = Instant::now();
-    let mut short = Talk::dial(daemon.rpc, 1);
+    let mut short = RpcConn::dial(daemon.rpc, 1);
     let reply = short.call(0, "Variables.Apply", &acquire(&uuid(2), 60 * SECOND, 1, SECOND)).ok();
     assert_eq!(reply["Result"], "conflict");
-    assert!(begun.elapsed() >= Duration::from_secs(1) && begun.elapsed() < PATIENCE);
-    let mut long = Talk::dial(daemon.rpc, 1);
+    assert!(begun.elapsed() >= Duration::from_secs(1) && begun.elapsed() < TIMEOUT);
+    let mut long = RpcConn::dial(daemon.rpc, 1);
     long.request(0, "Variables.Apply", &acquire(&uuid(3), 60 * SECOND, 1, 300 * SECOND));
     daemon.until_metric("holdfast.locks.waiters", 1.0);
     daemon.signal(Signal::TERM);
@@ -210,7 +210,7 @@ fn every_write_and_every_refusal_has_a_line_and_no_secret() {
     assert_eq!(apply(&daemon, &with(set("app/db", ITEM), wrong)).err(), "Permission denied");
     let read = json!({ "Region": "global", "Path": "app/db" });
     assert_eq!(call_once(daemon.rpc, "Variables.Read", &read).err(), "Permission denied");
-    let mut stream = Talk::dial(daemon.rpc, 5);
+    let mut stream = RpcConn::dial(daemon.rpc, 5);
     stream.say(0, &rig::msgpack::pack(&json!({ "Method": "Event.Stream" })));
     assert_eq!(stream.value(0)["Error"], "");
     let topics = json!({ "Topics": { "*": ["*"] }, "Region": "global", "AuthToken": wrong });

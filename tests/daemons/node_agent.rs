@@ -8,10 +8,10 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::rig::heard::{ACK, Item, WINDOW, frame};
-use crate::rig::talk::call_once;
+use crate::rig::received::{ACK, Item, WINDOW, frame};
+use crate::rig::rpc::call_once;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{self, Daemon, Setup, Talk, Value, Web, eventually, json, msgpack, nodes, own_address};
+use crate::rig::{self, Daemon, HttpClient, RpcConn, Setup, Value, eventually, json, msgpack, nodes, own_address};
 
 const ACLS: &str = "[acl]\nenabled = true\n";
 const QUICK_HEARTBEATS: &str = "heartbeat.min_ttl = \"100ms\"\n";
@@ -65,8 +65,8 @@ fn call(server: &Daemon, token: &str, method: &str, mut body: Value) -> rig::Rep
     call_once(server.rpc, method, &body)
 }
 
-fn get(daemon: &Daemon, token: &str, path: &str) -> rig::http::Answer {
-    Web::dial(daemon.http).ask("GET", path, &[&format!("X-Nomad-Token: {token}")], b"")
+fn get(daemon: &Daemon, token: &str, path: &str) -> rig::http::Response {
+    HttpClient::dial(daemon.http).ask("GET", path, &[&format!("X-Nomad-Token: {token}")], b"")
 }
 
 fn until_listed(server: &Daemon, token: &str, name: &str, count: usize) -> Value {
@@ -317,7 +317,7 @@ fn clones_are_named_and_only_the_holder_publishes() {
     until_listed(&server, "", "db", 1);
 
     registration["HoldfastTakesOver"] = json!(true);
-    let mut holder = Talk::dial(server.rpc, 6);
+    let mut holder = RpcConn::dial(server.rpc, 6);
     let stream = holder.open();
     holder.call(stream, "Node.Register", &registration).ok();
     assert_eq!(holder.item(2), Item::Kind(1));

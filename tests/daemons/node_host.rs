@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cli::{self, Ran};
-use crate::rig::{Daemon, Setup, Web, eventually, own_address};
+use crate::rig::{Daemon, HttpClient, Setup, eventually, own_address};
 
 /// Returns the configuration of an agent whose state directory is beside the server's files.
 fn config(server: &Daemon, lines: &str) -> String {
@@ -67,7 +67,7 @@ fn the_identity_survives_a_kill_and_an_upgrade_and_is_never_shared() {
 fn a_reload_adds_a_service_that_is_listed_while_its_port_is_open() {
     let server = Daemon::start("");
     let agent = Setup::new(&config(&server, "")).start();
-    let get = |path: &str| Web::dial(server.http).get(path);
+    let get = |path: &str| HttpClient::dial(server.http).get(path);
     let listener = TcpListener::bind(own_address()).unwrap();
     let address = listener.local_addr().unwrap();
     let check = format!("{{ tcp = '{address}', interval = '100ms' }}");

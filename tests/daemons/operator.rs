@@ -8,9 +8,9 @@ use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::rig::daemon::{LISTENING, SERVING, program};
-use crate::rig::heard::Item;
-use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, PATIENCE, Peer, Setup, Talk, eventually, json, msgpack};
+use crate::rig::received::Item;
+use crate::rig::rpc::call_once;
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, TIMEOUT, eventually, json, msgpack};
 use rustix::process::Signal;
 
 /// Runs the program to its end.
@@ -164,9 +164,9 @@ fn the_trial_server_needs_no_file() {
 }
 
 /// A node with a connection of its own, which never answers.
-fn silent_node(daemon: &Daemon) -> Talk {
+fn silent_node(daemon: &Daemon) -> RpcConn {
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     let node = json!({
         "ID": id, "SecretID": "5ec7e700-0001-0002-0003-00000000abcd", "Datacenter": "dc1", "Name": "silent",
@@ -180,13 +180,13 @@ fn silent_node(daemon: &Daemon) -> Talk {
 #[test]
 fn a_stop_in_order_answers_what_waits() {
     let mut daemon = Daemon::start("");
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let (query, idle) = (talk.open(), talk.open());
     let body = json!({ "Region": "global", "MinQueryIndex": 1u64 << 40, "MaxQueryTime": 200_000_000_000u64 });
     talk.request(query, "Node.List", &body);
-    let mut plain = Talk::dial(daemon.rpc, 1);
+    let mut plain = RpcConn::dial(daemon.rpc, 1);
     plain.request(0, "Node.List", &body);
-    let mut events = Talk::dial(daemon.rpc, 5);
+    let mut events = RpcConn::dial(daemon.rpc, 5);
     events.peer.write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
     events.peer.write(&msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 })));
     assert_eq!(events.value(0), json!({ "Error": "" }));
@@ -205,21 +205,21 @@ fn a_stop_in_order_answers_what_waits() {
     assert_eq!(daemon.log.errors(), Vec::<String>::new());
 }
 
-// R1.37, R6.24: a call in hand keeps it, until a second wish or the end of patience.
+// R1.37, R6.24: a call in hand keeps it, until a second signal or the timeout.
 #[test]
 fn a_second_stop_or_the_drain_timeout_ends_at_once() {
     for second in [true, false] {
         let timeout = if second { "60s" } else { "300ms" };
         let mut daemon = Daemon::start(&format!("[rpc]\ndrain_timeout = \"{timeout}\""));
         let _node = silent_node(&daemon);
-        let mut caller = Talk::dial(daemon.rpc, 6);
+        let mut caller = RpcConn::dial(daemon.rpc, 6);
         let stream = caller.open();
         let body = json!({ "Region": "global", "NodeID": "a1b2c3d4-0001-0002-0003-00000000abcd" });
         caller.request(stream, "NodeMeta.Read", &body);
         daemon.until_metric("holdfast.forwarded", 1.0);
         daemon.signal(Signal::TERM);
         daemon.log.until("closing server RPC connection");
-        // The door is shut.
+        // The listener is closed.
         let refused = || std::net::TcpStream::connect(daemon.rpc).is_err();
         eventually("closed listener", || refused().then_some(()));
         if second {
@@ -243,7 +243,7 @@ fn a_storm_of_reloads_during_the_start_harms_nothing() {
         let caught = text.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap().trim().to_owned();
         (u64::from_str_radix(&caught, 16).unwrap() & 1 == 1).then_some(())
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         daemon.signal(Signal::HUP);
         if daemon.log.count(SERVING) > 0 {
@@ -290,7 +290,7 @@ fn metrics_are_dumped_at_a_signal() {
 fn a_peer_that_vanishes_mid_reply_ends_nothing() {
     let daemon = Daemon::start("");
     for _ in 0..50 {
-        let mut talk = Talk::dial(daemon.rpc, 1);
+        let mut talk = RpcConn::dial(daemon.rpc, 1);
         for _ in 0..20 {
             talk.request(0, "Status.Members", &json!({}));
         }
@@ -311,7 +311,7 @@ impl Manager {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Manager { socket, path: path.to_str().unwrap().to_owned(), _folder: folder }
     }
 
@@ -371,7 +371,7 @@ fn the_watchdog_is_fed_by_the_loop() {
     let mut buffer = [0; 4096];
     while manager.socket.recv(&mut buffer).is_ok() {}
     daemon.signal(Signal::CONT);
-    manager.socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     manager.until("WATCHDOG=1");
 }
 
@@ -387,7 +387,7 @@ fn a_log_that_nobody_reads_holds_up_nobody() {
     let (rpc, http) = (port(" rpc="), port(" http="));
     // Each dump is a line a metric.
     let pid = rustix::process::Pid::from_child(&child);
-    let mut talk = Talk::dial(rpc, 1);
+    let mut talk = RpcConn::dial(rpc, 1);
     for _ in 0..400 {
         rustix::process::kill_process(pid, Signal::USR1).unwrap();
         talk.call(0, "Status.Ping", &json!({})).ok();
@@ -492,7 +492,7 @@ fn a_saved_snapshot_comes_back_and_stays() {
     }
 
     // A query that waits is woken by it, though the table's index could be anything.
-    let mut waiting = Talk::dial(daemon.rpc, 1);
+    let mut waiting = RpcConn::dial(daemon.rpc, 1);
     let index = waiting.call(0, "Node.List", &json!({ "Region": "global" })).ok()["Index"].clone();
     let wait = json!({ "Region": "global", "MinQueryIndex": index, "MaxQueryTime": 300_000_000_000u64 });
     waiting.request(0, "Node.List", &wait);

@@ -7,8 +7,8 @@ use rustix::process::Signal;
 
 use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::postgres::Postgres;
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Setup, Web, eventually, json};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json};
 
 const LEADS: &str = "cluster leadership acquired";
 
@@ -57,7 +57,7 @@ impl Pair {
 fn write(server: &Daemon, path: &str) {
     let body = format!("{{\"Items\":{{\"from\":\"{path}\"}}}}");
     eventually("a write", || {
-        let reply = Web::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
+        let reply = HttpClient::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
         (reply.status == 200).then_some(())
     });
 }
@@ -65,7 +65,7 @@ fn write(server: &Daemon, path: &str) {
 #[track_caller]
 fn reads(server: &Daemon, path: &str) {
     eventually("a read", || {
-        let reply = Web::dial(server.http).get(&format!("/v1/var/{path}?stale"));
+        let reply = HttpClient::dial(server.http).get(&format!("/v1/var/{path}?stale"));
         (reply.status == 200 && reply.text().contains(path)).then_some(())
     });
 }
@@ -142,7 +142,7 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let line = outsider.log.until("health condition began: name=refused");
     assert!(line.contains("secret"), "{line}");
     let body = br#"{"Items":{"by":"outsider"}}"#;
-    let refused = Web::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
+    let refused = HttpClient::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
     assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").status), (500, 404), "{}", refused.text());
     // Neither a client nor a relay may learn the way to the other cluster from it.
     let names_leader = |server: &Daemon| {

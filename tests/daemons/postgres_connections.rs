@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use crate::rig::cli::{self, Ran};
 use crate::rig::postgres::Postgres;
-use crate::rig::{Daemon, Setup, Value, Web, eventually};
+use crate::rig::{Daemon, HttpClient, Setup, Value, eventually};
 
 const TIMES: &str = "lease_duration = \"3s\"\nlease_refresh = \"300ms\"\n";
 
@@ -18,7 +18,7 @@ fn setup(url: &str) -> Setup {
 
 /// Tries once to write a variable, and returns the status.
 fn put(server: SocketAddr, path: &str) -> u16 {
-    Web::dial(server).ask("PUT", &format!("/v1/var/{path}"), &[], br#"{"Items":{"a":"b"}}"#).status
+    HttpClient::dial(server).ask("PUT", &format!("/v1/var/{path}"), &[], br#"{"Items":{"a":"b"}}"#).status
 }
 
 #[track_caller]
@@ -27,7 +27,7 @@ fn write(server: &Daemon, path: &str) {
 }
 
 fn stale_read(server: &Daemon, path: &str) -> u16 {
-    Web::dial(server.http).get(&format!("/v1/var/{path}?stale")).status
+    HttpClient::dial(server.http).get(&format!("/v1/var/{path}?stale")).status
 }
 
 /// Makes commits of `primary` wait for its standby.
@@ -299,6 +299,6 @@ fn no_output_has_a_part_of_a_password() {
     }
     let server = setup(&database.url().replace('@', ":hunter%2Fhunter@")).filter("trace").start();
     write(&server, "a");
-    let config = Web::dial(server.http).get("/v1/agent/self").text();
+    let config = HttpClient::dial(server.http).get("/v1/agent/self").text();
     assert!(config.contains("config") && !config.contains("hunter") && server.log.count("hunter") == 0, "{config}");
 }

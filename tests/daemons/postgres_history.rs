@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::rig::http::request;
 use crate::rig::postgres::Postgres;
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Setup, Value, Web, eventually, json, quiet_for, released};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, json, quiet_for, released};
 
 const LEADS: &str = "cluster leadership acquired";
 const SECRET: &str = "secret";
@@ -50,7 +50,7 @@ fn pair_of(program: Option<&Path>, urls: [&str; 2]) -> [Daemon; 2] {
     let second = on(&with_secret_of(&first).program(program), urls[1]).start();
     second.log.until("keys that were missing are on this server now");
     eventually("the second server has a record", || {
-        let servers = Web::dial(first.http).get("/v1/operator/raft/configuration").json();
+        let servers = HttpClient::dial(first.http).get("/v1/operator/raft/configuration").json();
         (servers["Servers"].as_array()?.len() == 2 && second.setup.data_dir().join("cluster-secret").exists())
             .then_some(())
     });
@@ -68,7 +68,7 @@ fn kill(server: &mut Daemon) {
 
 fn put(server: &Daemon, path: &str, value: &str) -> u16 {
     let body = json!({ "Items": { "value": value } }).to_string();
-    Web::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes()).status
+    HttpClient::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes()).status
 }
 
 #[track_caller]
@@ -77,7 +77,7 @@ fn write(server: &Daemon, path: &str) {
 }
 
 fn status(server: &Daemon, target: &str) -> u16 {
-    Web::dial(server.http).get(&format!("/v1/var/{target}")).status
+    HttpClient::dial(server.http).get(&format!("/v1/var/{target}")).status
 }
 
 #[track_caller]
@@ -111,7 +111,7 @@ fn later_fence(leader: &Daemon, follower: &Daemon) -> u64 {
 #[track_caller]
 fn condition(server: &Daemon, name: &str) -> String {
     eventually(name, || {
-        let health = Web::dial(server.http).get("/v1/holdfast/health").json();
+        let health = HttpClient::dial(server.http).get("/v1/holdfast/health").json();
         let found = health["Conditions"].as_array()?.iter().find(|condition| condition["Name"] == name)?;
         found["Remedy"].as_str().map(str::to_owned)
     })
@@ -119,7 +119,9 @@ fn condition(server: &Daemon, name: &str) -> String {
 
 #[track_caller]
 fn becomes_healthy(server: &Daemon) {
-    eventually("health", || (Web::dial(server.http).get("/v1/holdfast/health").json()["Status"] == "ok").then_some(()));
+    eventually("health", || {
+        (HttpClient::dial(server.http).get("/v1/holdfast/health").json()["Status"] == "ok").then_some(())
+    });
 }
 
 /// Runs `pg_dump` or `pg_restore` on the database, with a file.
@@ -180,7 +182,7 @@ fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
     let read = |server: &Daemon, target: &str| {
-        let answer = Web::dial(server.http).get(target);
+        let answer = HttpClient::dial(server.http).get(target);
         (answer.header("x-nomad-index").unwrap().parse::<u64>().unwrap(), answer.text())
     };
     write(&server, "kept");
@@ -205,7 +207,7 @@ fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
             read(&server, &format!("{target}index={index}&wait=200ms"));
             assert!(began.elapsed() >= Duration::from_millis(200), "the next query waits");
         }
-        let mut stream = Web::dial(server.http);
+        let mut stream = HttpClient::dial(server.http);
         stream.peer.write(&request("GET", &format!("/v1/event/stream?topic=Variable&index={}", lost + 1), &[], b""));
         assert_eq!(stream.head().status, 200);
         let first = std::iter::from_fn(|| stream.line()).find(|line| line.trim() != "{}").unwrap();
@@ -317,7 +319,7 @@ fn a_restarted_follower_answers_no_stale_read_before_it_has_the_log() {
         let sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
         database.await_sql(&format!("SELECT count(*) {sleeper}"), "1");
         let second = second.setup.clone().without_leader().start();
-        let mut web = Web::dial(second.http);
+        let mut web = HttpClient::dial(second.http);
         let read = scope.spawn(move || web.get("/v1/var/there?stale").status);
         quiet_for(Duration::from_millis(300));
         let readiness = (second.http("GET /readyz").status, second.log.count("serving requests"));
@@ -369,13 +371,15 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
         write(server, "after");
     }
     // The lost members can be removed, after which the secret can be changed.
-    let listed = Web::dial(heir.http).get("/v1/operator/raft/configuration").json();
+    let listed = HttpClient::dial(heir.http).get("/v1/operator/raft/configuration").json();
     let is_lost = |server: &&Value| old.iter().any(|old| server["Address"] == old.rpc.to_string());
     let lost: Vec<&Value> = listed["Servers"].as_array().unwrap().iter().filter(is_lost).collect();
     assert_eq!(lost.len(), 2, "{listed}");
     for server in lost {
         let target = format!("/v1/operator/raft/peer?id={}", server["ID"].as_str().unwrap());
-        eventually("a removal", || (Web::dial(heir.http).ask("DELETE", &target, &[], &[]).status == 200).then_some(()));
+        eventually("a removal", || {
+            (HttpClient::dial(heir.http).ask("DELETE", &target, &[], &[]).status == 200).then_some(())
+        });
     }
     eventually("a rotation", || (heir.holdfast(&["operator", "secret", "rotate"]).status == Some(0)).then_some(()));
 }
@@ -439,7 +443,7 @@ fn a_default_read_is_not_behind_a_consistent_read_at_a_follower() {
     let [leader, follower] = pair_of(None, [&with_slow_answers(&database), &database.url()]);
     write(&leader, "counter");
     let index = |server: &Daemon, query: &str| {
-        Web::dial(server.http).get(&format!("/v1/var/counter{query}")).json()["ModifyIndex"].as_u64().unwrap()
+        HttpClient::dial(server.http).get(&format!("/v1/var/counter{query}")).json()["ModifyIndex"].as_u64().unwrap()
     };
     thread::scope(|scope| {
         let writer =
@@ -464,7 +468,7 @@ fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
     write(&drill, "drill");
     drill.log.until(LEADS);
     assert_eq!([status(&first, "original"), status(&first, "drill"), put(&first, "later", "x")], [200, 404, 200]);
-    let servers = Web::dial(first.http).get("/v1/operator/raft/configuration").json();
+    let servers = HttpClient::dial(first.http).get("/v1/operator/raft/configuration").json();
     assert_eq!(servers["Servers"].as_array().unwrap().len(), 2, "{servers}");
     assert_eq!(first.log.count("old_timeline"), 0);
     let for_relays = call_once(drill.rpc, "Holdfast.Servers", &json!({ "Region": "global" })).ok();

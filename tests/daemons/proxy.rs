@@ -4,10 +4,10 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::rig::http::Web;
+use crate::rig::http::HttpClient;
 use crate::rig::peer::Read1;
 use crate::rig::tls::{Authority, Files};
-use crate::rig::{self, Daemon, Peer, Setup, Talk, eventually, json, msgpack, patience};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, default_deadline, eventually, json, msgpack};
 use rustls::ClientConfig;
 
 const LIMITS: &str = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26\n";
@@ -45,20 +45,20 @@ fn passed_on(address: SocketAddr, client: &str) -> Peer {
     peer
 }
 
-fn ping(talk: &mut Talk) {
+fn ping(talk: &mut RpcConn) {
     talk.call(0, "Status.Ping", &json!({})).ok();
 }
 
 /// So many connections for a client that all answer.
-fn open(daemon: &Daemon, client: &str, count: usize) -> Vec<Talk> {
-    let mut talks: Vec<Talk> = (0..count).map(|_| Talk::over(passed_on(daemon.rpc, client), 1)).collect();
+fn open(daemon: &Daemon, client: &str, count: usize) -> Vec<RpcConn> {
+    let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(passed_on(daemon.rpc, client), 1)).collect();
     talks.iter_mut().for_each(ping);
     talks
 }
 
 /// Whether a connection is closed without a byte.
 fn is_rejected(mut peer: Peer) -> bool {
-    matches!(peer.read(patience()), Read1::End(_))
+    matches!(peer.read(default_deadline()), Read1::End(_))
 }
 
 #[test]
@@ -83,9 +83,9 @@ fn clients_of_one_balancer_have_places_of_their_own() {
     // A place that is given back is free.
     drop(talks.remove(0));
     eventually("a free place", || {
-        let mut talk = Talk::over(passed_on(daemon.rpc, "192.0.2.7:1003"), 1);
-        let _ = talk.peer.try_write(&rig::talk::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(patience(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut talk = RpcConn::over(passed_on(daemon.rpc, "192.0.2.7:1003"), 1);
+        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
     });
 }
 
@@ -94,7 +94,8 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
     let audit_folder = tempfile::tempdir().unwrap();
     let audit = audit_folder.path().join("audit.json");
     let daemon = behind_balancer(&format!("[audit]\nfile = {audit:?}\n"));
-    let mut held: Vec<Web> = (0..26).map(|_| Web::over(passed_on(daemon.http, "192.0.2.7:1000"))).collect();
+    let mut held: Vec<HttpClient> =
+        (0..26).map(|_| HttpClient::over(passed_on(daemon.http, "192.0.2.7:1000"))).collect();
     assert!(held.iter_mut().all(|web| web.get("/v1/status/leader").status == 200));
     let mut crowded = passed_on(daemon.http, "192.0.2.7:1001");
     let _ = crowded.try_write(b"GET /v1/regions HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -105,7 +106,7 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
         "remote_addr=192.0.2.7:1001 limit=26 option=limits.http_max_conns_per_client key=\"address 192.0.2.7\"";
     assert!(line.contains(" WARN ") && line.contains(wanted), "{line}");
 
-    let mut web = Web::over(passed_on(daemon.http, "192.0.2.8:2000"));
+    let mut web = HttpClient::over(passed_on(daemon.http, "192.0.2.8:2000"));
     let body = json!({ "Namespace": "default", "Path": "a", "Items": { "k": "v" } }).to_string();
     assert_eq!(web.ask("PUT", "/v1/var/a", &[], body.as_bytes()).status, 200);
     let line = eventually("an audit line", || {
@@ -123,17 +124,17 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
 fn a_header_is_read_however_it_comes_and_local_keeps_the_address() {
     let daemon = behind_balancer("");
     let mut peer = from_balancer(daemon.rpc);
-    let call = [&header("192.0.2.7:1000")[..], &[1], &rig::talk::call_bytes(1, "Status.Ping", &json!({}))].concat();
+    let call = [&header("192.0.2.7:1000")[..], &[1], &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
     peer.drip(&call);
-    assert!(Talk::after(peer, 1).pump(patience(), |heard| heard.values(0).len() == 2));
+    assert!(RpcConn::after(peer, 1).pump(default_deadline(), |heard| heard.values(0).len() == 2));
     let mut peer = from_balancer(daemon.http);
     peer.drip(&[&header("192.0.2.7:1000")[..], b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"].concat());
-    assert_eq!(Web::over(peer).answer().status, 200);
+    assert_eq!(HttpClient::over(peer).answer().status, 200);
     // The balancer's own looks are its own.
     let mut peer = from_balancer(daemon.http);
     peer.write(b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
     let own = peer.local;
-    assert!(Web::over(peer).get("/v1/holdfast/connections").text().contains(&own.to_string()));
+    assert!(HttpClient::over(peer).get("/v1/holdfast/connections").text().contains(&own.to_string()));
     // One that looks whether the port is open is no fault.
     drop(from_balancer(daemon.rpc));
     passed_on(daemon.rpc, "192.0.2.7:1000");
@@ -172,7 +173,7 @@ fn without_a_header_a_listed_source_is_not_served_and_an_unlisted_one_has_none()
     let mut peer = Peer::dial(daemon.http);
     let _ = peer.try_write(&[&header("192.0.2.7:1000")[..], b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"].concat());
     assert!(String::from_utf8(peer.read_to_end()).unwrap().starts_with("HTTP/1.1 400 "));
-    ping(&mut Talk::dial(daemon.rpc, 1));
+    ping(&mut RpcConn::dial(daemon.rpc, 1));
 }
 
 // R1.10
@@ -180,7 +181,7 @@ fn without_a_header_a_listed_source_is_not_served_and_an_unlisted_one_has_none()
 fn every_way_out_gives_the_place_back() {
     let daemon = behind_balancer("");
     let named = header("192.0.2.7:1000");
-    let call = [&named[..], &[1], &rig::talk::call_bytes(1, "Status.Ping", &json!({}))].concat();
+    let call = [&named[..], &[1], &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
     let ways: [&[u8]; 6] = [b"", &named[..9], &[0xff; 16], &named, &[&named[..], &[0xff]].concat(), &call];
     for way in ways {
         for number in 0..100 {
@@ -208,7 +209,7 @@ fn balancers_are_listed_anew_by_a_reload() {
     let daemon = behind_balancer("");
     let _ = daemon.setup.clone().config(LIMITS);
     daemon.reload();
-    ping(&mut Talk::over(from_balancer(daemon.rpc), 1));
+    ping(&mut RpcConn::over(from_balancer(daemon.rpc), 1));
     let _ = daemon.setup.clone().config("[listen]\nproxy_protocol_from = [\"127.0.0.9\"]\n");
     daemon.reload();
     assert!(is_rejected({
@@ -248,17 +249,17 @@ impl Secure {
         Peer::dial(self.daemon.http).shake_hands(config, SERVER).unwrap()
     }
 
-    fn open(&self, config: &Arc<ClientConfig>, count: usize) -> Vec<Talk> {
-        let mut talks: Vec<Talk> = (0..count).map(|_| Talk::over(self.rpc(config), 1)).collect();
+    fn open(&self, config: &Arc<ClientConfig>, count: usize) -> Vec<RpcConn> {
+        let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(self.rpc(config), 1)).collect();
         talks.iter_mut().for_each(ping);
         talks
     }
 }
 
 /// Opens an event stream; false when the connection is closed without an ack.
-fn event_stream(talk: &mut Talk) -> bool {
+fn event_stream(talk: &mut RpcConn) -> bool {
     let _ = talk.peer.try_write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
-    talk.pump(patience(), |heard| !heard.values(0).is_empty())
+    talk.pump(default_deadline(), |heard| !heard.values(0).is_empty())
 }
 
 #[test]
@@ -281,21 +282,21 @@ fn certificates_of_their_own_are_places_of_their_own() {
     drop(waiting);
 
     // The same on the HTTP port, and there the refusal is within TLS.
-    let mut held: Vec<Web> = (0..26).map(|_| Web::over(secure.http(&one))).collect();
+    let mut held: Vec<HttpClient> = (0..26).map(|_| HttpClient::over(secure.http(&one))).collect();
     assert!(held.iter_mut().all(|web| web.get("/v1/status/leader").status == 200));
-    assert_eq!(Web::over(secure.http(&one)).get("/v1/status/leader").status, 200);
-    let refused = Web::over(secure.http(&one)).get("/v1/regions");
+    assert_eq!(HttpClient::over(secure.http(&one)).get("/v1/status/leader").status, 200);
+    let refused = HttpClient::over(secure.http(&one)).get("/v1/regions");
     assert_eq!(refused.status, 429);
     assert!(refused.text().ends_with("please rate limit your calls"), "{}", refused.text());
     let line = secure.daemon.log.until(TOO_MANY_HTTP);
     assert!(line.contains("option=limits.http_max_conns_per_client key=\"certificate web-1 at 127.0.0.1\""), "{line}");
-    assert_eq!(Web::over(secure.http(&two)).get("/v1/status/leader").status, 200);
+    assert_eq!(HttpClient::over(secure.http(&two)).get("/v1/status/leader").status, 200);
     // A place that is given back is free.
     drop(talks.remove(0));
     eventually("a free place", || {
-        let mut talk = Talk::over(secure.rpc(&one), 1);
-        let _ = talk.peer.try_write(&rig::talk::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(patience(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut talk = RpcConn::over(secure.rpc(&one), 1);
+        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
     });
 }
 
@@ -303,13 +304,13 @@ fn certificates_of_their_own_are_places_of_their_own() {
 fn streaming_places_are_of_a_certificate_too() {
     let secure = Secure::start("");
     let (one, two) = (secure.named("web-1", 100), secure.named("web-2", 101));
-    let streams = |config: &Arc<ClientConfig>| -> Vec<Talk> {
-        let mut talks: Vec<Talk> = (0..6).map(|_| Talk::over(secure.rpc(config), 5)).collect();
+    let streams = |config: &Arc<ClientConfig>| -> Vec<RpcConn> {
+        let mut talks: Vec<RpcConn> = (0..6).map(|_| RpcConn::over(secure.rpc(config), 5)).collect();
         assert!(talks.iter_mut().all(event_stream));
         talks
     };
     let _held = (streams(&one), streams(&two));
-    assert!(!event_stream(&mut Talk::over(secure.rpc(&one), 5)));
+    assert!(!event_stream(&mut RpcConn::over(secure.rpc(&one), 5)));
     let line = secure.daemon.log.until("rejecting client for exceeding maximum streaming RPC connections");
     let wanted = "stream_limit=6 option=limits.rpc_max_conns_per_client key=\"certificate web-1 at 127.0.0.1\"";
     assert!(line.contains(wanted), "{line}");
@@ -320,12 +321,12 @@ fn a_header_comes_before_tls_and_a_certificate_counts_at_the_client_s_address() 
     let secure = Secure::start("[listen]\nproxy_protocol_from = [\"127.0.0.9\"]\n");
     let one = secure.named("web-1", 100);
     let rpc = |client: &str| passed_on(secure.daemon.rpc, client).secure(&one, SERVER).unwrap();
-    let mut talks: Vec<Talk> = (0..26).map(|_| Talk::over(rpc("192.0.2.7:1000"), 1)).collect();
+    let mut talks: Vec<RpcConn> = (0..26).map(|_| RpcConn::over(rpc("192.0.2.7:1000"), 1)).collect();
     talks.iter_mut().for_each(ping);
     assert!(is_rejected(rpc("192.0.2.7:1000")));
     assert!(secure.daemon.log.until(TOO_MANY_RPC).contains("key=\"certificate web-1 at 192.0.2.7\""));
-    ping(&mut Talk::over(rpc("192.0.2.8:1000"), 1));
+    ping(&mut RpcConn::over(rpc("192.0.2.8:1000"), 1));
     let web = passed_on(secure.daemon.http, "192.0.2.7:2000").shake_hands(&one, SERVER).unwrap();
-    let listed = Web::over(web).get("/v1/holdfast/connections").text();
+    let listed = HttpClient::over(web).get("/v1/holdfast/connections").text();
     assert!(listed.contains("192.0.2.7:2000") && listed.contains("web-1"), "{listed}");
 }

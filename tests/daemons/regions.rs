@@ -1,6 +1,6 @@
 //! Commands act on the region that was named, and on the server's own if none was.
 
-use crate::rig::talk::call_once;
+use crate::rig::rpc::call_once;
 use crate::rig::{self, Daemon, Setup, eventually, json};
 
 fn start(region: &str, more: &str) -> Daemon {

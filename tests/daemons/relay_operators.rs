@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cli::{self, Ran};
-use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Setup, Value, Web, eventually, json};
+use crate::rig::rpc::call_once;
+use crate::rig::{self, Daemon, HttpClient, Setup, Value, eventually, json};
 
 const ACLS: &str = "[acl]\nenabled = true\n";
 
@@ -44,7 +44,7 @@ fn token_with(server: &Daemon, root: &str, block: &str, level: &str) -> (String,
 
 fn until_conditions(relay: &Daemon, wanted: &[&str]) {
     eventually("the conditions", || {
-        let health = Web::dial(relay.http).get("/v1/holdfast/health").json();
+        let health = HttpClient::dial(relay.http).get("/v1/holdfast/health").json();
         let causes: Vec<String> = health["Conditions"].as_array()?.iter().map(|one| text(&one["Cause"])).collect();
         (causes.len() == wanted.len() && causes.iter().zip(wanted).all(|(is, part)| is.contains(part))).then_some(())
     });
@@ -67,7 +67,7 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
     assert_eq!(relay.http("GET /v1/vars?per_page=100").status, 200);
 
     let body = json!({ "Items": { "k": "v".repeat(65_500) } }).to_string();
-    let answer = Web::dial(relay.http).ask("PUT", "/v1/var/large", &[], body.as_bytes());
+    let answer = HttpClient::dial(relay.http).ask("PUT", "/v1/var/large", &[], body.as_bytes());
     assert!(answer.status == 413 && answer.text().contains("rpc.max_message"), "{} {}", answer.status, answer.text());
     assert_eq!(relay.http("GET /v1/var/large").status, 404);
 }
@@ -105,12 +105,13 @@ fn the_servers_judge_the_token_of_a_command() {
         }
 
         let header = format!("X-Nomad-Token: {writer}");
-        assert_eq!(Web::dial(relay.http).ask("PUT", "/v1/agent/reload", &[], b"").status, 403);
-        assert_eq!(Web::dial(relay.http).ask("PUT", "/v1/agent/reload", &[&header], b"").status, 200);
+        assert_eq!(HttpClient::dial(relay.http).ask("PUT", "/v1/agent/reload", &[], b"").status, 403);
+        assert_eq!(HttpClient::dial(relay.http).ask("PUT", "/v1/agent/reload", &[&header], b"").status, 200);
         relay.log.until("configuration reloaded");
         assert_eq!(server.log.count("reloading"), 0);
-        assert_eq!(Web::dial(relay.http).get("/v1/agent/self").status, 403);
-        let config = Web::dial(relay.http).ask("GET", "/v1/agent/self", &[&header], b"").json()["config"].clone();
+        assert_eq!(HttpClient::dial(relay.http).get("/v1/agent/self").status, 403);
+        let config =
+            HttpClient::dial(relay.http).ask("GET", "/v1/agent/self", &[&header], b"").json()["config"].clone();
         assert_eq!((&config["NodeName"], &config["ACL"]["Enabled"]), (&json!("r1"), &json!(true)));
 
         relay.holdfast_as(&writer, &["operator", "drain"]).ok();
@@ -176,7 +177,7 @@ fn a_wrong_region_is_reported() {
 fn hosts_and_origins_are_judged_as_at_the_servers() {
     let status = |daemon: &Daemon, host: &str, origin: &str| {
         let head = format!("Host: {host}\r\nOrigin: {origin}\r\nContent-Length: 0\r\nConnection: close");
-        let mut web = Web::dial(daemon.http);
+        let mut web = HttpClient::dial(daemon.http);
         web.peer.write(format!("PUT /v1/status/leader HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
         web.answer().status
     };
@@ -238,11 +239,11 @@ fn an_upgrade_follows_a_switched_link_and_survives_a_wrong_program() {
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o755)).unwrap();
     install(&wrong);
     relay.log.until("the new process did not become ready, this one continues");
-    assert_eq!(Web::dial(relay.http).get("/v1/status/leader").status, 200);
+    assert_eq!(HttpClient::dial(relay.http).get("/v1/status/leader").status, 200);
 
     install(&right);
     let line = relay.log.until("the new process is ready, this one ends: successor=");
     let _successor = Successor(Pid::from_raw(line.rsplit('=').next().unwrap().trim().parse().unwrap()).unwrap());
     assert_eq!(relay.exit().code(), Some(0));
-    assert_eq!(Web::dial(relay.http).get("/v1/status/leader").status, 200);
+    assert_eq!(HttpClient::dial(relay.http).get("/v1/status/leader").status, 200);
 }

@@ -1,8 +1,8 @@
 //! Services of a node that the test plays over raw RPC, as consumers see them at a server and through a relay.
 
 use crate::rig::http::request;
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Peer, Setup, Value, Web, eventually, json, nodes};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, HttpClient, Peer, Setup, Value, eventually, json, nodes};
 
 const STREAM: &str = "/v1/event/stream?index=0&topic=Service:*";
 
@@ -34,13 +34,13 @@ fn publish(at: &Daemon, instances: &[(u16, bool)]) -> u64 {
 }
 
 fn get(at: &Daemon, target: &str) -> Value {
-    let answer = Web::dial(at.http).get(target);
+    let answer = HttpClient::dial(at.http).get(target);
     assert_eq!(answer.status, 200, "{target}: {}", answer.text());
     answer.json()
 }
 
 fn put(at: &Daemon, target: &str, body: &[u8]) {
-    let answer = Web::dial(at.http).ask("PUT", target, &[], body);
+    let answer = HttpClient::dial(at.http).ask("PUT", target, &[], body);
     assert_eq!(answer.status, 200, "{target}: {}", answer.text());
 }
 
@@ -49,10 +49,10 @@ fn ports(instances: &Value) -> Vec<u64> {
 }
 
 /// Sends a GET without waiting for its answer.
-fn send(at: &Daemon, target: &str) -> Web {
+fn send(at: &Daemon, target: &str) -> HttpClient {
     let mut peer = Peer::dial(at.http);
     peer.write(&request("GET", target, &[], b""));
-    Web::over(peer)
+    HttpClient::over(peer)
 }
 
 /// Waits until a query is parked beside the one with which the relay follows the servers.
@@ -60,14 +60,14 @@ fn await_watcher(server: &Daemon) {
     server.until_metric("holdfast.parked", 2.0);
 }
 
-fn subscribe(at: &Daemon) -> Web {
+fn subscribe(at: &Daemon) -> HttpClient {
     let mut stream = send(at, STREAM);
     assert_eq!(stream.head().status, 200);
     stream
 }
 
 /// Reads the stream up to the event of this type for this port. Returns whether it passed a gap.
-fn await_event(stream: &mut Web, kind: &str, port: u16) -> bool {
+fn await_event(stream: &mut HttpClient, kind: &str, port: u16) -> bool {
     let mut has_gap = false;
     loop {
         let document = stream.document().expect("the stream goes on");
@@ -92,7 +92,7 @@ fn consumers_follow_the_instances_of_a_node_through_a_relay() {
     let failing = get(&relay, "/v1/holdfast/service-instances?name=web&filter=Status+!%3D+passing");
     assert_eq!((ports(&failing), &failing[0]["Reason"]), (vec![81], &json!("no")));
     assert_eq!(get(&relay, "/v1/holdfast/services")[0]["Unlisted"], 1);
-    let metrics = Web::dial(server.http).get("/v1/metrics?format=prometheus").text();
+    let metrics = HttpClient::dial(server.http).get("/v1/metrics?format=prometheus").text();
     assert!(metrics.contains("\nholdfast_service_instances{status=\"failing\"} 1\n"), "{metrics}");
     assert!(metrics.contains("\nholdfast_service_unlisted_instances{namespace=\"default\",service=\"web\"} 1\n"));
 
@@ -117,7 +117,7 @@ fn consumers_follow_the_instances_of_a_node_through_a_relay() {
         ("DELETE", "/v1/service/web/", 400, "missing service id"),
         ("GET", "/v1/service/a/b/c", 400, "invalid URI"),
     ] {
-        let answer = Web::dial(relay.http).ask(method, target, &[], b"");
+        let answer = HttpClient::dial(relay.http).ask(method, target, &[], b"");
         assert!(answer.status == status && answer.text().ends_with(text), "{method} {target}: {}", answer.text());
     }
     assert!(publish(&relay, &[(80, true), (81, false)]) > 0);
@@ -153,7 +153,7 @@ fn a_stream_goes_on_after_a_restore() {
     let relay = relay_of(&server);
     let mut streams = [subscribe(&relay), subscribe(&server)];
     publish(&server, &[(80, true)]);
-    let archive = Web::dial(server.http).get("/v1/operator/snapshot").body;
+    let archive = HttpClient::dial(server.http).get("/v1/operator/snapshot").body;
     let index = publish(&server, &[(81, true)]);
     let mut watcher = send(&relay, &format!("/v1/service/web?index={index}"));
     await_watcher(&server);
@@ -177,7 +177,7 @@ fn a_stream_behind_a_relay_starts_anew_with_a_server_that_has_lost_events() {
     // The relay cannot reach the server while a restore empties the buffer of events.
     server.stop();
     let mut hidden = setup.clone().rpc("127.0.0.1:0").start();
-    put(&hidden, "/v1/operator/snapshot", &Web::dial(hidden.http).get("/v1/operator/snapshot").body);
+    put(&hidden, "/v1/operator/snapshot", &HttpClient::dial(hidden.http).get("/v1/operator/snapshot").body);
     hidden.stop();
     let server = setup.start();
     assert!(stream.document().expect("the stream goes on")["Gap"].is_object());

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::rig::{self, Daemon, Talk, Value, json, patience};
+use crate::rig::{self, Daemon, RpcConn, Value, default_deadline, json};
 
 /// Holders that are stopped when the environment does not say.
 const ROUNDS: usize = 40;
 /// Rounds on one connection, at the same time.
-const ROUNDS_A_TALK: usize = 25;
+const ROUNDS_PER_CONN: usize = 25;
 /// Connections at the same time.
-const TALKS: usize = 8;
+const CONNS: usize = 8;
 
 const TTL: Duration = Duration::from_secs(2);
 const DELAY: Duration = Duration::from_secs(1);
@@ -53,13 +53,13 @@ struct Round {
     deadline: i64,
 }
 
-fn shown(talk: &mut Talk, stream: u32, path: &str) -> Value {
+fn shown(talk: &mut RpcConn, stream: u32, path: &str) -> Value {
     let query = json!({ "Region": "global", "Namespace": "default", "Path": path });
     talk.call(stream, "Holdfast.LockRead", &query).ok()["Lock"].clone()
 }
 
 /// The first holder takes the lock, renews it at most twice, and is not heard of again until it is overtaken.
-fn stop_a_holder(talk: &mut Talk, nth: usize) -> Round {
+fn stop_a_holder(talk: &mut RpcConn, nth: usize) -> Round {
     let (path, stream) = (format!("rounds/{nth}"), talk.open());
     let mut since = Instant::now();
     let reply = talk.call(stream, "Variables.Apply", &acquire(&path, &id(nth, 1), TTL, Duration::ZERO)).ok();
@@ -75,7 +75,7 @@ fn stop_a_holder(talk: &mut Talk, nth: usize) -> Round {
 }
 
 /// The first holder goes on as if nothing had happened.
-fn is_overtaken(talk: &mut Talk, nth: usize, round: &Round, taken: &Value) {
+fn is_overtaken(talk: &mut RpcConn, nth: usize, round: &Round, taken: &Value) {
     let (path, stream) = (&round.path, round.stream);
     // Whom it guards: another variable, which both write with their fence.
     let data = format!("data/{nth}");
@@ -101,7 +101,7 @@ fn is_overtaken(talk: &mut Talk, nth: usize, round: &Round, taken: &Value) {
 
 /// Many rounds at once on one connection.
 fn play(address: SocketAddr, from: usize, to: usize) {
-    let mut talk = Talk::dial(address, 6);
+    let mut talk = RpcConn::dial(address, 6);
     let mut rounds: BTreeMap<u32, (usize, Round)> = BTreeMap::new();
     for nth in from..to {
         let round = stop_a_holder(&mut talk, nth);
@@ -112,7 +112,7 @@ fn play(address: SocketAddr, from: usize, to: usize) {
     }
     // When each answer came: read as it comes, for whoever is too early must be seen.
     let mut came: BTreeMap<u32, Instant> = BTreeMap::new();
-    let all = talk.pump(patience(), |heard| {
+    let all = talk.pump(default_deadline(), |heard| {
         for waits in rounds.keys() {
             if !heard.items(*waits).is_empty() {
                 came.entry(*waits).or_insert_with(Instant::now);
@@ -144,13 +144,13 @@ fn no_two_hold_a_lock_and_who_was_overtaken_writes_nothing() {
     let first = json!({ "Namespace": "default", "Path": "first", "Items": { "k": "v" } });
     rig::eventually("a key ring", || {
         let body = json!({ "Region": "global", "Op": "set", "Var": first });
-        rig::talk::call_once(daemon.rpc, "Variables.Apply", &body).error.is_empty().then_some(())
+        rig::rpc::call_once(daemon.rpc, "Variables.Apply", &body).error.is_empty().then_some(())
     });
-    let starts: Vec<usize> = (0..rounds).step_by(ROUNDS_A_TALK).collect();
-    for batch in starts.chunks(TALKS) {
+    let starts: Vec<usize> = (0..rounds).step_by(ROUNDS_PER_CONN).collect();
+    for batch in starts.chunks(CONNS) {
         thread::scope(|scope| {
             for from in batch {
-                scope.spawn(|| play(daemon.rpc, *from, (*from + ROUNDS_A_TALK).min(rounds)));
+                scope.spawn(|| play(daemon.rpc, *from, (*from + ROUNDS_PER_CONN).min(rounds)));
             }
         });
     }

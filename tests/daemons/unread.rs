@@ -3,8 +3,8 @@
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::rig::heard::{WINDOW, frame};
-use crate::rig::{self, Daemon, Peer, Talk, Value, eventually, json, nodes, patience};
+use crate::rig::received::{WINDOW, frame};
+use crate::rig::{self, Daemon, Peer, RpcConn, Value, default_deadline, eventually, json, nodes};
 
 const MIB: usize = 1024 * 1024;
 
@@ -16,19 +16,19 @@ fn register_large(daemon: &Daemon) -> Value {
     let id = nodes::id(1);
     let mut registration = nodes::registration(&id);
     registration["Node"]["Attributes"]["ballast"] = "x".repeat(900 * 1024).into();
-    rig::talk::call_once(daemon.rpc, "Node.Register", &registration).ok();
+    rig::rpc::call_once(daemon.rpc, "Node.Register", &registration).ok();
     json!({ "Region": "global", "NodeID": id, "AuthToken": nodes::SECRET })
 }
 
 /// A session with so many replies that nobody reads: each has filled the window of its stream.
-fn unread(peer: Peer, count: usize, ask: &Value) -> Talk {
-    let mut talk = Talk::over(peer, 6);
+fn unread(peer: Peer, count: usize, ask: &Value) -> RpcConn {
+    let mut talk = RpcConn::over(peer, 6);
     talk.grants = false;
     let streams: Vec<u32> = (0..count).map(|_| talk.open()).collect();
     for stream in &streams {
         talk.request(*stream, "Node.GetNode", ask);
     }
-    talk.pump(patience(), |heard| {
+    talk.pump(default_deadline(), |heard| {
         let full = |stream: &u32| heard.streams.get(stream).is_some_and(|stream| stream.bytes.len() == 256 * 1024);
         // Those that found no room wait.
         streams.iter().take(count.min(50)).all(full)
@@ -50,7 +50,7 @@ fn unread_replies_hold_up_no_other_stream() {
         // Also one whose own reply is large, and is read.
         let seen = talk.heard.values(other).len();
         talk.request(other, "Node.GetNode", &ask);
-        let (mut granted, deadline) = (0, patience());
+        let (mut granted, deadline) = (0, default_deadline());
         while talk.heard.values(other).len() < seen + 2 {
             let before = talk.heard.streams[&other].bytes.len();
             assert!(
@@ -72,9 +72,9 @@ fn a_client_has_a_cap_for_all_its_unread_replies() {
     let before = daemon.resident();
     let elsewhere: IpAddr = Ipv4Addr::new(127, 0, 0, 2).into();
     let mut other = unread(Peer::dial_from(elsewhere, daemon.rpc).unwrap(), 20, &ask);
-    let mut reader = Talk::dial(daemon.rpc, 6);
+    let mut reader = RpcConn::dial(daemon.rpc, 6);
     let stream = reader.open();
-    let mut sessions: Vec<Talk> = Vec::new();
+    let mut sessions: Vec<RpcConn> = Vec::new();
     for _ in 0..12 {
         sessions.push(unread(Peer::dial(daemon.rpc), 64, &ask));
         reader.call(stream, "Node.GetNode", &ask).ok();
@@ -113,5 +113,5 @@ fn unread_http_answers_have_the_same_cap() {
         (daemon.log.count("its client has too many unread replies") > 0).then_some(())
     });
     assert!(daemon.log.lines().iter().all(|line| !line.contains("unread replies") || line.contains("127.0.0.1")));
-    assert!(rig::Web::dial(daemon.http).get("/v1/status/leader").status == 200);
+    assert!(rig::HttpClient::dial(daemon.http).get("/v1/status/leader").status == 200);
 }

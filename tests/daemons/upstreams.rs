@@ -5,17 +5,17 @@
 
 use std::net::{TcpListener, TcpStream};
 
-use crate::rig::heard::{ACK, FIN, Heard, Item, Stream, WINDOW, frame};
 use crate::rig::nodes::registration;
 use crate::rig::peer::Read1;
-use crate::rig::talk::call_once;
+use crate::rig::received::{ACK, FIN, Item, Received, Stream, WINDOW, frame};
+use crate::rig::rpc::call_once;
 use std::time::Duration;
 
-use crate::rig::{Daemon, Peer, Talk, Value, eventually, json, msgpack, patience, quiet_for};
+use crate::rig::{Daemon, Peer, RpcConn, Value, default_deadline, eventually, json, msgpack, quiet_for};
 
 /// A daemon that knows a region `west`, the listener that is all of it, and the connection by which the daemon has asked
 /// who else is there.
-fn beside_west(more: &str) -> (Daemon, TcpListener, Talk) {
+fn beside_west(more: &str) -> (Daemon, TcpListener, RpcConn) {
     let west = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = west.local_addr().unwrap();
     let daemon = Daemon::start(&format!("{more}\n[regions]\nwest = [\"{address}\"]\n"));
@@ -29,29 +29,29 @@ fn beside_west(more: &str) -> (Daemon, TcpListener, Talk) {
 
 /// The next connection that the daemon makes: R1.76, 0x06 comes first.
 #[track_caller]
-fn dialled(west: &TcpListener) -> Talk {
+fn dialled(west: &TcpListener) -> RpcConn {
     greeted(west.accept().unwrap().0)
 }
 
 #[track_caller]
-fn greeted(socket: TcpStream) -> Talk {
+fn greeted(socket: TcpStream) -> RpcConn {
     let mut peer = Peer::over(socket);
     let mut held = Vec::new();
     while held.is_empty() {
-        match peer.read(patience()) {
+        match peer.read(default_deadline()) {
             Read1::Bytes(bytes) => held = bytes,
             other => panic!("{other:?}"),
         }
     }
     assert_eq!(held.remove(0), 6);
-    let mut talk = Talk::after(peer, 6);
+    let mut talk = RpcConn::after(peer, 6);
     talk.heard.feed(&held);
     talk
 }
 
 /// The next call on a stream. Before the first one comes the stream's kind, a byte that is a number too.
 #[track_caller]
-fn asked(upstream: &mut Talk, stream: u32) -> (Value, Value) {
+fn asked(upstream: &mut RpcConn, stream: u32) -> (Value, Value) {
     let mut head = upstream.value(stream);
     if head == 1 {
         upstream.peer.write(&frame(WINDOW, ACK, stream, 0));
@@ -61,7 +61,7 @@ fn asked(upstream: &mut Talk, stream: u32) -> (Value, Value) {
 }
 
 /// The calls of a method on a connection so far: their streams, heads and bodies.
-fn calls(heard: &Heard, method: &str) -> Vec<(u32, Value, Value)> {
+fn calls(heard: &Received, method: &str) -> Vec<(u32, Value, Value)> {
     let mut found = Vec::new();
     for stream in heard.streams.keys() {
         for two in heard.values(*stream).windows(2).filter(|two| two[0]["ServiceMethod"] == method) {
@@ -71,7 +71,7 @@ fn calls(heard: &Heard, method: &str) -> Vec<(u32, Value, Value)> {
     found
 }
 
-fn answer(upstream: &mut Talk, stream: u32, head: &Value, error: &str, body: &Value) {
+fn answer(upstream: &mut RpcConn, stream: u32, head: &Value, error: &str, body: &Value) {
     let head = json!({ "Error": error, "Seq": head["Seq"], "ServiceMethod": head["ServiceMethod"] });
     upstream.say(stream, &[msgpack::pack(&head), msgpack::pack(body)].concat());
 }
@@ -84,7 +84,7 @@ fn read(mark: u64) -> Value {
 #[test]
 fn two_calls_are_one_connection_one_stream_and_one_kind() {
     let (daemon, _west, mut upstream) = beside_west("");
-    let mut caller = Talk::dial(daemon.rpc, 6);
+    let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
     for mark in [1, 2] {
         caller.request(stream, "Node.List", &read(mark));
@@ -108,7 +108,7 @@ fn two_calls_are_one_connection_one_stream_and_one_kind() {
 #[test]
 fn many_calls_at_once_share_one_connection_and_are_not_mixed_up() {
     let (daemon, _west, mut upstream) = beside_west("");
-    let mut callers: Vec<Talk> = (0..50).map(|_| Talk::dial(daemon.rpc, 6)).collect();
+    let mut callers: Vec<RpcConn> = (0..50).map(|_| RpcConn::dial(daemon.rpc, 6)).collect();
     let mut asked_of: Vec<(usize, u32, u64)> = Vec::new();
     for (at, caller) in callers.iter_mut().enumerate() {
         for nth in 0..4 {
@@ -119,7 +119,7 @@ fn many_calls_at_once_share_one_connection_and_are_not_mixed_up() {
     }
     // The first stream was asked something before.
     let is_whole = |(stream, said): (&u32, &Stream)| said.items.len() == if *stream == 1 { 5 } else { 3 };
-    let whole = |heard: &Heard| heard.streams.iter().filter(|one| is_whole(*one)).count();
+    let whole = |heard: &Received| heard.streams.iter().filter(|one| is_whole(*one)).count();
     upstream.until("all calls", |heard| whole(heard) == 200);
     assert_eq!(daemon.metric("holdfast.pool.dial"), 1.0);
     let streams: Vec<u32> = upstream.heard.streams.keys().copied().collect();
@@ -147,7 +147,7 @@ fn a_write_whose_answer_is_lost_is_sent_once_and_of_unknown_outcome() {
     let (daemon, west, upstream) = beside_west("");
     let mut held = Some(upstream);
     for how in ["eof", "reset", "stream"] {
-        let mut caller = Talk::dial(daemon.rpc, 6);
+        let mut caller = RpcConn::dial(daemon.rpc, 6);
         let stream = caller.open();
         let mut write = registration("aaaaaaaa-0001-0002-0003-00000000abcd");
         write["Region"] = "west".into();
@@ -183,10 +183,10 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
     let named: Vec<String> = west.iter().map(|one| format!("\"{}\"", one.local_addr().unwrap())).collect();
     let daemon = Daemon::start(&format!("[regions]\nwest = [{}]\n", named.join(", ")));
     west.iter().for_each(|one| one.set_nonblocking(true).unwrap());
-    let mut caller = Talk::dial(daemon.rpc, 6);
+    let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
     caller.request(stream, "Node.List", &read(1));
-    let mut upstreams: Vec<(usize, Talk)> = Vec::new();
+    let mut upstreams: Vec<(usize, RpcConn)> = Vec::new();
     // The connection on which the call is, and on which listener it came.
     let mut until_asked = |gone: Option<usize>| {
         eventually("the call", || {
@@ -197,7 +197,8 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
                 }
             }
             upstreams.iter_mut().for_each(|(_, talk)| talk.listen(Duration::ZERO));
-            let has_it = |(at, talk): &(usize, Talk)| Some(*at) != gone && !calls(&talk.heard, "Node.List").is_empty();
+            let has_it =
+                |(at, talk): &(usize, RpcConn)| Some(*at) != gone && !calls(&talk.heard, "Node.List").is_empty();
             let found = upstreams.iter().position(has_it)?;
             Some(upstreams.remove(found))
         })
@@ -217,9 +218,9 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
 #[test]
 fn an_idle_connection_is_judged_by_what_it_brought() {
     let (daemon, west, mut upstream) = beside_west("");
-    let mut caller = Talk::dial(daemon.rpc, 6);
+    let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
-    let serve = |upstream: &mut Talk, at: u32, mark: u64| {
+    let serve = |upstream: &mut RpcConn, at: u32, mark: u64| {
         let (head, body) = asked(upstream, at);
         assert_eq!(body["Mark"], mark);
         answer(upstream, at, &head, "", &json!({ "Nodes": [], "Mark": mark }));
@@ -255,7 +256,7 @@ fn an_idle_connection_is_judged_by_what_it_brought() {
 #[test]
 fn an_idle_connection_is_given_back_with_a_farewell() {
     let (daemon, _west, mut upstream) = beside_west("[rpc]\npool_idle_timeout = \"1s\"");
-    let mut caller = Talk::dial(daemon.rpc, 6);
+    let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
     caller.request(stream, "Node.List", &read(1));
     let (head, _) = asked(&mut upstream, 1);

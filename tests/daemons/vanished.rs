@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::rig::{self, Daemon, Setup, json, msgpack, nodes, talk};
+use crate::rig::{self, Daemon, Setup, json, msgpack, nodes, rpc};
 
 /// Set in the test's second process, which has a network of its own.
 const INSIDE: &str = "HOLDFAST_TEST_NETWORK";
@@ -96,7 +96,7 @@ fn inside() {
     let port = daemon.rpc.port();
     let local = ([127, 0, 0, 1], port).into();
     let register = |number| {
-        talk::call_once(local, "Node.Register", &nodes::registration(&nodes::id(number))).ok();
+        rpc::call_once(local, "Node.Register", &nodes::registration(&nodes::id(number))).ok();
     };
     register(1);
 
@@ -106,8 +106,8 @@ fn inside() {
         msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })),
     ];
     let query = json!({ "Region": "global", "MinQueryIndex": 1u64 << 40, "MaxQueryTime": 600_000_000_000u64 });
-    let parked = [vec![1], talk::call_bytes(1, "Node.List", &query)].concat();
-    let idle = [vec![1], talk::call_bytes(1, "Status.Ping", &json!({}))].concat();
+    let parked = [vec![1], rpc::call_bytes(1, "Node.List", &query)].concat();
+    let idle = [vec![1], rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
     elsewhere.connect(10, port, &stream.concat());
     elsewhere.connect(11, port, &parked);
     elsewhere.connect(12, port, &idle);

@@ -4,9 +4,9 @@
 use std::cell::Cell;
 use std::thread;
 
-use crate::rig::heard::Heard;
+use crate::rig::received::Received;
 use crate::rig::recorded::{Cut, Recorded, Replay};
-use crate::rig::{self, Daemon, Talk, Value, json};
+use crate::rig::{self, Daemon, RpcConn, Value, json};
 
 /// Sessions about variables, and the index of the first write in each.
 const VARIABLES: &[(&str, u64)] = &[
@@ -20,7 +20,7 @@ const VARIABLES: &[(&str, u64)] = &[
 fn write(daemon: &Daemon, op: &str, path: &str, items: &Value) -> Value {
     let var = json!({ "Namespace": "default", "Path": path, "Items": items });
     let body = json!({ "Region": "global", "Op": op, "Var": var });
-    rig::talk::call_once(daemon.rpc, "Variables.Apply", &body).ok()
+    rig::rpc::call_once(daemon.rpc, "Variables.Apply", &body).ok()
 }
 
 /// A daemon whose key ring is there, so that it writes variables.
@@ -29,7 +29,7 @@ fn with_keys() -> Daemon {
     let var = json!({ "Namespace": "default", "Path": "before", "Items": { "k": "v" } });
     let body = json!({ "Region": "global", "Op": "set", "Var": var });
     rig::eventually("a key ring", || {
-        let reply = rig::talk::call_once(daemon.rpc, "Variables.Apply", &body);
+        let reply = rig::rpc::call_once(daemon.rpc, "Variables.Apply", &body);
         assert!(matches!(reply.error.as_str(), "" | "key ring is not ready"), "{}", reply.error);
         reply.error.is_empty().then_some(())
     });
@@ -51,7 +51,7 @@ fn until_next_is(daemon: &Daemon, index: u64) {
 const RECORDED_LOCK: &str = "2d26c390-2fe3-cb55-738c-2de8d010b171";
 
 /// The first holder goes on with the id that it was given here.
-fn with_own_lock(heard: &Heard, bytes: &[u8]) -> Vec<u8> {
+fn with_own_lock(heard: &Received, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let taken = heard.values(1).into_iter().find_map(|value| value["Output"]["Lock"]["ID"].as_str().map(str::to_owned));
     let Some(id) = taken else { return bytes };
@@ -122,7 +122,7 @@ fn sessions_about_variables_in_single_bytes() {
 fn large_variables_are_written_and_read() {
     let daemon = with_keys();
     let recorded = Recorded::load("large_body").messages(1);
-    let mut talk = Talk::dial(daemon.rpc, 6);
+    let mut talk = RpcConn::dial(daemon.rpc, 6);
     let stream = talk.open();
     let calls = recorded.iter().filter(|message| message["ServiceMethod"] == "Variables.Apply").count() / 2;
     let blob = "0".repeat(60_000);

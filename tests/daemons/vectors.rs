@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use crate::rig::heard::{DATA, FIN, Item, PING, SYN, WINDOW, frame};
+use crate::rig::received::{DATA, FIN, Item, PING, SYN, WINDOW, frame};
 use crate::rig::recorded::{self, Cut, Recorded, Replay};
-use crate::rig::{self, Daemon, Peer, Setup, Talk, Value, json};
+use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, json};
 
 /// Sessions that need nothing but a server that leads, and end by themselves.
 const QUICK: &[&str] = &[
@@ -196,7 +196,7 @@ fn quick(cut: Cut) {
     let daemon = Daemon::start("[rpc]\nhandshake_timeout = \"1s\"");
     // A node that cannot be called back: it came on a plain connection (R1.62).
     let node = node("a1b2c3d4-0001-0002-0003-00000000abce");
-    rig::talk::call_once(daemon.rpc, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
+    rig::rpc::call_once(daemon.rpc, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
     for name in QUICK {
         play_quick(&daemon, name, cut);
     }
@@ -228,7 +228,7 @@ fn node(id: &str) -> Value {
 fn touch(daemon: &Daemon) {
     let event = json!({ "Message": "touched", "Subsystem": "test", "Timestamp": Value::Null });
     let body = json!({ "Region": "global", "AuthToken": SECRET, "NodeEvents": { NODE: [event] } });
-    rig::talk::call_once(daemon.rpc, "Node.EmitEvents", &body).ok();
+    rig::rpc::call_once(daemon.rpc, "Node.EmitEvents", &body).ok();
 }
 
 /// The node as the recordings have it, by the recording of its registration.
@@ -314,8 +314,8 @@ fn the_session_with_a_server_without_a_leader() {
 }
 
 /// Deviations. Each is held against its recording in its place in the table above.
-fn session(daemon: &Daemon, first: u8) -> Talk {
-    Talk::dial(daemon.rpc, first)
+fn session(daemon: &Daemon, first: u8) -> RpcConn {
+    RpcConn::dial(daemon.rpc, first)
 }
 
 // R1.32
@@ -350,7 +350,7 @@ fn a_silent_stream_blocks_no_other_and_one_that_ends_first_is_dropped_alone() {
     let mut talk = session(&daemon, 6);
     let silent = talk.fresh_stream();
     talk.peer.write(&frame(WINDOW, SYN, silent, 0));
-    for (flags, name) in [(FIN, "FIN"), (rig::heard::RST, "RST")] {
+    for (flags, name) in [(FIN, "FIN"), (rig::received::RST, "RST")] {
         let gone = talk.fresh_stream();
         talk.peer.write(&frame(WINDOW, SYN, gone, 0));
         talk.peer.write(&frame(WINDOW, flags, gone, 0));

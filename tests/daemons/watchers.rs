@@ -1,7 +1,7 @@
 //! Blocking queries wait for a change that concerns them, and for no other (R1.85 to R1.89).
 
-use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Talk, Value, eventually, json, nodes};
+use crate::rig::rpc::call_once;
+use crate::rig::{Daemon, RpcConn, Value, eventually, json, nodes};
 
 /// Wait of a query that must block until a test ends it, in nanoseconds.
 const LONG: u64 = 120_000_000_000;
@@ -21,14 +21,14 @@ fn write(daemon: &Daemon, token: &str, op: &str, path: &str) {
 
 /// A client that repeats one query with the index of its last reply.
 struct Watcher {
-    talk: Talk,
+    talk: RpcConn,
     method: &'static str,
     body: Value,
 }
 
 impl Watcher {
     fn new(daemon: &Daemon, token: &str, method: &'static str, body: Value) -> Watcher {
-        let mut watcher = Watcher { talk: Talk::dial(daemon.rpc, 1), method, body: with(token, body) };
+        let mut watcher = Watcher { talk: RpcConn::dial(daemon.rpc, 1), method, body: with(token, body) };
         watcher.body["MaxQueryTime"] = json!(LONG);
         watcher.ask();
         watcher.reply();

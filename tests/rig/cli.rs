@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::daemon::{Daemon, Log};
-use super::{PATIENCE, eventually, within};
+use super::{TIMEOUT, eventually, within};
 
 /// The program, in an environment that holds nothing of the test's own.
 pub fn program() -> Command {
@@ -134,7 +134,7 @@ impl Follow {
     #[track_caller]
     pub fn status(&mut self) -> Option<i32> {
         let exit = || self.child.try_wait().unwrap().ok_or_else(|| format!("{:?}", self.err.lines()));
-        within(PATIENCE, "the program's exit", exit).code()
+        within(TIMEOUT, "the program's exit", exit).code()
     }
 }
 
@@ -153,4 +153,4 @@ pub fn until_gone(pid: u32) {
 /// How much longer than a deadline a machine under load may take.
 pub const SLACK: Duration = Duration::from_secs(5);
 
-const _: () = assert!(SLACK.as_secs() < PATIENCE.as_secs());
+const _: () = assert!(SLACK.as_secs() < TIMEOUT.as_secs());

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::http::Answer;
-use super::{Daemon, Web, eventually};
+use super::http::Response;
+use super::{Daemon, HttpClient, eventually};
 
 /// The lines of a configuration that open the listener, with the shortest TTL that there is.
 pub const LISTEN: &str = "[listen]\nconsul = \"127.0.0.1:0\"\n";
@@ -41,13 +41,13 @@ impl Consul {
 
     /// Sends a request for a path under `/v1/`.
     #[track_caller]
-    pub fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Answer {
+    pub fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Response {
         let token = format!("X-Consul-Token: {}", self.token);
-        Web::dial(self.address).ask(method, &format!("/v1/{path}"), &[&token], body.as_ref())
+        HttpClient::dial(self.address).ask(method, &format!("/v1/{path}"), &[&token], body.as_ref())
     }
 
     #[track_caller]
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> Response {
         self.ask("GET", path, "")
     }
 
@@ -90,7 +90,7 @@ impl Consul {
 
 /// Returns the index of a read's answer.
 #[track_caller]
-pub fn index_of(answer: &Answer) -> u64 {
+pub fn index_of(answer: &Response) -> u64 {
     assert!(answer.header("x-consul-lastcontact").is_some() && answer.header("x-consul-knownleader").is_some());
     answer.header("x-consul-index").unwrap().parse().unwrap()
 }

@@ -14,9 +14,9 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::http::{self, Answer};
+use super::http::{self, Response};
 use super::ports::ReservedPorts;
-use super::{PATIENCE, eventually, patience, require, within};
+use super::{TIMEOUT, default_deadline, eventually, require, within};
 
 /// In the line that names the ports, ` rpc=HOST:PORT http=HOST:PORT`.
 pub const LISTENING: &str = "listening";
@@ -65,7 +65,7 @@ impl Setup {
             folder: Arc::new(tempfile::tempdir().unwrap()),
             program: None,
             wrapper: Vec::new(),
-            timeout: PATIENCE,
+            timeout: TIMEOUT,
             #[cfg(feature = "postgres")]
             database: std::env::var("HOLDFAST_TEST_ENGINE")
                 .is_ok_and(|engine| engine == "postgres")
@@ -339,7 +339,7 @@ impl Daemon {
 
     /// Makes an HTTP request without a body, given as `METHOD TARGET`.
     #[track_caller]
-    pub fn http(&self, request: &str) -> Answer {
+    pub fn http(&self, request: &str) -> Response {
         let (method, target) = request.split_once(' ').unwrap();
         http::try_once(self.http, method, target, &[], b"", self.setup.timeout).unwrap()
     }
@@ -358,7 +358,7 @@ impl Daemon {
     /// Waits until a metric has this value.
     #[track_caller]
     pub fn until_metric(&self, name: &str, value: f64) {
-        within(PATIENCE, &format!("{name} = {value}"), || {
+        within(TIMEOUT, &format!("{name} = {value}"), || {
             let now = self.metric(name);
             require(now == value, now)
         });
@@ -438,7 +438,7 @@ impl Log {
     /// The line with which there are so many with this text.
     #[track_caller]
     pub fn until_count(&self, text: &str, count: usize) -> String {
-        let deadline = patience();
+        let deadline = default_deadline();
         let mut lines = self.all();
         loop {
             let mut with = lines.lines.iter().filter(|line| line.contains(text));
@@ -454,7 +454,7 @@ impl Log {
 
     /// Waits until standard error is closed.
     pub fn until_end(&self) {
-        let deadline = patience();
+        let deadline = default_deadline();
         let mut lines = self.all();
         while !lines.ended {
             let left = deadline.saturating_duration_since(Instant::now());

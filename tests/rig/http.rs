@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::patience;
+use super::default_deadline;
 use super::peer::{Peer, Read1};
 
 /// One connection.
-pub struct Web {
+pub struct HttpClient {
     pub peer: Peer,
     /// Deadline of all reads. Without it, each read has the default time limit.
     pub deadline: Option<Instant>,
@@ -24,25 +24,25 @@ pub struct Web {
 
 /// The reason why a request got no response. A text holds the I/O error or the incomplete input.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum RequestError {
     /// No connection was made, so the request had no effect.
     NotSent(io::Error),
     /// The connection ended before the response was complete. The request may have taken effect.
-    NoAnswer(String),
+    NoResponse(String),
     /// The deadline passed.
-    TooLate(String),
+    TimedOut(String),
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     /// Names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(held, _)| held == name).map(|(_, value)| value.as_str())
     }
@@ -106,58 +106,67 @@ pub fn try_once(
     headers: &[&str],
     body: &[u8],
     timeout: Duration,
-) -> Result<Answer, Trouble> {
-    let mut web = Web::try_dial(to, timeout)?;
+) -> Result<Response, RequestError> {
+    let mut web = HttpClient::try_dial(to, timeout)?;
     web.deadline = Some(Instant::now() + timeout);
     let answer = web.try_ask(method, target, &[&["Connection: close"], headers].concat(), body)?;
     assert_eq!(web.try_rest()?, b"", "bytes follow the response");
     Ok(answer)
 }
 
-impl Web {
-    pub fn dial(address: SocketAddr) -> Web {
-        Web::over(Peer::dial(address))
+impl HttpClient {
+    pub fn dial(address: SocketAddr) -> HttpClient {
+        HttpClient::over(Peer::dial(address))
     }
 
-    pub fn try_dial(address: SocketAddr, timeout: Duration) -> Result<Web, Trouble> {
-        TcpStream::connect_timeout(&address, timeout).map(Peer::over).map(Web::over).map_err(Trouble::NotSent)
+    pub fn try_dial(address: SocketAddr, timeout: Duration) -> Result<HttpClient, RequestError> {
+        TcpStream::connect_timeout(&address, timeout)
+            .map(Peer::over)
+            .map(HttpClient::over)
+            .map_err(RequestError::NotSent)
     }
 
-    pub fn over(peer: Peer) -> Web {
-        Web { peer, deadline: None, held: Vec::new(), ended: false, pieces: Vec::new() }
+    pub fn over(peer: Peer) -> HttpClient {
+        HttpClient { peer, deadline: None, held: Vec::new(), ended: false, pieces: Vec::new() }
     }
 
     /// A GET and its answer.
     #[track_caller]
-    pub fn get(&mut self, target: &str) -> Answer {
+    pub fn get(&mut self, target: &str) -> Response {
         self.ask("GET", target, &[], b"")
     }
 
     /// A request and its answer.
     #[track_caller]
-    pub fn ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Answer {
+    pub fn ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Response {
         self.try_ask(method, target, headers, body).unwrap()
     }
 
-    pub fn try_ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Result<Answer, Trouble> {
+    pub fn try_ask(
+        &mut self,
+        method: &str,
+        target: &str,
+        headers: &[&str],
+        body: &[u8],
+    ) -> Result<Response, RequestError> {
         self.peer
             .try_write(&request(method, target, headers, body))
-            .map_err(|error| Trouble::NoAnswer(error.to_string()))?;
+            .map_err(|error| RequestError::NoResponse(error.to_string()))?;
         self.try_answer_to(method)
     }
 
     #[track_caller]
-    pub fn answer(&mut self) -> Answer {
+    pub fn answer(&mut self) -> Response {
         self.answer_to("GET")
     }
 
     /// The next answer, whole.
     #[track_caller]
-    pub fn answer_to(&mut self, method: &str) -> Answer {
+    pub fn answer_to(&mut self, method: &str) -> Response {
         self.try_answer_to(method).unwrap()
     }
 
-    fn try_answer_to(&mut self, method: &str) -> Result<Answer, Trouble> {
+    fn try_answer_to(&mut self, method: &str) -> Result<Response, RequestError> {
         let mut answer = self.try_head()?;
         if method == "HEAD" || matches!(answer.status, 100 | 204 | 304) {
             return Ok(answer);
@@ -176,11 +185,11 @@ impl Web {
 
     /// The head of the next answer.
     #[track_caller]
-    pub fn head(&mut self) -> Answer {
+    pub fn head(&mut self) -> Response {
         self.try_head().unwrap()
     }
 
-    fn try_head(&mut self) -> Result<Answer, Trouble> {
+    fn try_head(&mut self) -> Result<Response, RequestError> {
         let head = self.take_until(b"\r\n\r\n")?;
         let mut lines = head.split("\r\n");
         let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
@@ -188,7 +197,7 @@ impl Web {
             let (name, value) = line.split_once(": ").unwrap();
             (name.to_ascii_lowercase(), value.to_owned())
         });
-        Ok(Answer { status, headers: headers.collect(), body: Vec::new() })
+        Ok(Response { status, headers: headers.collect(), body: Vec::new() })
     }
 
     /// The next chunk of the answer; `None` for the last one.
@@ -197,7 +206,7 @@ impl Web {
         self.try_chunk().unwrap()
     }
 
-    fn try_chunk(&mut self) -> Result<Option<Vec<u8>>, Trouble> {
+    fn try_chunk(&mut self) -> Result<Option<Vec<u8>>, RequestError> {
         let size = usize::from_str_radix(&self.take_until(b"\r\n")?, 16).unwrap();
         let chunk = self.take(size)?;
         assert_eq!(self.take(2)?, b"\r\n");
@@ -234,7 +243,7 @@ impl Web {
         self.try_rest().unwrap()
     }
 
-    fn try_rest(&mut self) -> Result<Vec<u8>, Trouble> {
+    fn try_rest(&mut self) -> Result<Vec<u8>, RequestError> {
         while !self.ended {
             self.read_more()?;
         }
@@ -242,7 +251,7 @@ impl Web {
     }
 
     /// Consumes the input through `delimiter`, and returns the text before it.
-    fn take_until(&mut self, delimiter: &[u8]) -> Result<String, Trouble> {
+    fn take_until(&mut self, delimiter: &[u8]) -> Result<String, RequestError> {
         loop {
             if let Some(at) = self.held.windows(delimiter.len()).position(|window| window == delimiter) {
                 let text = String::from_utf8(self.take(at)?).unwrap();
@@ -253,7 +262,7 @@ impl Web {
         }
     }
 
-    fn take(&mut self, count: usize) -> Result<Vec<u8>, Trouble> {
+    fn take(&mut self, count: usize) -> Result<Vec<u8>, RequestError> {
         while self.held.len() < count {
             self.read_more()?;
         }
@@ -262,19 +271,19 @@ impl Web {
     }
 
     /// Reads once. Fails if an earlier read has found the end of the connection.
-    fn read_more(&mut self) -> Result<(), Trouble> {
+    fn read_more(&mut self) -> Result<(), RequestError> {
         let input = || String::from_utf8_lossy(&self.held).into_owned();
         if self.ended {
-            return Err(Trouble::NoAnswer(input()));
+            return Err(RequestError::NoResponse(input()));
         }
-        let deadline = self.deadline.unwrap_or_else(patience);
+        let deadline = self.deadline.unwrap_or_else(default_deadline);
         if Instant::now() >= deadline {
-            return Err(Trouble::TooLate(input()));
+            return Err(RequestError::TimedOut(input()));
         }
         match self.peer.read(deadline) {
             Read1::Bytes(bytes) => self.held.extend(bytes),
             Read1::End(_) => self.ended = true,
-            Read1::Nothing => return Err(Trouble::TooLate(input())),
+            Read1::Nothing => return Err(RequestError::TimedOut(input())),
         }
         Ok(())
     }

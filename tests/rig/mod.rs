@@ -12,7 +12,6 @@ pub mod cli;
 pub mod cluster;
 pub mod consul;
 pub mod daemon;
-pub mod heard;
 pub mod hostile;
 pub mod http;
 pub mod msgpack;
@@ -21,21 +20,22 @@ pub mod peer;
 pub mod ports;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+pub mod received;
 pub mod recorded;
 pub mod released;
-pub mod talk;
+pub mod rpc;
 pub mod tls;
 pub mod wait;
 
 use std::path::PathBuf;
 
 pub use daemon::{Daemon, Setup};
-pub use http::Web;
+pub use http::HttpClient;
 pub use peer::Peer;
 pub use ports::own_address;
+pub use rpc::{Reply, RpcConn};
 pub use serde_json::{Value, json};
-pub use talk::{Reply, Talk};
-pub use wait::{PATIENCE, breathe, eventually, patience, quiet_for, require, throughout, until, within};
+pub use wait::{TIMEOUT, breathe, default_deadline, eventually, quiet_for, require, throughout, until, within};
 
 /// A program under test: the one of this build, or that of the folder which a measurement names in `HOLDFAST_BIN`.
 pub fn built(name: &str, of_this_build: &str) -> PathBuf {

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::heard::{ACK, Item, WINDOW, frame};
-use super::{Talk, msgpack};
+use super::received::{ACK, Item, WINDOW, frame};
+use super::{RpcConn, msgpack};
 
 /// The secret of all nodes of tests.
 pub const SECRET: &str = "5ec7e700-0001-0002-0003-00000000abcd";
@@ -31,8 +31,8 @@ pub fn beat(id: &str) -> Value {
 
 /// A node's session, and its registration on it.
 #[track_caller]
-pub fn session(rpc: SocketAddr, id: &str) -> Talk {
-    let mut talk = Talk::dial(rpc, 6);
+pub fn session(rpc: SocketAddr, id: &str) -> RpcConn {
+    let mut talk = RpcConn::dial(rpc, 6);
     let stream = talk.open();
     talk.call(stream, "Node.Register", &registration(id)).ok();
     talk
@@ -45,7 +45,7 @@ pub fn read(id: &str) -> Value {
 
 /// Answers `NodeMeta.Read` on a stream that a server opened; gives what it asked.
 #[track_caller]
-pub fn answer(node: &mut Talk, stream: u32, text: &str) -> Value {
+pub fn answer(node: &mut RpcConn, stream: u32, text: &str) -> Value {
     assert_eq!(node.item(stream), Item::Kind(1));
     let (head, body) = (node.value(stream), node.value(stream));
     assert_eq!(head["ServiceMethod"], "NodeMeta.Read");
@@ -61,7 +61,7 @@ pub fn answer(node: &mut Talk, stream: u32, text: &str) -> Value {
 
 /// Many callers of one node.
 pub struct Callers {
-    talks: Vec<(Talk, u32)>,
+    talks: Vec<(RpcConn, u32)>,
     id: String,
 }
 
@@ -69,7 +69,7 @@ impl Callers {
     /// One at each of these servers.
     pub fn at(servers: impl IntoIterator<Item = SocketAddr>, id: &str) -> Callers {
         let dial = |rpc| {
-            let mut talk = Talk::dial(rpc, 6);
+            let mut talk = RpcConn::dial(rpc, 6);
             let stream = talk.open();
             (talk, stream)
         };
@@ -78,7 +78,7 @@ impl Callers {
 
     /// Each calls the node in turn, which answers on the streams from this number on.
     #[track_caller]
-    pub fn all_reach(&mut self, node: &mut Talk, first: u32, text: &str) {
+    pub fn all_reach(&mut self, node: &mut RpcConn, first: u32, text: &str) {
         for ((caller, stream), even) in self.talks.iter_mut().zip((first..).step_by(2)) {
             caller.request(*stream, "NodeMeta.Read", &read(&self.id));
             assert_eq!(answer(node, even, text)["NodeID"], *self.id);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
 
-use super::{PATIENCE, patience};
+use super::{TIMEOUT, default_deadline};
 
 /// A connection.
 pub struct Peer {
@@ -32,21 +32,21 @@ pub enum Read1 {
 
 impl Peer {
     pub fn dial(address: SocketAddr) -> Peer {
-        Peer::over(TcpStream::connect_timeout(&address, PATIENCE).unwrap())
+        Peer::over(TcpStream::connect_timeout(&address, TIMEOUT).unwrap())
     }
 
     /// From one of this machine's addresses.
     pub fn dial_from(from: IpAddr, address: SocketAddr) -> io::Result<Peer> {
         let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::new(from, 0).into())?;
-        socket.connect_timeout(&address.into(), PATIENCE)?;
+        socket.connect_timeout(&address.into(), TIMEOUT)?;
         Ok(Peer::over(socket.into()))
     }
 
     /// On a connection that is there.
     pub fn over(stream: TcpStream) -> Peer {
         stream.set_nodelay(true).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         Peer { local: stream.local_addr().unwrap(), io: Io::Plain(stream) }
     }
 
@@ -66,7 +66,7 @@ impl Peer {
         let Io::Plain(mut stream) = self.io else { panic!("TLS within TLS") };
         let name = rustls_pki_types::ServerName::try_from(name.to_owned()).unwrap();
         let mut tls = rustls::ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         while tls.is_handshaking() {
             tls.complete_io(&mut stream)?;
         }
@@ -130,7 +130,7 @@ impl Peer {
 
     /// The error that the next read gives: what a TLS alert becomes.
     pub fn read_error(&mut self) -> Option<io::Error> {
-        self.socket().set_read_timeout(Some(PATIENCE)).unwrap();
+        self.socket().set_read_timeout(Some(TIMEOUT)).unwrap();
         match &mut self.io {
             Io::Plain(stream) => stream.read(&mut [0; 1]).err(),
             Io::Tls(tls) => tls.read(&mut [0; 1]).err(),
@@ -140,12 +140,12 @@ impl Peer {
     /// Reads until the daemon closes; gives what it said before.
     #[track_caller]
     pub fn read_to_end(&mut self) -> Vec<u8> {
-        let (deadline, mut all) = (patience(), Vec::new());
+        let (deadline, mut all) = (default_deadline(), Vec::new());
         loop {
             match self.read(deadline) {
                 Read1::Bytes(bytes) => all.extend(bytes),
                 Read1::End(_) => return all,
-                Read1::Nothing => panic!("not closed in {PATIENCE:?}, after {} bytes", all.len()),
+                Read1::Nothing => panic!("not closed in {TIMEOUT:?}, after {} bytes", all.len()),
             }
         }
     }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 /// Who runs the server when the tests are root, who may not.
 const ORDINARY: &str = "nobody";
 /// Time limit of [`Postgres::await_sql`].
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server.
 pub struct Postgres {
@@ -102,7 +102,7 @@ impl Postgres {
 
     /// Waits until `sql` returns `expected`.
     pub fn await_sql(&self, sql: &str, expected: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let found = self.sql(sql);
             if found == expected {

@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::heard::{Heard, Item};
 use super::peer::{Peer, Read1};
-use super::{msgpack, patience, unhex};
+use super::received::{Item, Received};
+use super::{default_deadline, msgpack, unhex};
 
 /// One turn of a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub struct Replay<'a> {
     /// Events are overheard, their stream's heartbeats are not.
     pub deaf_to_events: bool,
     /// What the client says instead, knowing what it heard so far: as many bytes as were recorded.
-    pub rewrite: &'a dyn Fn(&Heard, &[u8]) -> Vec<u8>,
+    pub rewrite: &'a dyn Fn(&Received, &[u8]) -> Vec<u8>,
 }
 
 /// Keys that holdfast adds to answers, where it has something to say with them (R8.1).
@@ -142,9 +142,9 @@ impl<'a> Replay<'a> {
 
     /// Plays the session; panics at the first difference.
     #[track_caller]
-    pub fn play(&self, address: SocketAddr) -> Heard {
+    pub fn play(&self, address: SocketAddr) -> Received {
         let mut peer = Peer::dial(address);
-        let mut wanted = Heard::after(self.session.first_byte());
+        let mut wanted = Received::after(self.session.first_byte());
         // What the client said so far, by the same means.
         let mut said = wanted.clone();
         let mut heard = wanted.clone();
@@ -179,8 +179,8 @@ impl<'a> Replay<'a> {
     }
 
     /// Waits until all that is wanted so far was heard, and compares.
-    fn hear(&self, peer: &mut Peer, heard: &mut Heard, wanted: &Heard, said: &Heard, turn: usize) {
-        let deadline = patience();
+    fn hear(&self, peer: &mut Peer, heard: &mut Received, wanted: &Received, said: &Received, turn: usize) {
+        let deadline = default_deadline();
         while !covers(heard, wanted, said) {
             assert!(!heard.ended, "{}, turn {turn}: closed\nheard  {heard:?}\nwanted {wanted:?}", self.place());
             let step = Instant::now() + std::time::Duration::from_millis(50);
@@ -209,7 +209,7 @@ impl<'a> Replay<'a> {
     }
 
     /// No message beyond those wanted. Halves of streams may have been closed that the recording ended too early for.
-    fn nothing_more(&self, heard: &Heard, wanted: &Heard) {
+    fn nothing_more(&self, heard: &Received, wanted: &Received) {
         for (stream, heard) in &heard.streams {
             let extra = &heard.items[wanted.items(*stream).len()..];
             let allowed = |item: &Item| *item == Item::Fin || (self.more && matches!(item, Item::Value(_)));
@@ -326,7 +326,7 @@ fn is_event(item: &Item) -> bool {
 }
 
 /// Whether all that is wanted was heard, as far as its amount goes.
-fn covers(heard: &Heard, wanted: &Heard, said: &Heard) -> bool {
+fn covers(heard: &Received, wanted: &Received, said: &Received) -> bool {
     let streams = wanted.streams.iter().all(|(stream, wanted)| {
         // A silent stream waits for its first byte without an answer (R1.40).
         let spoke = said.streams.get(stream).is_some_and(|said| !said.bytes.is_empty());

@@ -5,15 +5,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Default time limit of a wait, far above what any condition needs.
-pub const PATIENCE: Duration = Duration::from_secs(45);
+pub const TIMEOUT: Duration = Duration::from_secs(45);
 /// Interval between two evaluations of a cheap condition.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// Interval for a condition that puts load on a cluster.
 const SLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the default deadline of a wait that begins now.
-pub fn patience() -> Instant {
-    Instant::now() + PATIENCE
+pub fn default_deadline() -> Instant {
+    Instant::now() + TIMEOUT
 }
 
 /// Calls `check` every `interval` until it succeeds. Panics with its last error after `limit`.
@@ -38,13 +38,13 @@ pub fn within<T>(limit: Duration, what: &str, check: impl FnMut() -> Result<T, S
 /// Polls a cheap condition until it returns a value.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    within(PATIENCE, what, || check().ok_or_else(|| "no result".to_owned()))
+    within(TIMEOUT, what, || check().ok_or_else(|| "no result".to_owned()))
 }
 
 /// Polls a condition that puts load on a cluster.
 #[track_caller]
 pub fn until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
-    poll(PATIENCE, SLOW_INTERVAL, what, check)
+    poll(TIMEOUT, SLOW_INTERVAL, what, check)
 }
 
 /// Turns a condition into a result for [`poll`], with `seen` as the error.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 use rustix::process::Signal;
 
-use super::{SERVER, Site, said};
+use super::{Host, SERVER, said};
 use crate::rig::cli::{Follow, Ran};
 use crate::rig::cluster::secured::{assert_figures, until_whole};
 use crate::rig::cluster::{Cluster, Server};
@@ -94,7 +94,7 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
 // R8.14
 #[test]
 fn a_reload_answers_with_its_result() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     let daemon = site.setup.start();
     let before = site.shown(&daemon);
     let refuse = |words: &str| {
@@ -145,7 +145,7 @@ fn the_command_names_the_changes_that_need_a_restart() {
 
 #[test]
 fn a_single_server_still_starts_and_renews_with_a_certificate_that_cannot_dial() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     site.files.show(&listening_only(&site.authority, 2));
     let daemon = site.setup.start();
     let before = site.shown(&daemon);
@@ -158,7 +158,7 @@ fn a_single_server_still_starts_and_renews_with_a_certificate_that_cannot_dial()
 // R8.14
 #[test]
 fn health_follows_the_certificate_in_force() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     site.files.show(&site.authority.issue("server.west.nomad", 2));
     let daemon = site.setup.start();
     daemon.log.until("health condition began: name=certificate_refused");
@@ -177,7 +177,7 @@ fn health_follows_the_certificate_in_force() {
 
 #[test]
 fn a_relay_keeps_its_certificate_through_a_reload_and_an_upgrade_with_a_bad_one() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     let server = site.setup.start();
     let setup = Setup::new("");
     let files = Files::write(setup.folder(), &site.authority, &listening_only(&site.authority, 2));
@@ -283,14 +283,14 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
 // R8.13
 #[test]
 fn a_reload_with_the_same_files_keeps_an_expired_peer_until_it_is_revoked() {
-    let site = Site::new("", "");
+    let site = Host::new("", "");
     site.files.revocations(&site.authority.revoke(&[]));
     let crl = format!("crl_file = {:?}", site.at("crl.pem"));
     let daemon = site.setup.clone().config(&site.files.table(&crl)).start();
     let ends = since_1970() + Duration::from_secs(5);
     let brief = site.authority.issue_with(SERVER, 7, |params| params.not_after = date_time_ymd(1970, 1, 1) + ends);
     let peer = rig::Peer::dial(daemon.rpc).secure(&site.authority.client(Some(&brief)), SERVER).unwrap();
-    let mut talk = rig::Talk::over(peer, 1);
+    let mut talk = rig::RpcConn::over(peer, 1);
     talk.call(0, "Status.Ping", &rig::json!({})).ok();
     eventually("the expiry", || (since_1970() > ends + Duration::from_secs(1)).then_some(()));
     assert_eq!(daemon.http(RELOAD).status, 200);

@@ -8,7 +8,7 @@ use holdfast::wire::http::{ChunkedBody, HttpReply, HttpRequest, head_end, parse_
 
 use super::assert_small;
 use super::server::conn_limits;
-use crate::rig::hostile::kit::fuzz;
+use crate::rig::hostile::fuzz::fuzz;
 use crate::rig::hostile::mutate::http_requests;
 
 #[test]

@@ -7,7 +7,7 @@ use holdfast::conn::{Conn, Event, Protocol, Security};
 use holdfast::wire::raft::{Frames, HELLO_BYTES_MAX, Hello, RaftEntry, RaftFrame, RaftMessage, encode};
 
 use super::server::conn_limits;
-use crate::rig::hostile::kit::fuzz;
+use crate::rig::hostile::fuzz::fuzz;
 
 /// One of each kind, behind a hello.
 fn samples() -> Vec<Vec<u8>> {

@@ -31,7 +31,7 @@ use holdfast::wire::proxy::{HEADER_BYTES_MAX, ProxyReader, SIGNATURE};
 use holdfast::wire::rpc;
 use holdfast::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamingAck, StreamingHeader};
 
-use crate::rig::hostile::kit::fuzz;
+use crate::rig::hostile::fuzz::fuzz;
 use crate::rig::hostile::mutate::{conversations, http_requests};
 use crate::rig::hostile::nodes;
 use server::{Rig, conn_limits, ctx, state_with_nodes};

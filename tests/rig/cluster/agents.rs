@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::rig::heard::{DATA, Item, SYN, WINDOW, frame};
 use crate::rig::nodes::{SECRET, id};
-use crate::rig::talk::call_bytes;
-use crate::rig::{Peer, Talk, Value, eventually, json, quiet_for};
+use crate::rig::received::{DATA, Item, SYN, WINDOW, frame};
+use crate::rig::rpc::call_bytes;
+use crate::rig::{Peer, RpcConn, Value, eventually, json, quiet_for};
 
 /// How long an agent waits for an answer before it takes its server for lost.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// After an error, and before it goes to the next server.
 const PAUSE: Duration = Duration::from_secs(1);
 /// When the captured agent had found out all about its machine, and registered again.
@@ -145,7 +145,7 @@ struct Agent {
 
 /// One connection of an agent: its query for allocations on the first stream, the rest on the second.
 struct Session {
-    talk: Talk,
+    talk: RpcConn,
     /// Answers that were taken, by stream.
     taken: BTreeMap<u32, usize>,
 }
@@ -154,7 +154,7 @@ impl Session {
     fn dial(to: SocketAddr) -> Option<Session> {
         let mut peer = Peer::dial_from(IpAddr::V4(Ipv4Addr::LOCALHOST), to).ok()?;
         peer.try_write(&[6]).ok()?;
-        Some(Session { talk: Talk::after(peer, 6), taken: BTreeMap::new() })
+        Some(Session { talk: RpcConn::after(peer, 6), taken: BTreeMap::new() })
     }
 
     /// `None` when the connection is gone.
@@ -185,7 +185,7 @@ impl Session {
 
     fn call(&mut self, stream: u32, method: &str, body: &Value) -> Option<Result<Value, String>> {
         self.ask(stream, method, body)?;
-        self.answer(stream, Instant::now() + ANSWER_MAX)
+        self.answer(stream, Instant::now() + REPLY_TIMEOUT)
     }
 }
 

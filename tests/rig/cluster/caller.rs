@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::health::WatchedCall;
-use crate::rig::http::{Answer, Trouble, Web};
+use crate::rig::http::{HttpClient, RequestError, Response};
 
 /// A client of one server at a time.
 #[derive(Default)]
 pub struct Caller {
-    held: Option<(SocketAddr, Web)>,
+    held: Option<(SocketAddr, HttpClient)>,
 }
 
 impl Caller {
@@ -23,7 +23,7 @@ impl Caller {
         target: &str,
         body: &[u8],
         time: Duration,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<Response, RequestError> {
         let watched = WatchedCall::begin(to, method, target);
         let outcome = self.exchange(to, method, target, body, time);
         if let Some(watched) = watched {
@@ -39,10 +39,10 @@ impl Caller {
         target: &str,
         body: &[u8],
         time: Duration,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<Response, RequestError> {
         let deadline = Instant::now() + time;
         let kept = self.held.take().filter(|(at, web)| *at == to && web.peer.is_idle());
-        let mut web = kept.map_or_else(|| Web::try_dial(to, time), |(_, web)| Ok(web))?;
+        let mut web = kept.map_or_else(|| HttpClient::try_dial(to, time), |(_, web)| Ok(web))?;
         web.deadline = Some(deadline);
         let answer = web.try_ask(method, target, &[], body)?;
         if answer.header("connection").is_none_or(|text| !text.eq_ignore_ascii_case("close")) {
@@ -51,7 +51,7 @@ impl Caller {
         Ok(answer)
     }
 
-    pub fn get(&mut self, to: SocketAddr, target: &str) -> Result<Answer, Trouble> {
+    pub fn get(&mut self, to: SocketAddr, target: &str) -> Result<Response, RequestError> {
         self.ask(to, "GET", target, b"", Duration::from_secs(10))
     }
 
@@ -61,20 +61,26 @@ impl Caller {
         to: SocketAddr,
         path: &str,
         query: &str,
-    ) -> Result<(Option<(u64, u64)>, Answer), Trouble> {
+    ) -> Result<(Option<(u64, u64)>, Response), RequestError> {
         let answer = self.ask(to, "GET", &format!("/v1/var/{path}{query}"), b"", Duration::from_secs(15))?;
         Ok((number_of(&answer), answer))
     }
 
     /// Writes a number into a variable.
-    pub fn write_var(&mut self, to: SocketAddr, path: &str, number: u64, query: &str) -> Result<Answer, Trouble> {
+    pub fn write_var(
+        &mut self,
+        to: SocketAddr,
+        path: &str,
+        number: u64,
+        query: &str,
+    ) -> Result<Response, RequestError> {
         let body = serde_json::json!({ "Path": path, "Items": { "n": number.to_string() } }).to_string();
         self.ask(to, "PUT", &format!("/v1/var/{path}{query}"), body.as_bytes(), Duration::from_secs(15))
     }
 }
 
 /// The number in a variable that was read or written, and its modify index.
-pub fn number_of(answer: &Answer) -> Option<(u64, u64)> {
+pub fn number_of(answer: &Response) -> Option<(u64, u64)> {
     let var = if answer.status == 200 { answer.json_or_null() } else { Value::Null };
     let number = var["Items"]["n"].as_str().and_then(|text| text.parse().ok());
     number.map(|number| (number, var["ModifyIndex"].as_u64().unwrap_or(0)))

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::caller::Caller;
-use crate::rig::http::{Answer, Trouble};
+use crate::rig::http::{RequestError, Response};
 
 /// Time for which calls may fail without a condition.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -80,7 +80,7 @@ impl WatchedCall {
     }
 
     /// Records the outcome, and panics if it breaks the invariant.
-    pub fn end(self, outcome: &Result<Answer, Trouble>) {
+    pub fn end(self, outcome: &Result<Response, RequestError>) {
         let (now, mut all) = (Instant::now(), calls());
         let calls = all.entry(self.key).or_default();
         if let Some(at) = calls.in_flight.iter().position(|began| *began == self.began) {
@@ -92,7 +92,7 @@ impl WatchedCall {
                 return;
             }
             Ok(answer) if FAILURES.iter().any(|part| answer.text().contains(part)) => answer.text(),
-            Err(Trouble::TooLate(_)) => "no answer".to_owned(),
+            Err(RequestError::TimedOut(_)) => "no answer".to_owned(),
             _ => return,
         };
         let from = calls.succeeded_at.map_or(self.began, |at| at.max(self.began));

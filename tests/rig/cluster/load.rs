@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::caller::{Caller, number_of};
 use super::history::{History, Outcome, Read, Write};
 use super::servers::{Addresses, Cluster};
-use crate::rig::http::{Answer, Trouble};
+use crate::rig::http::{RequestError, Response};
 use crate::rig::{breathe, eventually};
 
 /// Who works against which servers.
@@ -205,21 +205,21 @@ impl Client {
     /// Asks, at another server where nobody listens at the first. `None`: the answer never came.
     fn ask(
         &mut self,
-        mut ask: impl FnMut(&mut Caller, SocketAddr) -> Result<Answer, Trouble>,
-    ) -> Result<Option<Answer>, String> {
+        mut ask: impl FnMut(&mut Caller, SocketAddr) -> Result<Response, RequestError>,
+    ) -> Result<Option<Response>, String> {
         let deadline = Instant::now() + CALL_TIME_MAX;
         loop {
             let trouble = match self.server() {
                 None => "no server".to_owned(),
                 Some(server) => match ask(&mut self.caller, server) {
                     Ok(answer) => return Ok(Some(answer)),
-                    Err(Trouble::TooLate(_)) => return Err("no answer in time".to_owned()),
-                    Err(Trouble::NoAnswer(_)) => {
+                    Err(RequestError::TimedOut(_)) => return Err("no answer in time".to_owned()),
+                    Err(RequestError::NoResponse(_)) => {
                         self.shared.unanswered.fetch_add(1, Ordering::Relaxed);
                         self.home += 1;
                         return Ok(None);
                     }
-                    Err(Trouble::NotSent(error)) => error.to_string(),
+                    Err(RequestError::NotSent(error)) => error.to_string(),
                 },
             };
             self.home += 1;
@@ -263,7 +263,7 @@ impl Client {
         }
     }
 
-    fn outcome_of(&self, answer: &Answer, number: u64) -> Outcome {
+    fn outcome_of(&self, answer: &Response, number: u64) -> Outcome {
         match number_of(answer) {
             Some((written, index)) if written == number => return Outcome::Done(index),
             Some((written, _)) => self.fail(format!("wrote {number}, answered {written}")),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::clock::FakeClock;
-use super::doors::Door;
+use super::network::LinkProxy;
 use crate::rig::{Daemon, Setup, http, own_address, require};
 
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
@@ -25,7 +25,7 @@ pub struct Shape {
     pub tables: String,
     /// Lines of `[cluster]`.
     pub cluster: String,
-    /// Servers reach each other without doors: for measurements.
+    /// Servers reach each other without proxies: for measurements.
     pub direct: bool,
     /// Servers are set up as in holdfast-cluster(7): one join list for all, fixed HTTP addresses and default limits.
     pub follows_manual: bool,
@@ -95,8 +95,8 @@ pub struct Server {
     /// A join list that replaces the cluster's.
     pub join: Option<Vec<SocketAddr>>,
     pub is_paused: bool,
-    /// The door at `ports.rpc`, unless the server is down or listens there itself.
-    pub(super) door: Option<Door>,
+    /// The proxy at `ports.rpc`, unless the server is down or listens there itself.
+    pub(super) door: Option<LinkProxy>,
     pub(super) clock: Option<FakeClock>,
     /// The secret of the management token, if there is one.
     pub(super) token: String,

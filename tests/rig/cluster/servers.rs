@@ -1,4 +1,4 @@
-//! Several servers on this machine, each with its data in a folder of its own and behind a door of the test's.
+//! Several servers on this machine, each with its data in a folder of its own and behind a proxy of the test's.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::rig::{Daemon, Setup, eventually};
 
 use super::caller::{Caller, number_of};
 use super::disks::SmallDisk;
-use super::doors::{Door, Net};
+use super::network::{LinkProxy, Net};
 use super::server::{Ports, Server, Shape, join_list};
 
 /// Clusters that may run at once: more would take each other's time, and elections would be lost for it.
@@ -153,7 +153,7 @@ impl Cluster {
         self.net.runs(server.daemon().child.id(), at);
         server.until_listening();
         if !self.shape.direct {
-            server.door = Some(Door::open(self.net.clone(), at, server.ports.rpc, server.daemon().rpc));
+            server.door = Some(LinkProxy::open(self.net.clone(), at, server.ports.rpc, server.daemon().rpc));
         }
         self.addresses.lock().unwrap()[at] = Some(server.ports.http);
     }
@@ -187,7 +187,7 @@ impl Cluster {
         self.servers[at].daemon.take().unwrap().kill();
     }
 
-    /// Stops it in order; gives its exit status. Its door is shut when it no longer listens itself.
+    /// Stops it in order; gives its exit status. Its proxy is closed when it no longer listens itself.
     #[track_caller]
     pub fn stop(&mut self, at: usize) -> Option<i32> {
         let mut daemon = self.servers[at].daemon.take().unwrap();

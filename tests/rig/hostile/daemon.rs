@@ -3,13 +3,13 @@
 use std::fs;
 use std::io::Write;
 
-use super::{PATIENCE, peer, wait_until};
+use super::{TIMEOUT, peer, wait_until};
 use crate::rig::{Daemon, Setup};
 
 impl Setup {
     /// Returns a setup with this module's time limit, and without the debug log, which would distort memory and timing.
     pub fn hostile(config: &str) -> Setup {
-        Setup::new(&format!("name = \"hf1\"\n{config}")).filter("info").timeout(PATIENCE)
+        Setup::new(&format!("name = \"hf1\"\n{config}")).filter("info").timeout(TIMEOUT)
     }
 }
 

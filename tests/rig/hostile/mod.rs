@@ -1,7 +1,7 @@
 //! Support for the tests with invalid input and with kills: raw peers, mutated bytes and seeded randomness.
 
 pub mod daemon;
-pub mod kit;
+pub mod fuzz;
 pub mod mutate;
 pub mod nodes;
 pub mod peer;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::wait::{poll, require};
 
 /// Nothing in these tests takes longer, unless it is broken.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A number from the environment, or what stands here.
 pub fn number_from_env(name: &str, otherwise: u64) -> u64 {
@@ -29,5 +29,5 @@ pub fn seed(what: &str) -> u64 {
 /// Polls until `holds` is true. The interval is short, so that a kill follows its trigger closely.
 #[track_caller]
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    poll(PATIENCE, Duration::from_millis(5), what, || require(holds(), false));
+    poll(TIMEOUT, Duration::from_millis(5), what, || require(holds(), false));
 }

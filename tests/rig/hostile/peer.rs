@@ -9,12 +9,12 @@ use holdfast::wire::rpc::{self, ReplyHead};
 use holdfast::wire::yamux::{FrameType, HEADER_BYTES, Header};
 use socket2::SockRef;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 /// A reply is never larger in these tests.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// A connected socket that gives up after [`PATIENCE`].
+/// A connected socket that gives up after [`TIMEOUT`].
 pub fn connect(address: SocketAddr) -> TcpStream {
     let stream = try_connect(address).unwrap_or_else(|e| panic!("connecting to {address}: {e}"));
     stream.set_nodelay(true).unwrap();
@@ -22,9 +22,9 @@ pub fn connect(address: SocketAddr) -> TcpStream {
 }
 
 pub fn try_connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 
@@ -32,10 +32,10 @@ pub fn try_connect(address: SocketAddr) -> io::Result<TcpStream> {
 pub fn connect_from(last: u8, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
     socket.bind(&SocketAddr::from(([127, 0, 0, last], 0)).into())?;
-    socket.connect_timeout(&address.into(), PATIENCE)?;
+    socket.connect_timeout(&address.into(), TIMEOUT)?;
     let stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -193,7 +193,7 @@ impl Frames {
     /// The code of the GoAway that comes before the end; `None` when the end comes without one.
     pub fn end_code(&mut self) -> Option<u32> {
         let code = self.until(|header| header.frame_type == FrameType::GoAway).ok().map(|(header, _)| header.length);
-        assert!(closes_within(&self.stream, PATIENCE), "still open");
+        assert!(closes_within(&self.stream, TIMEOUT), "still open");
         code
     }
 }

@@ -1,5 +1,5 @@
-//! A conversation in the daemon's protocol over one [`Peer`]: streams, calls, answers. Says nothing by itself but
-//! answers to pings and grants of window, and these can be turned off.
+//! An RPC connection over one [`Peer`]: streams, calls and replies. Unprompted it only answers pings and grants window,
+//! and both can be turned off.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::heard::{ACK, DATA, FIN, GO_AWAY, Heard, Item, PING, RST, SYN, WINDOW, frame};
 use super::peer::{Peer, Read1};
-use super::{PATIENCE, msgpack, patience};
+use super::received::{ACK, DATA, FIN, GO_AWAY, Item, PING, RST, Received, SYN, WINDOW, frame};
+use super::{TIMEOUT, default_deadline, msgpack};
 
 /// Half of a window: what is granted again at once.
 const GRANT_BYTES: usize = 128 * 1024;
@@ -47,10 +47,10 @@ pub fn call_bytes(seq: u64, method: &str, body: &Value) -> Vec<u8> {
     bytes
 }
 
-/// A conversation.
-pub struct Talk {
+/// An RPC connection.
+pub struct RpcConn {
     pub peer: Peer,
-    pub heard: Heard,
+    pub heard: Received,
     first: u8,
     next_stream: u32,
     next_seq: u64,
@@ -65,22 +65,22 @@ pub struct Talk {
     pub grants: bool,
 }
 
-impl Talk {
+impl RpcConn {
     /// Opens a connection with this first byte.
-    pub fn dial(address: SocketAddr, first: u8) -> Talk {
-        Talk::over(Peer::dial(address), first)
+    pub fn dial(address: SocketAddr, first: u8) -> RpcConn {
+        RpcConn::over(Peer::dial(address), first)
     }
 
-    pub fn over(mut peer: Peer, first: u8) -> Talk {
+    pub fn over(mut peer: Peer, first: u8) -> RpcConn {
         peer.write(&[first]);
-        Talk::after(peer, first)
+        RpcConn::after(peer, first)
     }
 
     /// On a connection whose first byte was said.
-    pub fn after(peer: Peer, first: u8) -> Talk {
-        Talk {
+    pub fn after(peer: Peer, first: u8) -> RpcConn {
+        RpcConn {
             peer,
-            heard: Heard::after(Some(first)),
+            heard: Received::after(Some(first)),
             first,
             next_stream: 1,
             next_seq: 1,
@@ -163,7 +163,7 @@ impl Talk {
     /// The next answer on a stream.
     #[track_caller]
     pub fn reply(&mut self, stream: u32) -> Reply {
-        self.reply_within(stream, PATIENCE)
+        self.reply_within(stream, TIMEOUT)
     }
 
     #[track_caller]
@@ -190,7 +190,7 @@ impl Talk {
     /// The next message on a stream.
     #[track_caller]
     pub fn value(&mut self, stream: u32) -> Value {
-        self.value_within(stream, PATIENCE)
+        self.value_within(stream, TIMEOUT)
     }
 
     #[track_caller]
@@ -204,7 +204,7 @@ impl Talk {
     /// The next thing on a stream, message or end.
     #[track_caller]
     pub fn item(&mut self, stream: u32) -> Item {
-        self.item_within(stream, PATIENCE)
+        self.item_within(stream, TIMEOUT)
     }
 
     #[track_caller]
@@ -222,7 +222,7 @@ impl Talk {
     }
 
     /// Reads until the condition holds; false when the deadline came first, or the end.
-    pub fn pump(&mut self, deadline: Instant, mut until: impl FnMut(&Heard) -> bool) -> bool {
+    pub fn pump(&mut self, deadline: Instant, mut until: impl FnMut(&Received) -> bool) -> bool {
         loop {
             if until(&self.heard) {
                 return true;
@@ -243,9 +243,9 @@ impl Talk {
     }
 
     #[track_caller]
-    pub fn until(&mut self, what: &str, until: impl FnMut(&Heard) -> bool) {
-        let came = self.pump(patience(), until);
-        assert!(came, "no {what}; heard {:?}", self.heard);
+    pub fn until(&mut self, what: &str, until: impl FnMut(&Received) -> bool) {
+        let came = self.pump(default_deadline(), until);
+        assert!(came, "no {what}; received {:?}", self.heard);
     }
 
     /// Waits until the daemon closes.
@@ -284,6 +284,6 @@ impl Talk {
 /// A call on a connection of its own, with the least options of a read or write.
 #[track_caller]
 pub fn call_once(address: SocketAddr, method: &str, body: &Value) -> Reply {
-    let mut talk = Talk::dial(address, 1);
+    let mut talk = RpcConn::dial(address, 1);
     talk.call(0, method, body)
 }

@@ -1,5 +1,5 @@
-//! What a server said on one connection, understood: per stream its messages and how it ended, and what is the
-//! session's own. Fed with bytes however they come.
+//! Parses the bytes that a server sent on one connection, in any split, into the messages and the end of each stream
+//! and the frames of the yamux session.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,9 +82,9 @@ impl fmt::Debug for Stream {
     }
 }
 
-/// All that was heard on a connection.
+/// All that was received on a connection.
 #[derive(Clone, Debug)]
-pub struct Heard {
+pub struct Received {
     layer: Layer,
     waiting: Vec<u8>,
     pub streams: BTreeMap<u32, Stream>,
@@ -101,16 +101,16 @@ pub struct Heard {
     pub ended: bool,
 }
 
-impl Heard {
+impl Received {
     /// What is said after a client's first byte.
-    pub fn after(first_byte: Option<u8>) -> Heard {
+    pub fn after(first_byte: Option<u8>) -> Received {
         let layer = match first_byte {
             Some(1 | 5) => Layer::Single,
             Some(3) => Layer::Yamux { kinds: false },
             Some(6) => Layer::Yamux { kinds: true },
             _ => Layer::Raw,
         };
-        Heard {
+        Received {
             layer,
             waiting: Vec::new(),
             streams: BTreeMap::new(),

@@ -1,7 +1,7 @@
-//! The links between servers: each server advertises a door of the test's, which passes bytes on to it. The door finds
-//! out which server dials it, so that any pair can be cut, held or slowed, in either direction.
+//! The links between servers. Each server advertises a proxy, which forwards bytes to it. The proxy finds out which
+//! server dials it, so that any pair can be cut, held or slowed, in either direction.
 //!
-//! A door whose server is down is shut: who dials it is refused, as by a machine on which nothing listens.
+//! A server that is down has no proxy, so connections to it are refused.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +34,7 @@ const PACED_PIECES_MAX: usize = 256;
 /// Of whom: the dialler and the one who is dialled.
 type Pair = (usize, usize);
 
-/// All doors of a cluster, and what holds for them.
+/// All proxies of a cluster, and what holds for them.
 #[derive(Default)]
 pub struct Net {
     state: Mutex<State>,
@@ -264,14 +264,14 @@ fn socket_number(local: SocketAddr, remote: SocketAddr) -> Option<String> {
     })
 }
 
-/// The door of one server. After it is dropped, new connections are refused and existing ones go on.
-pub struct Door(TcpListener);
+/// The proxy of one server. After it is dropped, new connections are refused and existing ones go on.
+pub struct LinkProxy(TcpListener);
 
-impl Door {
+impl LinkProxy {
     /// Listens at `address`, and forwards connections to the server at `to`.
-    pub fn open(net: Arc<Net>, server: usize, address: SocketAddr, to: SocketAddr) -> Door {
+    pub fn open(net: Arc<Net>, server: usize, address: SocketAddr, to: SocketAddr) -> LinkProxy {
         let listener = TcpListener::bind(address).unwrap();
-        let door = Door(listener.try_clone().unwrap());
+        let door = LinkProxy(listener.try_clone().unwrap());
         thread::spawn(move || {
             while let Ok((dialled, _)) = listener.accept() {
                 let net = net.clone();
@@ -282,7 +282,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for LinkProxy {
     fn drop(&mut self) {
         // Wakes the thread that accepts, which then lets go of the socket.
         let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both);

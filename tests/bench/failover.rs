@@ -45,14 +45,14 @@ const FAULTS: [(&str, bool, Fault); 5] = [
 
 fn main() {
     let rounds = std::env::var("HOLDFAST_FAILOVER_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3);
-    for (what, all, harm) in FAULTS {
+    for (what, all, fault) in FAULTS {
         for _ in 0..rounds {
             let mut cluster = Cluster::start(Shape::of(3).direct());
             let leader = cluster.until_leader();
             let servers = if all { vec![0, 1, 2] } else { cluster.running_but(leader) };
             let load = Load::start(&cluster, Work::through(&servers));
             load.until_more(500);
-            harm(&mut cluster, leader, &load);
+            fault(&mut cluster, leader, &load);
             load.until_more(500);
             quiet_for(Duration::from_secs(2));
             let report = load.finish();

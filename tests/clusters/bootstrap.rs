@@ -29,9 +29,9 @@ fn three_found_one_cluster_and_read_what_any_of_them_wrote() {
         let leads = |peer: &&rig::Value| peer["leader"] == true;
         assert_eq!((peers.len(), peers.iter().filter(leads).count()), (3, 1), "{peers:?}");
         // Stale reads tell whether they may be old.
-        let (_, answer) = Caller::default().read_var(cluster.http(at), "founding/0", "?stale").unwrap();
-        assert_eq!(answer.known_leader(), Some(true));
-        assert!(answer.last_contact_ms().unwrap() < 5_000, "{answer:?}");
+        let (_, response) = Caller::default().read_var(cluster.http(at), "founding/0", "?stale").unwrap();
+        assert_eq!(response.known_leader(), Some(true));
+        assert!(response.last_contact_ms().unwrap() < 5_000, "{response:?}");
     }
     let health = cluster.daemon(leader).holdfast(&["operator", "health"]);
     assert_eq!(health.status, Some(0), "{health:?}");
@@ -45,8 +45,8 @@ fn two_of_three_wait_for_the_third() {
     quiet_for(A_WHILE);
     for at in 0..2 {
         assert_eq!(cluster.leader_by(at), None);
-        let (_, answer) = Caller::default().read_var(cluster.http(at), "x", "?stale").unwrap();
-        assert_eq!((answer.status, answer.known_leader()), (404, Some(false)));
+        let (_, response) = Caller::default().read_var(cluster.http(at), "x", "?stale").unwrap();
+        assert_eq!((response.status, response.known_leader()), (404, Some(false)));
     }
     cluster.run(2);
     cluster.until_ready();
@@ -84,9 +84,9 @@ fn a_founding_that_halves_could_each_do_is_refused() {
     {
         let setup = Setup::new(&format!("[cluster]\nbootstrap_expect = {expect}\njoin = [{}]\n", join(others)));
         let ran = rig::daemon::program().arg("-c").arg(setup.config_file()).arg("-t").output().unwrap();
-        let said = String::from_utf8(ran.stderr).unwrap();
-        assert_eq!(ran.status.code(), Some(i32::from(!good)), "{expect} of {others} and itself: {said}");
-        assert!(good || said.contains("cluster.bootstrap_expect: "), "{said}");
+        let output = String::from_utf8(ran.stderr).unwrap();
+        assert_eq!(ran.status.code(), Some(i32::from(!good)), "{expect} of {others} and itself: {output}");
+        assert!(good || output.contains("cluster.bootstrap_expect: "), "{output}");
     }
 }
 
@@ -105,8 +105,8 @@ fn a_server_of_another_cluster_is_refused() {
     other.shape.expect = 3;
     other.servers[0].join = Some((0..3).map(|at| cluster.address(at)).take(2).collect());
     other.run(0);
-    let told = || other.daemon(0).log.errors().into_iter().find(|line| line.contains("cluster"));
-    let line = eventually("a refusal in the log", told);
+    let logged = || other.daemon(0).log.errors().into_iter().find(|line| line.contains("cluster"));
+    let line = eventually("a refusal in the log", logged);
     eprintln!("the stranger says: {line}");
     quiet_for(Duration::from_secs(1));
     assert_eq!(cluster.peers(leader).len(), 3);
@@ -191,5 +191,5 @@ fn a_cluster_is_founded_under_the_eyes_of_clients() {
     load.until_more(30);
     let report = load.finish();
     eprintln!("{}", report.line("founding"));
-    report.history.judge().assert_clean();
+    report.history.check().assert_clean();
 }

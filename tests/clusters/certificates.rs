@@ -18,7 +18,7 @@ use rustix::process::Signal;
 const SERVER: &str = "server.global.nomad";
 
 /// All that a program said.
-fn said(command: &mut Command) -> (Option<i32>, String) {
+fn output_of(command: &mut Command) -> (Option<i32>, String) {
     let Output { status, stdout, stderr } = command.output().unwrap();
     (status.code(), format!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr)))
 }
@@ -69,7 +69,7 @@ impl Host {
     }
 
     fn doctor(&self) -> (Option<i32>, String) {
-        said(rig::cli::program().args(["doctor", "-c"]).arg(self.setup.config_file()))
+        output_of(rig::cli::program().args(["doctor", "-c"]).arg(self.setup.config_file()))
     }
 
     /// Serial number of what a server shows.
@@ -82,12 +82,12 @@ impl Host {
 // R8.15
 #[test]
 fn no_place_that_reads_a_key_says_anything_of_it() {
-    let site = Host::new("", "");
-    let daemon = site.setup.start();
+    let host = Host::new("", "");
+    let daemon = host.setup.start();
     let mut refusals = 0;
     let made = |sample: &str| sample[sample.find("-----BEGIN").unwrap()..].to_owned();
     let keys = [
-        (site.authority.issue(SERVER, 2).key.serialize_pem(), usize::MAX),
+        (host.authority.issue(SERVER, 2).key.serialize_pem(), usize::MAX),
         // Of other kinds, the first ways to spoil them.
         (KeyPair::generate_for(&PKCS_ED25519).unwrap().serialize_pem(), 4),
         (made(include_str!("../../src/wire/pem/samples/rsa1024-key.pem")), 2),
@@ -100,38 +100,38 @@ fn no_place_that_reads_a_key_says_anything_of_it() {
             assert_eq!(found, None, "{place}: {text}");
         };
         for (nth, text) in spoilt(&pem).into_iter().take(ways).enumerate() {
-            fs::write(site.at("server-key.pem"), &text).unwrap();
-            let (status, text_of_test) = said(site.setup.command().arg("-t"));
+            fs::write(host.at("server-key.pem"), &text).unwrap();
+            let (status, text_of_test) = output_of(host.setup.command().arg("-t"));
             assert_eq!(status, Some(1), "{nth}: the key is not of the certificate");
             check("-t", &text_of_test);
-            let (status, text_of_start) = said(&mut site.setup.command());
+            let (status, text_of_start) = output_of(&mut host.setup.command());
             assert_eq!(status, Some(1), "{nth}");
             check("start", &text_of_start);
-            check("doctor", &site.doctor().1);
-            let (ca, cert, key) = (site.at("ca.pem"), site.at("server.pem"), site.at("server-key.pem"));
+            check("doctor", &host.doctor().1);
+            let (ca, cert, key) = (host.at("ca.pem"), host.at("server.pem"), host.at("server-key.pem"));
             let secure = ["--ca-file", &ca, "--cert-file", &cert, "--key-file", &key];
-            check("--key-file", &said(daemon.cli().args(secure).arg("status")).1);
-            let signer = ["tls", "cert", "--cli", "--ca", &ca, "--ca-key", &key, "--dir", &site.at("new")];
-            check("tls cert", &said(rig::cli::program().args(signer)).1);
+            check("--key-file", &output_of(daemon.cli().args(secure).arg("status")).1);
+            let signer = ["tls", "cert", "--cli", "--ca", &ca, "--ca-key", &key, "--dir", &host.at("new")];
+            check("tls cert", &output_of(rig::cli::program().args(signer)).1);
             // Monitors are sent the same lines.
             daemon.signal(Signal::HUP);
             refusals += 1;
             daemon.log.until_count("configuration not reloaded", refusals);
             // Where the name of its file belongs, too.
-            check("--key-file KEY", &said(daemon.cli().args(secure).args(["--key-file", &text, "status"])).1);
-            check("--key-file=KEY", &said(daemon.cli().arg(format!("--key-file={text}")).arg("status")).1);
-            check("--token-file KEY", &said(daemon.cli().arg(format!("--token-file={text}")).arg("status")).1);
-            check("holdfastd KEY", &said(rig::daemon::program().arg(&text)).1);
-            let pasted = site.setup.folder().join("pasted.toml");
+            check("--key-file KEY", &output_of(daemon.cli().args(secure).args(["--key-file", &text, "status"])).1);
+            check("--key-file=KEY", &output_of(daemon.cli().arg(format!("--key-file={text}")).arg("status")).1);
+            check("--token-file KEY", &output_of(daemon.cli().arg(format!("--token-file={text}")).arg("status")).1);
+            check("holdfastd KEY", &output_of(rig::daemon::program().arg(&text)).1);
+            let pasted = host.setup.folder().join("pasted.toml");
             for config in
                 [text.clone(), format!("region = {text:?}"), format!("{text:?} = 1"), format!("[tls]\n{text}")]
             {
                 fs::write(&pasted, config).unwrap();
-                check("configuration", &said(rig::daemon::program().arg("-t").arg("-c").arg(&pasted)).1);
+                check("configuration", &output_of(rig::daemon::program().arg("-t").arg("-c").arg(&pasted)).1);
             }
             let tls = format!("[tls]\nrpc = true\nca_file = {ca:?}\ncert_file = {cert:?}\nkey_file = {text:?}");
             fs::write(&pasted, format!("data_dir = \"/nowhere\"\n{tls}")).unwrap();
-            check("tls.key_file = KEY", &said(rig::daemon::program().arg("-t").arg("-c").arg(&pasted)).1);
+            check("tls.key_file = KEY", &output_of(rig::daemon::program().arg("-t").arg("-c").arg(&pasted)).1);
         }
         check("the log", &daemon.log.lines().join("\n"));
     }
@@ -151,7 +151,7 @@ fn a_token_is_not_said_either() {
         &[&format!("--token={token}"), "status"],
         &["var", "put", "app/db", token],
     ] {
-        let (status, text) = said(daemon.cli().args(line));
+        let (status, text) = output_of(daemon.cli().args(line));
         assert!(status == Some(2) && !text.contains(token), "{text}");
     }
     // With the mark that editors put before it, it is the same token.
@@ -160,11 +160,11 @@ fn a_token_is_not_said_either() {
 }
 
 /// Certificates that others refuse, and what is said of each.
-fn refused(site: &Host) -> [(&'static str, Identity, &'static str); 3] {
-    let expired = site.authority.issue_for(SERVER, 11, 0);
+fn refused(host: &Host) -> [(&'static str, Identity, &'static str); 3] {
+    let expired = host.authority.issue_for(SERVER, 11, 0);
     [
         ("expired", expired, "has expired"),
-        ("name", site.authority.issue("server.west.nomad", 12), "is not for server.global.nomad"),
+        ("name", host.authority.issue("server.west.nomad", 12), "is not for server.global.nomad"),
         ("authority", Authority::new().issue(SERVER, 13), "has signed the certificate"),
     ]
 }
@@ -172,46 +172,46 @@ fn refused(site: &Host) -> [(&'static str, Identity, &'static str); 3] {
 // R8.14
 #[test]
 fn a_reload_refuses_what_others_would_refuse_and_a_start_says_it() {
-    let site = Host::new("", "");
-    let daemon = site.setup.start();
-    let before = site.shown(&daemon);
-    for (what, identity, words) in refused(&site) {
-        site.files.show(&identity);
-        let (status, text) = said(site.setup.command().arg("-t"));
+    let host = Host::new("", "");
+    let daemon = host.setup.start();
+    let before = host.shown(&daemon);
+    for (what, identity, words) in refused(&host) {
+        host.files.show(&identity);
+        let (status, text) = output_of(host.setup.command().arg("-t"));
         assert!(status == Some(1) && text.contains(words) && text.starts_with("tls.cert_file: "), "{what}: {text}");
         let verdict = text.lines().next().unwrap();
         let refusals = daemon.log.count("the old one stays in force");
         daemon.signal(Signal::HUP);
         let line = daemon.log.until_count("the old one stays in force", refusals + 1);
         assert!(line.contains(verdict), "{what}: {line}");
-        assert_eq!(site.shown(&daemon), before, "{what}");
-        let (status, told) = site.doctor();
-        assert_eq!(status, Some(1), "{what}: {told}");
+        assert_eq!(host.shown(&daemon), before, "{what}");
+        let (status, report) = host.doctor();
+        assert_eq!(status, Some(1), "{what}: {report}");
         let [key, rest] = verdict.splitn(2, ": ").collect::<Vec<_>>()[..] else { panic!("{verdict}") };
         let (detail, remedy) = rest.rsplit_once("; ").unwrap();
-        assert!(told.contains(key) && told.contains(detail) && told.contains(remedy), "{what}: {told}");
+        assert!(report.contains(key) && report.contains(detail) && report.contains(remedy), "{what}: {report}");
         // An operator can bring the server up all the same.
-        let started = Setup::new("").config(&site.files.table("")).start();
+        let started = Setup::new("").config(&host.files.table("")).start();
         assert!(started.log.until("others will refuse this server's certificate").contains(verdict), "{what}");
         assert_eq!(started.http("GET /livez").status, 200);
     }
     // The key of another certificate: nothing can be made of that.
-    site.files.show(&site.authority.issue(SERVER, 2));
-    fs::write(site.at("server-key.pem"), site.authority.issue(SERVER, 3).key.serialize_pem()).unwrap();
-    let (status, text) = said(site.setup.command().arg("-t"));
+    host.files.show(&host.authority.issue(SERVER, 2));
+    fs::write(host.at("server-key.pem"), host.authority.issue(SERVER, 3).key.serialize_pem()).unwrap();
+    let (status, text) = output_of(host.setup.command().arg("-t"));
     assert!(status == Some(1) && text.contains("does not match the key in"), "{text}");
-    assert!(said(&mut site.setup.command()).1.contains(text.trim()));
+    assert!(output_of(&mut host.setup.command()).1.contains(text.trim()));
     daemon.signal(Signal::HUP);
     daemon.log.until(text.trim());
-    assert_eq!(site.shown(&daemon), before);
+    assert_eq!(host.shown(&daemon), before);
     // And a good one is taken.
-    site.files.show(&site.authority.issue(SERVER, 4));
+    host.files.show(&host.authority.issue(SERVER, 4));
     daemon.reload();
-    assert_ne!(site.shown(&daemon), before);
+    assert_ne!(host.shown(&daemon), before);
 }
 
 /// Waits until the service manager is told this.
-fn told(manager: &UnixDatagram, line: &str) {
+fn until_notified(manager: &UnixDatagram, line: &str) {
     let mut buffer = [0; 4096];
     loop {
         let count = manager.recv(&mut buffer).unwrap();
@@ -226,21 +226,21 @@ fn told(manager: &UnixDatagram, line: &str) {
 fn an_expired_certificate_is_replaced_while_the_server_is_not_ready() {
     // Two others that are not there: it waits for them for ever.
     let cluster = "[cluster]\nbootstrap_expect = 3\njoin = [\"127.0.0.1:1\", \"127.0.0.1:2\"]";
-    let site = Host::new(cluster, "");
-    site.files.show(&site.authority.issue_for(SERVER, 11, 0));
-    let path = site.setup.folder().join("notify");
+    let host = Host::new(cluster, "");
+    host.files.show(&host.authority.issue_for(SERVER, 11, 0));
+    let path = host.setup.folder().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let setup = site.setup.clone().without_leader().env("NOTIFY_SOCKET", path.to_str().unwrap());
+    let setup = host.setup.clone().without_leader().env("NOTIFY_SOCKET", path.to_str().unwrap());
     let daemon = setup.start();
     // The manager passes a reload on only to a service that has started.
-    told(&manager, "READY=1");
-    site.files.show(&site.authority.issue(SERVER, 2));
+    until_notified(&manager, "READY=1");
+    host.files.show(&host.authority.issue(SERVER, 2));
     daemon.signal(Signal::HUP);
-    told(&manager, "RELOADING=1");
-    told(&manager, "READY=1");
+    until_notified(&manager, "RELOADING=1");
+    until_notified(&manager, "READY=1");
     daemon.log.until("configuration reloaded");
-    site.shown(&daemon);
+    host.shown(&daemon);
     assert_eq!(daemon.log.count(rig::daemon::SERVING), 0, "it was never ready");
 }
 
@@ -253,8 +253,8 @@ fn without_a_leader_the_doctor_gives_no_false_alarm() {
         let file = daemon.setup.folder().join("doctor.toml");
         fs::write(&file, format!("data_dir = {data_dir:?}\n{ports}\n")).unwrap();
         let output = rig::cli::program().args(["doctor", "--json", "-c"]).arg(&file).output().unwrap();
-        let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let all = told["checks"].as_array().unwrap().iter();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let all = report["checks"].as_array().unwrap().iter();
         all.filter(|one| one["group"] == "ports" && one["verdict"] == verdict).map(Value::to_string).collect()
     };
     let ours = found(&daemon.setup.data_dir(), "ok");

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::relay::relay_to;
 use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::consul::{Consul, LISTEN, index_of};
-use crate::rig::{breathe, eventually};
+use crate::rig::{eventually, pause_briefly};
 
 /// Sets a flag when it is dropped, so that a thread ends also if the test fails.
 struct Stop<'a>(&'a AtomicBool);
@@ -39,7 +39,7 @@ fn a_holder_behind_a_relay_sees_no_error_when_the_leader_dies_or_freezes() {
                 let index = consul.entry("status")["ModifyIndex"].as_u64().unwrap_or(0);
                 assert!(consul.put(&format!("status?cas={index}"), index.to_string()));
                 rounds.fetch_add(1, Ordering::Relaxed);
-                breathe();
+                pause_briefly();
             }
         });
         let more_rounds = || {
@@ -56,7 +56,7 @@ fn a_holder_behind_a_relay_sees_no_error_when_the_leader_dies_or_freezes() {
         more_rounds();
         cluster.resume(leader);
     });
-    let refused = consul.ask("PUT", "kv/leader?acquire=gone", "");
+    let refused = consul.request("PUT", "kv/leader?acquire=gone", "");
     assert_eq!((refused.status, refused.text().as_str()), (500, "invalid session \"gone\""));
     assert_eq!(consul.renew("gone"), 404);
 }
@@ -88,7 +88,7 @@ fn without_a_leader_every_failure_is_a_500_and_stale_reads_go_on() {
     thread::scope(|scope| {
         for (method, path) in [("PUT", "kv/k"), ("PUT", &renew), ("GET", "kv/k"), ("GET", "kv/?recurse&consistent")] {
             let consul = &consul;
-            scope.spawn(move || assert_eq!(consul.ask(method, path, "").status, 500, "{method} {path}"));
+            scope.spawn(move || assert_eq!(consul.request(method, path, "").status, 500, "{method} {path}"));
         }
     });
     assert!(index_of(&consul.get("kv/k?stale")) > 1);

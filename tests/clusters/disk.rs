@@ -104,8 +104,8 @@ fn a_server_whose_state_differs_stops_serving_and_says_where() {
     cluster.daemon(wrong).until_metric("holdfast.raft.diverged", 1.0);
     assert_ne!(Caller::default().get(cluster.http(wrong), "/readyz").unwrap().status, 200);
     for path in ["/v1/nodes", "/v1/nodes?stale", "/v1/var/digest/more?stale"] {
-        let answer = Caller::default().get(cluster.http(wrong), path).unwrap();
-        assert_ne!(answer.status, 200, "{path} {}", answer.text());
+        let response = Caller::default().get(cluster.http(wrong), path).unwrap();
+        assert_ne!(response.status, 200, "{path} {}", response.text());
     }
     // The others are the same and go on.
     for at in &others {

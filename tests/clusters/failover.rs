@@ -12,20 +12,20 @@ use rustix::process::Signal;
 /// Far above what a change of leader may take, for a machine with other work.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
-fn say(what: &str, report: &Report) {
+fn send(what: &str, report: &Report) {
     eprintln!("{}", report.line(what));
 }
 
 /// Under load through all but one server, which is handed in with the cluster.
-fn through_followers(what: &str, harm: impl FnOnce(&mut Cluster, usize, &Load)) -> (Cluster, Report) {
+fn through_followers(what: &str, fault: impl FnOnce(&mut Cluster, usize, &Load)) -> (Cluster, Report) {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     let load = Load::start(&cluster, Work::through(&cluster.running_but(leader)));
     load.until_more(100);
-    harm(&mut cluster, leader, &load);
+    fault(&mut cluster, leader, &load);
     load.until_more(100);
     let report = load.finish();
-    say(what, &report);
+    send(what, &report);
     (cluster, report)
 }
 
@@ -74,7 +74,7 @@ fn all_three_are_restarted_one_after_another() {
     }
     load.until_more(50);
     let report = load.finish();
-    say("rolling restart", &report);
+    send("rolling restart", &report);
     report.assert_sound(GAP_MAX);
 }
 
@@ -92,7 +92,7 @@ fn a_leader_that_stands_still_gives_no_old_answer_afterwards() {
     load.until_more(100);
     cluster.until_leader();
     let report = load.finish();
-    say("SIGSTOP", &report);
+    send("SIGSTOP", &report);
     report.assert_sound(GAP_MAX);
 }
 
@@ -123,7 +123,7 @@ fn a_follower_that_is_killed_costs_nothing() {
     cluster.kill(follower);
     load.until_more(200);
     let report = load.finish();
-    say("follower killed", &report);
+    send("follower killed", &report);
     report.assert_sound(GAP_MAX);
     assert_eq!((report.unknown, cluster.until_leader()), (0, leader));
 }
@@ -138,8 +138,8 @@ fn what_was_acknowledged_survives_the_death_of_all_at_once() {
     cluster.until_leader();
     load.until_more(30);
     let report = load.finish();
-    say("all killed", &report);
-    report.history.judge().assert_clean();
+    send("all killed", &report);
+    report.history.check().assert_clean();
 }
 
 // R2.15, R1.99: a leader is deposed under writes while 200 queries wait and many are answered. It goes on, and each is
@@ -151,9 +151,9 @@ fn queries_outlive_the_leadership_in_which_they_were_asked() {
     cluster.put(leader, "asked/of", 1).unwrap();
     let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
     let load = Load::start(&cluster, Work::through(&[0, 1, 2]));
-    let mut asked: Vec<HttpClient> = (0..200).map(|_| HttpClient::dial(cluster.http(leader))).collect();
+    let mut clients: Vec<HttpClient> = (0..200).map(|_| HttpClient::dial(cluster.http(leader))).collect();
     let target = format!("/v1/var/asked/of?index={index}&wait=60s");
-    asked.iter_mut().for_each(|web| web.peer.write(&request("GET", &target, &[], b"")));
+    clients.iter_mut().for_each(|client| client.peer.write(&request("GET", &target, &[], b"")));
     eventually("all to wait", || (cluster.daemon(leader).metric("holdfast.parked") >= 200.0).then_some(()));
     let next = cluster.running_but(leader)[0];
     let id = cluster.id_of(leader, next);
@@ -163,12 +163,12 @@ fn queries_outlive_the_leadership_in_which_they_were_asked() {
     });
     load.until_more(20);
     cluster.put(next, "asked/of", 2).unwrap();
-    for mut web in asked {
-        let answer = web.answer();
-        assert_eq!((answer.status, answer.json()["Items"]["n"].as_str()), (200, Some("2")));
+    for mut client in clients {
+        let response = client.response();
+        assert_eq!((response.status, response.json()["Items"]["n"].as_str()), (200, Some("2")));
     }
     let report = load.finish();
-    say("asked of another", &report);
+    send("asked of another", &report);
     report.assert_sound(GAP_MAX);
     assert_eq!(cluster.daemon(leader).metric("holdfast.handler.panic"), 0.0);
 }
@@ -182,8 +182,11 @@ fn a_follower_that_hears_nobody_says_since_when() {
     cluster.put(leader, "stale/read", 1).unwrap();
     cluster.until_held(alone, "stale/read", 1);
     let read = || Caller::default().read_var(cluster.http(alone), "stale/read", "?stale").unwrap().1;
-    let heard = read();
-    assert!(heard.known_leader() == Some(true) && heard.last_contact_ms().is_some_and(|ms| ms < 2_500), "{heard:?}");
+    let received = read();
+    assert!(
+        received.known_leader() == Some(true) && received.last_contact_ms().is_some_and(|ms| ms < 2_500),
+        "{received:?}"
+    );
     cluster.daemon(leader).signal(Signal::STOP);
     cluster.daemon(other).signal(Signal::STOP);
     quiet_for(Duration::from_secs(3));
@@ -205,8 +208,8 @@ fn a_lone_server_passes_the_same_judge() {
     cluster.run(0);
     load.until_more(100);
     let report = load.finish();
-    say("lone, kill -9", &report);
-    report.history.judge().assert_clean();
+    send("lone, kill -9", &report);
+    report.history.check().assert_clean();
 }
 
 // R1.37: what waits at a leader is answered, here or by the next one, and then it ends. Nobody is waited for in vain.
@@ -217,15 +220,17 @@ fn a_leader_that_stops_answers_what_waits_and_ends() {
         let leader = cluster.until_leader();
         cluster.put(leader, "asked/of", 1).unwrap();
         let index = Caller::default().read_var(cluster.http(leader), "asked/of", "").unwrap().1.index();
-        let mut web = HttpClient::dial(cluster.http(leader));
+        let mut http_client = HttpClient::dial(cluster.http(leader));
         let log = cluster.daemon(leader).log.clone();
         let client = if asks {
             // One that goes on asking on the connection that it has, until it is told to use another.
-            std::thread::spawn(move || while web.get("/v1/var/asked/of").header("connection") != Some("close") {})
+            std::thread::spawn(
+                move || while http_client.get("/v1/var/asked/of").header("connection") != Some("close") {},
+            )
         } else {
-            web.peer.write(&request("GET", &format!("/v1/var/asked/of?index={index}&wait=60s"), &[], b""));
+            http_client.peer.write(&request("GET", &format!("/v1/var/asked/of?index={index}&wait=60s"), &[], b""));
             cluster.daemon(leader).until_metric("holdfast.parked", 1.0);
-            std::thread::spawn(move || assert_eq!(web.answer().json()["Items"]["n"], "1"))
+            std::thread::spawn(move || assert_eq!(http_client.response().json()["Items"]["n"], "1"))
         };
         assert_eq!(cluster.stop(leader), Some(0));
         client.join().unwrap();

@@ -15,7 +15,7 @@ use crate::rig::{self, HttpClient, RpcConn, Value, eventually, json, msgpack, ow
 const NODE: &str = "aaaaaaaa-0001-0002-0003-00000000abcd";
 
 fn get(to: SocketAddr, target: &str) -> rig::http::Response {
-    Caller::default().ask(to, "GET", target, b"", Duration::from_secs(20)).unwrap()
+    Caller::default().request(to, "GET", target, b"", Duration::from_secs(20)).unwrap()
 }
 
 // R1.64, R1.65, R1.77, R8.24
@@ -46,8 +46,8 @@ fn two_regions_reach_each_other() {
     for at in 0..3 {
         let (path, number) = (format!("far/{at}"), at as u64 + 7);
         let written = eventually("a write into the other region", || {
-            let answer = Caller::default().write_var(global.http(at), &path, number, "?region=west").unwrap();
-            number_of(&answer)
+            let response = Caller::default().write_var(global.http(at), &path, number, "?region=west").unwrap();
+            number_of(&response)
         });
         assert_eq!(west.get(0, &path, ""), Ok(Some(number)));
         assert_eq!(west.get(0, &path, "?stale"), Ok(Some(number)));
@@ -74,8 +74,8 @@ fn two_regions_reach_each_other() {
         (0..3).all(|at| served(at) > before[at] + 1.0).then_some(())
     });
     // Streams too: an archive of over there, and its events.
-    let mut web = HttpClient::dial(global.http(2));
-    let archive = web.get("/v1/operator/snapshot?region=west");
+    let mut client = HttpClient::dial(global.http(2));
+    let archive = client.get("/v1/operator/snapshot?region=west");
     assert_eq!((archive.status, &archive.body[..2]), (200, &[0x1f, 0x8b][..]));
     // And its log, of which it is known that it has begun before there is a line.
     let mut monitor = HttpClient::dial(global.http(2));
@@ -85,8 +85,8 @@ fn two_regions_reach_each_other() {
     while !monitor.line().unwrap().contains("configuration reloaded") {}
 
     // A region nobody has heard of.
-    let answer = get(global.http(0), "/v1/vars?region=mars");
-    assert_eq!((answer.status, answer.text().as_str()), (500, "No path to region"));
+    let response = get(global.http(0), "/v1/vars?region=mars");
+    assert_eq!((response.status, response.text().as_str()), (500, "No path to region"));
     let line = global.daemon(0).log.until("no path found to region");
     assert!(line.contains("region=\"mars\"") && line.contains("Variables.List"), "{line}");
 
@@ -99,14 +99,14 @@ fn two_regions_reach_each_other() {
     let rest = global.running();
     global.until_leader_of(&rest);
     for number in 0..6 {
-        let answer = Caller::default().write_var(west.http(0), "near", number, "?region=global").unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = Caller::default().write_var(west.http(0), "near", number, "?region=global").unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
     // All of them are.
     west.kill(0);
-    let answer = get(global.http(1), "/v1/vars?region=west");
-    let text = answer.text();
-    assert!(answer.status == 500 && text.starts_with("rpc error: failed to get conn: "), "{text}");
+    let response = get(global.http(1), "/v1/vars?region=west");
+    let text = response.text();
+    assert!(response.status == 500 && text.starts_with("rpc error: failed to get conn: "), "{text}");
     let line = global.daemon(1).log.until("no server of a region can be reached");
     assert!(line.contains("region=west") && line.contains(&format!("{}: ", west.address(0))), "{line}");
     assert!(line.contains("refused") || line.contains("reset") || line.contains("closed"), "{line}");
@@ -126,26 +126,26 @@ fn streams_go_through_whichever_server_is_asked() {
     let (leader, one, other) = followers(&cluster);
     // An archive is the leader's, whoever is asked; and is restored by it, whoever gets it.
     cluster.put(one, "kept", 1).unwrap();
-    let mut web = HttpClient::dial(cluster.http(one));
-    let saved = web.get("/v1/operator/snapshot");
+    let mut client = HttpClient::dial(cluster.http(one));
+    let saved = client.get("/v1/operator/snapshot");
     assert_eq!((saved.status, saved.header("content-type")), (200, Some("application/x-gzip")));
     assert!(saved.header("digest").unwrap().starts_with("sha-256="));
     assert_eq!(cluster.daemon(leader).metric("holdfast.snapshot.saved"), 1.0);
-    let stale = web.get("/v1/operator/snapshot?stale");
+    let stale = client.get("/v1/operator/snapshot?stale");
     assert_eq!((stale.status, cluster.daemon(one).metric("holdfast.snapshot.saved")), (200, 1.0));
     cluster.put(other, "kept", 2).unwrap();
     // Or a server that is behind would seem to have restored already.
     (0..3).for_each(|at| cluster.until_held(at, "kept", 2));
     let mut upload = HttpClient::dial(cluster.http(other));
     for archive in [&b"garbage"[..], &saved.body[..saved.body.len() / 2]] {
-        let answer = upload.ask("PUT", "/v1/operator/snapshot", &[], archive);
-        assert_eq!(answer.status, 500);
-        assert!(answer.text().starts_with("failed to restore from snapshot: "), "{}", answer.text());
+        let response = upload.request("PUT", "/v1/operator/snapshot", &[], archive);
+        assert_eq!(response.status, 500);
+        assert!(response.text().starts_with("failed to restore from snapshot: "), "{}", response.text());
         assert_eq!(cluster.get(one, "kept", ""), Ok(Some(2)));
     }
-    let answer = upload.ask("PUT", "/v1/operator/snapshot", &[], &saved.body);
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert!(answer.header("x-nomad-index").is_some());
+    let response = upload.request("PUT", "/v1/operator/snapshot", &[], &saved.body);
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(response.header("x-nomad-index").is_some());
     (0..3).for_each(|at| cluster.until_held(at, "kept", 1));
     // In chunks, after a word.
     cluster.put(leader, "kept", 3).unwrap();
@@ -161,8 +161,8 @@ fn streams_go_through_whichever_server_is_asked() {
         upload.peer.write(&[format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat());
     }
     upload.peer.write(b"0\r\n\r\n");
-    let answer = upload.answer();
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = upload.response();
+    assert_eq!(response.status, 200, "{}", response.text());
     (0..3).for_each(|at| cluster.until_held(at, "kept", 1));
 
     // Events of what was written through another server.
@@ -188,10 +188,10 @@ fn streams_go_through_whichever_server_is_asked() {
         while !monitor.line().unwrap().contains("configuration reloaded") {}
     }
     // R1.75
-    let nowhere = web.get("/v1/agent/monitor?server_id=s1&region=mars");
+    let nowhere = client.get("/v1/agent/monitor?server_id=s1&region=mars");
     assert_eq!((nowhere.status, nowhere.text().as_str()), (500, "No path to region"));
     cluster.daemon(one).log.until("no path found to region: region=\"mars\" method=Agent.Monitor");
-    let unknown = web.get("/v1/agent/monitor?server_id=zz");
+    let unknown = client.get("/v1/agent/monitor?server_id=zz");
     assert_eq!((unknown.status, unknown.text().as_str()), (400, "unknown Nomad server zz"));
 }
 
@@ -200,13 +200,13 @@ fn stream_to_node(caller: &mut RpcConn, node: &mut RpcConn, even: u32) -> u32 {
     let stream = caller.open_kind(5);
     let header = msgpack::pack(&json!({ "Method": "Agent.Monitor" }));
     let argument = json!({ "Region": "global", "NodeID": NODE, "PlainText": true, "LogLevel": "info" });
-    caller.say(stream, &[header.clone(), msgpack::pack(&argument)].concat());
+    caller.send(stream, &[header.clone(), msgpack::pack(&argument)].concat());
     assert_eq!(caller.value(stream), json!({ "Error": "" }));
     // R1.60
     assert_eq!(node.item(even), Item::Kind(5));
     assert_eq!(node.value(even), json!({ "Method": "Agent.Monitor" }));
     node.peer.write(&frame(WINDOW, ACK, even, 0));
-    node.say(even, &msgpack::pack(&json!({ "Error": "" })));
+    node.send(even, &msgpack::pack(&json!({ "Error": "" })));
     assert_eq!(node.value(even)["NodeID"], NODE);
     stream
 }
@@ -215,16 +215,16 @@ fn stream_to_node(caller: &mut RpcConn, node: &mut RpcConn, even: u32) -> u32 {
 #[test]
 fn nodes_are_reached_at_whichever_server_they_are() {
     let mut cluster = Cluster::three();
-    let (leader, home, asked) = followers(&cluster);
+    let (leader, home, via) = followers(&cluster);
     let read = json!({ "Region": "global", "NodeID": NODE });
     let mut node = session(cluster.daemon(home).rpc, NODE);
     let mut callers = Callers::at((0..3).map(|at| cluster.daemon(at).rpc), NODE);
     callers.all_reach(&mut node, 2, "at home");
 
     // A stream to it, by a server that has it not; the node's words come, and what stops it goes there.
-    let mut caller = RpcConn::dial(cluster.daemon(asked).rpc, 6);
+    let mut caller = RpcConn::dial(cluster.daemon(via).rpc, 6);
     let stream = stream_to_node(&mut caller, &mut node, 8);
-    node.say(8, &msgpack::pack(&json!({ "Payload": "one" })));
+    node.send(8, &msgpack::pack(&json!({ "Payload": "one" })));
     assert_eq!(caller.value(stream)["Payload"], "one");
     caller.fin(stream);
     assert_eq!(node.item(8), Item::Fin);
@@ -239,14 +239,14 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     let message = msgpack::pack(&json!({ "Payload": "x".repeat(8_000) }));
     let (mut sent, mut count, total) = (0u64, 0, 4 << 20);
     loop {
-        let room = |node: &RpcConn| 256 * 1024 + node.heard.streams.get(&12).map_or(0, |said| said.granted);
-        while sent + message.len() as u64 <= room(&node) && sent < total {
-            node.say(12, &message);
+        let window = |node: &RpcConn| 256 * 1024 + node.received.streams.get(&12).map_or(0, |state| state.granted);
+        while sent + message.len() as u64 <= window(&node) && sent < total {
+            node.send(12, &message);
             (sent, count) = (sent + message.len() as u64, count + 1);
         }
         let until = Instant::now() + Duration::from_millis(400);
         if sent >= total
-            || !node.pump(until, |heard| sent + message.len() as u64 <= 256 * 1024 + heard.streams[&12].granted)
+            || !node.pump(until, |received| sent + message.len() as u64 <= 256 * 1024 + received.streams[&12].granted)
         {
             break;
         }
@@ -268,7 +268,7 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     cluster.daemon(home).until_metric("holdfast.node_conns", 0.0);
     callers.all_reach(&mut moved, 2, "moved");
     // The node goes while it is called from afar.
-    let mut caller = RpcConn::dial(cluster.daemon(asked).rpc, 6);
+    let mut caller = RpcConn::dial(cluster.daemon(via).rpc, 6);
     let stream = caller.open();
     caller.request(stream, "NodeMeta.Read", &read);
     assert_eq!(moved.item(8), Item::Kind(1));
@@ -280,9 +280,9 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     callers.none_reaches();
     let stream = caller.open_kind(5);
     let argument = json!({ "Region": "global", "NodeID": NODE, "PlainText": true });
-    caller.say(stream, &msgpack::pack(&json!({ "Method": "Agent.Monitor" })));
+    caller.send(stream, &msgpack::pack(&json!({ "Method": "Agent.Monitor" })));
     assert_eq!(caller.value(stream), json!({ "Error": "" }));
-    caller.say(stream, &msgpack::pack(&argument));
+    caller.send(stream, &msgpack::pack(&argument));
     assert_eq!(
         caller.value(stream),
         json!({ "Error": { "Message": "No path to node", "Code": 404 }, "Payload": null })
@@ -291,7 +291,7 @@ fn nodes_are_reached_at_whichever_server_they_are() {
     let address = cluster.address(home).to_string();
     cluster.kill(home);
     let text = eventually("an error of the asked", || {
-        let text = call_once(cluster.daemon(asked).rpc, "NodeMeta.Read", &read).err();
+        let text = call_once(cluster.daemon(via).rpc, "NodeMeta.Read", &read).err();
         (text != "No cluster leader").then_some(text)
     });
     assert!(text == "No path to node" || text.starts_with(&format!("failed querying server {address:?}: ")), "{text}");
@@ -306,25 +306,25 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
         let (writer, reader) = if number % 2 == 0 { (one, other) } else { (other, one) };
         let index = cluster.put(writer, "x", number).unwrap();
         for query in ["", "?consistent"] {
-            let (held, answer) = Caller::default().read_var(cluster.http(reader), "x", query).unwrap();
-            assert_eq!(held, Some((number, index)), "{query} {} {}", answer.status, answer.text());
-            assert!(answer.index() >= index && answer.known_leader() == Some(true), "{query} {answer:?}");
+            let (held, response) = Caller::default().read_var(cluster.http(reader), "x", query).unwrap();
+            assert_eq!(held, Some((number, index)), "{query} {} {}", response.status, response.text());
+            assert!(response.index() >= index && response.known_leader() == Some(true), "{query} {response:?}");
         }
     }
-    let (_, answer) = Caller::default().read_var(cluster.http(one), "x", "").unwrap();
-    assert_eq!((answer.known_leader(), answer.last_contact_ms()), (Some(true), Some(0)), "the leader's own words");
-    let (held, answer) = Caller::default().read_var(cluster.http(one), "x", "?stale").unwrap();
-    assert!(held.is_some() && answer.known_leader() == Some(true), "{answer:?}");
-    assert!(answer.last_contact_ms().is_some_and(|millis| millis < 10_000), "{answer:?}");
+    let (_, response) = Caller::default().read_var(cluster.http(one), "x", "").unwrap();
+    assert_eq!((response.known_leader(), response.last_contact_ms()), (Some(true), Some(0)), "the leader's own words");
+    let (held, response) = Caller::default().read_var(cluster.http(one), "x", "?stale").unwrap();
+    assert!(held.is_some() && response.known_leader() == Some(true), "{response:?}");
+    assert!(response.last_contact_ms().is_some_and(|millis| millis < 10_000), "{response:?}");
 
     // Queries that wait at each server, while the leader stands still and another one takes over.
-    let index = answer.index();
+    let index = response.index();
     let asks: Vec<(usize, HttpClient)> = (0..3)
         .map(|at| {
-            let mut web = HttpClient::dial(cluster.http(at));
+            let mut client = HttpClient::dial(cluster.http(at));
             let target = format!("/v1/var/x?index={index}&wait=6s");
-            web.peer.write(&request("GET", &target, &[], b""));
-            (at, web)
+            client.peer.write(&request("GET", &target, &[], b""));
+            (at, client)
         })
         .collect();
     cluster.daemon(leader).until_metric("holdfast.parked", 3.0);
@@ -332,14 +332,14 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
     let rest = cluster.running();
     cluster.until_leader_of(&rest);
     cluster.put(one, "x", 99).unwrap();
-    let number = |answer: &rig::http::Response| answer.json()["Items"]["n"].as_str().map(str::to_owned);
-    for (at, mut web) in asks {
+    let number = |response: &rig::http::Response| response.json()["Items"]["n"].as_str().map(str::to_owned);
+    for (at, mut client) in asks {
         if at == leader {
             // It wakes up when its query is due, and must not answer from what it held then.
             cluster.resume(leader);
         }
-        let answer = web.answer();
-        assert_eq!((answer.status, number(&answer)), (200, Some("99".to_owned())), "server {at}, leader {leader}");
+        let response = client.response();
+        assert_eq!((response.status, number(&response)), (200, Some("99".to_owned())), "server {at}, leader {leader}");
     }
     // Nobody leads: a stale read is answered and says so, others are not.
     let leader = cluster.until_leader();
@@ -357,15 +357,15 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
     cluster.kill(rest[1]);
     cluster.daemon(alone).until_metric("holdfast.pool.open", 0.0);
     assert!(cluster.daemon(alone).metrics().labelled("holdfast.pool.discard", "closed") >= 1.0);
-    let answer = eventually("a server without a leader", || {
-        let (held, answer) = Caller::default().read_var(cluster.http(alone), "x", "?stale").unwrap();
+    let response = eventually("a server without a leader", || {
+        let (held, response) = Caller::default().read_var(cluster.http(alone), "x", "?stale").unwrap();
         assert_eq!(held.map(|(number, _)| number), Some(99));
-        (answer.known_leader() == Some(false)).then_some(answer)
+        (response.known_leader() == Some(false)).then_some(response)
     });
-    assert!(answer.last_contact_ms().is_some_and(|millis| millis > 0), "{answer:?}");
+    assert!(response.last_contact_ms().is_some_and(|millis| millis > 0), "{response:?}");
     let from = Instant::now();
-    let answer = get(cluster.http(alone), "/v1/var/x");
-    assert_eq!((answer.status, answer.text().as_str()), (500, "No cluster leader"));
+    let response = get(cluster.http(alone), "/v1/var/x");
+    assert_eq!((response.status, response.text().as_str()), (500, "No cluster leader"));
     assert!(from.elapsed() > Duration::from_secs(4), "it was held: {:?}", from.elapsed());
 }
 

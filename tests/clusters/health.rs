@@ -57,6 +57,6 @@ fn the_rig_objects_to_a_server_that_fails_calls_and_reports_no_condition() {
     });
     eventually("an objection", || {
         crate::rig::quiet_for(std::time::Duration::from_millis(100));
-        Caller::default().get(address, "/v1/var/a").ok().filter(|answer| answer.status == 200)
+        Caller::default().get(address, "/v1/var/a").ok().filter(|response| response.status == 200)
     });
 }

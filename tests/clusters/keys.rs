@@ -48,7 +48,7 @@ fn remove_old_keys(host: &Server) -> Vec<String> {
         Ok(old.iter().map(|key| key["KeyID"].as_str().unwrap().to_owned()).collect())
     });
     for key_id in &old {
-        let removal = || host.ask("DELETE", &format!("/v1/operator/keyring/key/{key_id}"), "");
+        let removal = || host.request("DELETE", &format!("/v1/operator/keyring/key/{key_id}"), "");
         until("a removal", || {
             let (status, text) = removal();
             require(matches!(status, 200 | 404), text)

@@ -142,16 +142,16 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 8_000_000)] {
         pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
         let (large, small) = (cluster.http(at), cluster.http(cluster.running_but(leader)[1]));
-        let answer = thread::scope(|scope| {
-            let put = || Caller::default().ask(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), TIMEOUT).unwrap();
+        let response = thread::scope(|scope| {
+            let put = || Caller::default().request(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), TIMEOUT).unwrap();
             let writer = scope.spawn(put);
             while !writer.is_finished() {
-                Caller::default().ask(small, "PUT", "/v1/var/small", br#"{"Items":{"k":"v"}}"#, TIMEOUT).unwrap();
+                Caller::default().request(small, "PUT", "/v1/var/small", br#"{"Items":{"k":"v"}}"#, TIMEOUT).unwrap();
             }
             writer.join().unwrap()
         });
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        assert_eq!(answer.json()["Result"], "ok");
+        assert_eq!(response.status, 200, "{}", response.text());
+        assert_eq!(response.json()["Result"], "ok");
         assert_eq!((term(), cluster.until_leader()), (before, leader), "an election");
     }
     for at in 0..3 {
@@ -185,24 +185,24 @@ fn two_that_do_not_see_each_other_work_through_the_third() {
 /// Writes many entries at once: registrations of nodes, answered out of turn.
 fn write_many(cluster: &Cluster, at: usize, count: u64) {
     let rpc = cluster.daemon(at).rpc;
-    let lanes = 32;
+    let writers = 32;
     thread::scope(|scope| {
-        for lane in 0..lanes {
+        for writer in 0..writers {
             scope.spawn(move || {
-                let mut talk = RpcConn::dial(rpc, 6);
-                let streams: Vec<u32> = (0..4).map(|_| talk.open()).collect();
-                for turn in 0..count / lanes / 4 {
+                let mut conn = RpcConn::dial(rpc, 6);
+                let streams: Vec<u32> = (0..4).map(|_| conn.open()).collect();
+                for turn in 0..count / writers / 4 {
                     for (number, stream) in streams.iter().enumerate() {
-                        let id = format!("{lane:08x}-{number:04x}-4000-8000-{:012x}", turn % 3);
+                        let id = format!("{writer:08x}-{number:04x}-4000-8000-{:012x}", turn % 3);
                         let attributes = json!({ "nomad.version": "2.0.5", "turn": turn.to_string() });
                         let node = json!({
                             "ID": id, "SecretID": id, "Datacenter": "dc1", "Name": "many", "Status": "ready",
                             "Attributes": attributes,
                         });
-                        talk.request(*stream, "Node.Register", &json!({ "Region": "global", "Node": node }));
+                        conn.request(*stream, "Node.Register", &json!({ "Region": "global", "Node": node }));
                     }
                     for stream in &streams {
-                        talk.reply(*stream).ok();
+                        conn.reply(*stream).ok();
                     }
                 }
             });

@@ -78,19 +78,19 @@ fn a_dead_server_is_removed_by_command() {
     let dead = cluster.running_but(leader)[0];
     let id = cluster.id_of(leader, dead);
     cluster.kill(dead);
-    let asked = cluster.running_but(leader)[0];
-    let ran = cluster.daemon(asked).holdfast(&["operator", "raft", "remove-peer", &id]);
+    let via = cluster.running_but(leader)[0];
+    let ran = cluster.daemon(via).holdfast(&["operator", "raft", "remove-peer", &id]);
     assert_eq!(ran.status, Some(0), "{ran:?}");
     cluster.until_voters(leader, 2);
     // Who is not there cannot be removed.
-    let ran = cluster.daemon(asked).holdfast(&["operator", "raft", "remove-peer", &id]);
+    let ran = cluster.daemon(via).holdfast(&["operator", "raft", "remove-peer", &id]);
     assert_ne!(ran.status, Some(0), "{ran:?}");
-    cluster.put(asked, "removed/one", 1).unwrap();
+    cluster.put(via, "removed/one", 1).unwrap();
     // It comes back, and disturbs nobody.
     cluster.run(dead);
     quiet_for(Duration::from_secs(2));
-    assert_eq!(cluster.until_leader_of(&[leader, asked]), leader);
-    cluster.put(asked, "removed/two", 2).unwrap();
+    assert_eq!(cluster.until_leader_of(&[leader, via]), leader);
+    cluster.put(via, "removed/two", 2).unwrap();
 }
 
 #[test]
@@ -170,14 +170,14 @@ fn a_lost_quorum_is_given_up_by_command_and_the_dead_stay_out() {
         let mut command = rig::cli::program();
         command.args(["operator", "recover"]).args(more).arg(&data);
         let output = command.output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(said).unwrap())
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8(text).unwrap())
     };
     // It says what it will drop, and does nothing without being told so.
-    let (_, said) = recover(&[]);
-    assert!(said.contains("Removed members") && said.contains("--yes"), "{said}");
-    let (status, said) = recover(&["--yes"]);
-    assert_eq!(status, Some(0), "{said}");
+    let (_, text) = recover(&[]);
+    assert!(text.contains("Removed members") && text.contains("--yes"), "{text}");
+    let (status, text) = recover(&["--yes"]);
+    assert_eq!(status, Some(0), "{text}");
     cluster.run(survivor);
     cluster.until_leader_of(&[survivor]);
     eventually("a write", || cluster.put(survivor, "recover/after", 7).ok());

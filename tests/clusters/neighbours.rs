@@ -36,11 +36,11 @@ fn restart(cluster: &mut Cluster, load: &Load, at: usize, program: Option<&Path>
 /// Writes a variable and registers a node through each server, and checks that every server gets both.
 fn assert_all_serve(cluster: &Cluster, load: &Load, step: u64) {
     load.until_more(50);
-    for asked in cluster.running() {
-        let mark = 100 * step + asked as u64;
-        let (path, node) = (format!("mixed/{step}/{asked}"), id(mark));
-        cluster.put(asked, &path, mark).unwrap();
-        call_once(cluster.daemon(asked).rpc, "Node.Register", &registration(&node)).ok();
+    for via in cluster.running() {
+        let mark = 100 * step + via as u64;
+        let (path, node) = (format!("mixed/{step}/{via}"), id(mark));
+        cluster.put(via, &path, mark).unwrap();
+        call_once(cluster.daemon(via).rpc, "Node.Register", &registration(&node)).ok();
         for held in cluster.running() {
             cluster.until_held(held, &path, mark);
             let query = json!({ "Region": "global", "NodeID": node });

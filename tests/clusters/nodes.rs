@@ -63,8 +63,8 @@ const LOST: &str = "/v1/nodes?stale&filter=Status+%3D%3D+%22down%22+or+Status+%3
 
 /// How many nodes a server takes for lost.
 fn lost(cluster: &Cluster, at: usize) -> usize {
-    let answer = Caller::default().get(cluster.http(at), LOST).unwrap();
-    answer.json().as_array().unwrap_or_else(|| panic!("{}", answer.text())).len()
+    let response = Caller::default().get(cluster.http(at), LOST).unwrap();
+    response.json().as_array().unwrap_or_else(|| panic!("{}", response.text())).len()
 }
 
 /// Looks for so long, and has seen none that is lost.

@@ -109,7 +109,7 @@ fn clone_all_servers(cluster: &mut Cluster, time: Duration) {
     });
     for (hosts, foreign) in [(originals, "of-copies"), (&copies, "of-originals")] {
         for host in hosts {
-            let (status, body) = host.ask("GET", &format!("/v1/var/clones/{foreign}?stale"), "");
+            let (status, body) = host.request("GET", &format!("/v1/var/clones/{foreign}?stale"), "");
             assert_eq!(status, 404, "{} has a write of the other cluster: {body}", host.name);
         }
     }
@@ -130,7 +130,7 @@ fn clone_the_leader(cluster: &mut Cluster, time: Duration) {
         require(sides == (true, true), ("the copy, the originals", sides))
     });
     let assert_refused = |originals: &[Server]| {
-        assert_ne!(copy.ask("GET", "/readyz", "").0, 200, "the copy is ready");
+        assert_ne!(copy.request("GET", "/readyz", "").0, 200, "the copy is ready");
         assert_members(originals, &members);
         originals.iter().for_each(|host| drop(until("a ready original", || host.get("/readyz"))));
     };
@@ -207,7 +207,7 @@ fn fill_all_disks(cluster: &mut Cluster, time: Duration) {
     // A renewal may meet an election, but must never be refused for lack of space or find the lock gone.
     let renew = || {
         until("a renewal", || {
-            let (status, body) = hosts[0].ask("PUT", "/v1/var/full/lock?lock-renew", &lock);
+            let (status, body) = hosts[0].request("PUT", "/v1/var/full/lock?lock-renew", &lock);
             assert!(status != 409 && !body.contains("writes are refused"), "a live holder cannot renew: {body}");
             require(status == 200, body)
         });
@@ -217,8 +217,8 @@ fn fill_all_disks(cluster: &mut Cluster, time: Duration) {
         disk.fill(8 << 20);
     }
     let refuses = |host: &Server| {
-        let answer = host.put("full/refused");
-        require(answer.as_ref().is_err_and(|text| text.contains("writes are refused")), answer)
+        let response = host.put("full/refused");
+        require(response.as_ref().is_err_and(|text| text.contains("writes are refused")), response)
     };
     until("every server to refuse writes and report it", || {
         renew();

@@ -22,27 +22,27 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 const NO_LIMITS: &str = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0\n";
 
 /// A session with so many streams on which this was asked, and no answer is there.
-fn asked(rpc: SocketAddr, count: u32, method: &str, body: &Value) -> (RpcConn, Vec<u32>) {
-    let mut talk = RpcConn::dial(rpc, 6);
+fn send_requests(rpc: SocketAddr, count: u32, method: &str, body: &Value) -> (RpcConn, Vec<u32>) {
+    let mut conn = RpcConn::dial(rpc, 6);
     let mut streams = Vec::new();
     for number in 0..count {
-        let stream = talk.open();
-        talk.request(stream, method, body);
+        let stream = conn.open();
+        conn.request(stream, method, body);
         streams.push(stream);
         // Never more than a backlog of streams that were not taken.
         if number % 128 == 127 {
-            talk.ping(number);
+            conn.ping(number);
         }
     }
-    (talk, streams)
+    (conn, streams)
 }
 
 /// Calls that need nobody are answered at once, on a connection that is there and on new ones.
 #[track_caller]
-fn answers_at_once(rpc: SocketAddr, talk: &mut RpcConn, stream: u32) {
+fn answers_at_once(rpc: SocketAddr, conn: &mut RpcConn, stream: u32) {
     for _ in 0..50 {
         let from = Instant::now();
-        talk.call(stream, "Status.Ping", &json!({})).ok();
+        conn.call(stream, "Status.Ping", &json!({})).ok();
         call_once(rpc, "Status.Ping", &json!({})).ok();
         assert!(from.elapsed() < AT_ONCE, "{:?}", from.elapsed());
     }
@@ -64,11 +64,11 @@ fn what_waits_holds_up_no_handler() {
     let threads = daemon.threads();
 
     let parks = json!({ "Region": "global", "AllowStale": true, "MinQueryIndex": FAR });
-    let mut parked: Vec<_> = (0..4).map(|_| asked(daemon.rpc, 2_500, "Node.List", &parks)).collect();
+    let mut parked: Vec<_> = (0..4).map(|_| send_requests(daemon.rpc, 2_500, "Node.List", &parks)).collect();
     daemon.until_metric("holdfast.parked", 10_000.0);
-    let (holding, held) = asked(daemon.rpc, 500, "Node.List", &json!({ "Region": "global" }));
+    let (holding, held) = send_requests(daemon.rpc, 500, "Node.List", &json!({ "Region": "global" }));
     daemon.until_metric("holdfast.held", 500.0);
-    let (far, forwarded) = asked(daemon.rpc, 100, "Node.List", &json!({ "Region": "west" }));
+    let (far, forwarded) = send_requests(daemon.rpc, 100, "Node.List", &json!({ "Region": "west" }));
     daemon.until_metric("holdfast.forwarded", 100.0);
     let (_taken, _) = silent.accept().unwrap();
 
@@ -81,9 +81,9 @@ fn what_waits_holds_up_no_handler() {
     }
     assert!(daemon.threads() <= threads, "{} threads, {threads} before", daemon.threads());
     // Nothing came of what waits.
-    for (talk, streams) in parked.iter_mut().chain([&mut (holding, held), &mut (far, forwarded)]) {
-        talk.ping(u32::MAX);
-        assert!(streams.iter().all(|stream| !talk.has_item(*stream)));
+    for (conn, streams) in parked.iter_mut().chain([&mut (holding, held), &mut (far, forwarded)]) {
+        conn.ping(u32::MAX);
+        assert!(streams.iter().all(|stream| !conn.has_item(*stream)));
     }
 }
 
@@ -101,33 +101,33 @@ fn handlers_that_have_too_much_to_do_refuse_the_rest() {
     // Much to look at, and nothing to answer.
     let never = r#"Name contains "never" and Datacenter matches "^d.+1x$" and Status != "ready""#;
     let search = json!({ "Region": "global", "Filter": never });
-    let mut talks: Vec<(RpcConn, Vec<u32>)> = (0..8)
+    let mut conns: Vec<(RpcConn, Vec<u32>)> = (0..8)
         .map(|_| {
-            let mut talk = RpcConn::dial(daemon.rpc, 6);
+            let mut conn = RpcConn::dial(daemon.rpc, 6);
             let streams: Vec<u32> = (0..1_000)
                 .map(|number| {
-                    let stream = talk.open();
+                    let stream = conn.open();
                     if number % 128 == 127 {
-                        talk.ping(number);
+                        conn.ping(number);
                     }
                     stream
                 })
                 .collect();
-            (talk, streams)
+            (conn, streams)
         })
         .collect();
-    for (talk, streams) in &mut talks {
+    for (conn, streams) in &mut conns {
         for stream in streams {
-            talk.request(*stream, "Node.List", &search);
+            conn.request(*stream, "Node.List", &search);
         }
     }
     answers_at_once(daemon.rpc, &mut pinging, ping);
     // All connections are read at once: one that leaves the server's pings unanswered is closed.
     let texts: Mutex<BTreeMap<String, usize>> = Mutex::default();
     thread::scope(|scope| {
-        for (talk, streams) in &mut talks {
+        for (conn, streams) in &mut conns {
             scope.spawn(|| {
-                for error in streams.iter().map(|stream| talk.reply(*stream).error) {
+                for error in streams.iter().map(|stream| conn.reply(*stream).error) {
                     *texts.lock().unwrap().entry(error).or_default() += 1;
                 }
             });
@@ -189,7 +189,7 @@ struct Flood {
 /// Registers a large node again and again without a pause.
 fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
     let large = "x".repeat(700 << 10);
-    let mut talk = RpcConn::dial(rpc, 1);
+    let mut conn = RpcConn::dial(rpc, 1);
     let mut turn = 0u64;
     while !flood.ends.load(Ordering::Relaxed) {
         turn += 1;
@@ -198,7 +198,7 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
             "ID": id, "SecretID": SECRET, "Datacenter": "dc1", "Name": id, "Status": "ready",
             "Attributes": { "nomad.version": "2.0.5", "large": large, "turn": turn.to_string() },
         });
-        let reply = talk.call(0, "Node.Register", &json!({ "Region": "global", "Node": node }));
+        let reply = conn.call(0, "Node.Register", &json!({ "Region": "global", "Node": node }));
         if reply.error.is_empty() {
             flood.done.fetch_add(1, Ordering::Relaxed);
         } else {
@@ -284,9 +284,9 @@ fn a_leader_without_room_costs_no_write_and_is_named() {
     for at in 0..3 {
         eventually("the warning", || health(at).contains(&named).then_some(()));
     }
-    let told = cluster.daemon(next).holdfast(&["server", "health"]);
-    assert!(told.status == Some(1) && told.out.contains(&named), "{told:?}");
-    assert!(told.out.contains(" bytes free and needs 167"), "{told:?}");
+    let report = cluster.daemon(next).holdfast(&["server", "health"]);
+    assert!(report.status == Some(1) && report.out.contains(&named), "{report:?}");
+    assert!(report.out.contains(" bytes free and needs 167"), "{report:?}");
     cluster.daemon(short).until_metric("holdfast.disk.writes_refused", 1.0);
     assert!(cluster.daemon(short).metric("holdfast.disk.free") < 16.0 * MIB as f64);
     cluster.daemon(short).log.until("writes are refused: the disk of the data directory of");

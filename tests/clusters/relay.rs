@@ -35,9 +35,9 @@ const HEARTBEAT: &str =
     "[heartbeat]\nmin_ttl = \"1s\"\ngrace = \"2s\"\nfailover_ttl = \"5s\"\nmax_per_second = 1000.0\n";
 
 /// What is done to each server in turn.
-fn harm_each(cluster: &mut Cluster, load: &Load, harm: fn(&mut Cluster, usize)) {
+fn inject_into_each(cluster: &mut Cluster, load: &Load, fault: fn(&mut Cluster, usize)) {
     for at in 0..cluster.servers.len() {
-        harm(cluster, at);
+        fault(cluster, at);
         load.until_more(30);
         if cluster.servers[at].is_paused {
             cluster.resume(at);
@@ -51,7 +51,7 @@ fn harm_each(cluster: &mut Cluster, load: &Load, harm: fn(&mut Cluster, usize)) 
 // R4.8 to R4.11, R4.14, R4.21, R4.22, R4.41
 #[test]
 fn nobody_behind_a_relay_notices_that_a_server_ends() {
-    for (what, harm) in [
+    for (what, fault) in [
         ("stopped", (|cluster, at| _ = cluster.stop(at)) as fn(&mut Cluster, usize)),
         ("killed", |cluster, at| cluster.kill(at)),
         ("standing still", |cluster, at| cluster.pause(at)),
@@ -63,7 +63,7 @@ fn nobody_behind_a_relay_notices_that_a_server_ends() {
         let addresses = Arc::new(Mutex::new(vec![Some(relay.http)]));
         let load = Load::at(addresses, Work::through(&[0]));
         load.until_more(50);
-        harm_each(&mut cluster, &load, harm);
+        inject_into_each(&mut cluster, &load, fault);
         let report = load.finish();
         eprintln!("{}", report.line(what));
         report.assert_sound(Duration::from_secs(8));
@@ -78,7 +78,7 @@ fn nobody_behind_a_relay_notices_that_a_server_ends() {
 fn a_write_through_a_relay_is_refused_after_the_hold_timeout_when_the_majority_is_dead() {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let relay = relay_to(&cluster, "");
-    let put = || HttpClient::dial(relay.http).ask("PUT", "/v1/var/a", &[], br#"{"Items":{"k":"v"}}"#);
+    let put = || HttpClient::dial(relay.http).request("PUT", "/v1/var/a", &[], br#"{"Items":{"k":"v"}}"#);
     eventually("a write", || (put().status == 200).then_some(()));
     let leader = cluster.until_leader();
     cluster.kill(leader);
@@ -97,8 +97,11 @@ fn servers_reach_a_node_behind_a_relay() {
     let relay = relay_to(&cluster, "");
     let mut node = session(relay.rpc, &id(1));
     // Agents go where they are told to: they are to stay here.
-    let told = call_once(relay.rpc, "Node.UpdateStatus", &beat(&id(1))).ok()["Servers"].clone();
-    assert_eq!((told.as_array().unwrap().len(), &told[0]["RPCAdvertiseAddr"]), (1, &json!(relay.rpc.to_string())));
+    let servers = call_once(relay.rpc, "Node.UpdateStatus", &beat(&id(1))).ok()["Servers"].clone();
+    assert_eq!(
+        (servers.as_array().unwrap().len(), &servers[0]["RPCAdvertiseAddr"]),
+        (1, &json!(relay.rpc.to_string()))
+    );
     // The relay opens all streams to the node, one after another.
     let mut next = 2;
     let mut reach = |cluster: &Cluster, node: &mut _, what: &str| {
@@ -187,9 +190,9 @@ fn by_file(file: &Path, bytes: &[u8]) -> Vec<u8> {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    answer
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    response
 }
 
 #[test]
@@ -203,10 +206,10 @@ fn local_programs_reach_a_relay_by_a_file_with_either_protocol() {
         let mut relay = setup.start();
         assert!(by_file(&file, HTTP_PING).starts_with(b"HTTP/1.1 200 OK\r\n"));
         let call = call_bytes(9, "Status.Leader", &json!({ "Region": "global" }));
-        let answer = by_file(&file, &[&[1], &call[..]].concat());
-        let (head, len) = msgpack::unpack(&answer).unwrap();
+        let response = by_file(&file, &[&[1], &call[..]].concat());
+        let (head, len) = msgpack::unpack(&response).unwrap();
         assert_eq!((&head["Seq"], &head["Error"]), (&json!(9), &json!("")));
-        assert_eq!(msgpack::unpack(&answer[len..]).unwrap().0, cluster.address(0).to_string());
+        assert_eq!(msgpack::unpack(&response[len..]).unwrap().0, cluster.address(0).to_string());
         // Where somebody listens nobody else can.
         let mut other = setup.spawn();
         assert_eq!(other.exit().code(), Some(2));
@@ -290,8 +293,8 @@ fn snapshots_and_logs_pass_through_a_relay() {
     // The log ends with it too.
     monitor.rest();
     let _ = upload.peer.try_write(&saved[saved.len() / 2..]);
-    let answer = upload.answer();
-    assert!(answer.status >= 500, "{}: {}", answer.status, answer.text());
+    let response = upload.response();
+    assert!(response.status >= 500, "{}: {}", response.status, response.text());
     cluster.until_leader();
     relay.holdfast(&["operator", "snapshot", "restore", file]).ok();
 }

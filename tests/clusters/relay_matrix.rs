@@ -21,7 +21,7 @@ struct World {
     http: SocketAddr,
     ends: AtomicBool,
     /// The last number that was written to the node whose events are listened to, and to the variable that is waited for.
-    told: AtomicU64,
+    published: AtomicU64,
 }
 
 impl World {
@@ -40,7 +40,7 @@ const CLIENTS: [Client; 12] = [
     ("reads, HTTP kept", read_by_http),
     ("writes, one stream", |world, count| write_again_and_again(world, count, 1)),
     ("writes, yamux", |world, count| write_again_and_again(world, count, 6)),
-    ("writes that are told", tell),
+    ("writes that are told", publish),
     ("parked queries, yamux", wait_by_rpc),
     ("parked queries, HTTP", wait_by_http),
     ("events, one stream", |world, count| listen_by_rpc(world, count, 5)),
@@ -49,10 +49,10 @@ const CLIENTS: [Client; 12] = [
 ];
 
 /// The bytes of the next answer on a stream, which begin there.
-fn answer_bytes(talk: &mut RpcConn, stream: u32, from: &mut usize) -> Vec<u8> {
+fn answer_bytes(conn: &mut RpcConn, stream: u32, from: &mut usize) -> Vec<u8> {
     let mut found = None;
-    talk.until("an answer", |heard| {
-        let bytes: &[u8] = heard.streams.get(&stream).map_or(&[], |said| &said.bytes[*from..]);
+    conn.until("an answer", |received| {
+        let bytes: &[u8] = received.streams.get(&stream).map_or(&[], |state| &state.bytes[*from..]);
         found = msgpack::unpack(bytes)
             .and_then(|(_, head)| Some(head + msgpack::unpack(&bytes[head..])?.1))
             .map(|len| bytes[..len].to_vec());
@@ -65,16 +65,16 @@ fn answer_bytes(talk: &mut RpcConn, stream: u32, from: &mut usize) -> Vec<u8> {
 
 // R4.9, R4.10, R4.20
 fn read_again_and_again(world: &World, count: &AtomicU64, first: u8, at_once: usize) {
-    let mut talk = RpcConn::dial(world.rpc, first);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(world.rpc, first);
+    let stream = conn.open();
     // Always with the same number, so that every byte is the same.
     let call = call_bytes(7, "Namespace.ListNamespaces", &json!({ "Region": "global" }));
     let mut from = 0;
     let mut wanted = Vec::new();
     while world.goes_on() {
-        talk.say(stream, &call.repeat(at_once));
+        conn.send(stream, &call.repeat(at_once));
         for _ in 0..at_once {
-            let got = answer_bytes(&mut talk, stream, &mut from);
+            let got = answer_bytes(&mut conn, stream, &mut from);
             if wanted.is_empty() {
                 wanted.clone_from(&got);
                 assert!(String::from_utf8_lossy(&got).contains("default"));
@@ -87,11 +87,11 @@ fn read_again_and_again(world: &World, count: &AtomicU64, first: u8, at_once: us
 
 // R4.22
 fn read_by_http(world: &World, count: &AtomicU64) {
-    let mut web = HttpClient::dial(world.http);
+    let mut client = HttpClient::dial(world.http);
     let mut wanted = None;
     while world.goes_on() {
-        let answer = web.get("/v1/namespaces");
-        let got = (answer.status, answer.header("x-nomad-index").map(str::to_owned), answer.body);
+        let response = client.get("/v1/namespaces");
+        let got = (response.status, response.header("x-nomad-index").map(str::to_owned), response.body);
         assert_eq!((got.0, &got), (200, &*wanted.get_or_insert_with(|| got.clone())));
         count.fetch_add(1, Ordering::Relaxed);
     }
@@ -99,15 +99,15 @@ fn read_by_http(world: &World, count: &AtomicU64) {
 
 // R4.11: one that is made twice is a conflict with itself.
 fn write_again_and_again(world: &World, count: &AtomicU64, first: u8) {
-    let mut talk = RpcConn::dial(world.rpc, first);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(world.rpc, first);
+    let stream = conn.open();
     let mut index = Value::from(0);
     while world.goes_on() {
         let var = json!({
             "Namespace": "default", "Path": format!("matrix/{first}"), "ModifyIndex": index,
             "Items": { "n": count.load(Ordering::Relaxed).to_string() },
         });
-        let reply = talk.call(stream, "Variables.Apply", &json!({ "Region": "global", "Op": "cas", "Var": var })).ok();
+        let reply = conn.call(stream, "Variables.Apply", &json!({ "Region": "global", "Op": "cas", "Var": var })).ok();
         assert_eq!(reply["Result"], "ok", "{reply}");
         index = reply["Output"]["ModifyIndex"].clone();
         count.fetch_add(1, Ordering::Relaxed);
@@ -115,20 +115,20 @@ fn write_again_and_again(world: &World, count: &AtomicU64, first: u8) {
 }
 
 /// What others listen to.
-fn tell(world: &World, count: &AtomicU64) {
-    let mut talk = RpcConn::dial(world.rpc, 6);
-    let stream = talk.open();
+fn publish(world: &World, count: &AtomicU64) {
+    let mut conn = RpcConn::dial(world.rpc, 6);
+    let stream = conn.open();
     let mut is_last = false;
     while !is_last {
         // Listeners notice the end only when an event arrives, so one more follows it.
         is_last = !world.goes_on();
-        let number = world.told.load(Ordering::Relaxed) + 1;
+        let number = world.published.load(Ordering::Relaxed) + 1;
         let mut node = registration(&id(1));
         node["Node"]["Attributes"]["n"] = number.to_string().into();
-        talk.call(stream, "Node.Register", &node).ok();
+        conn.call(stream, "Node.Register", &node).ok();
         let var = json!({ "Namespace": "default", "Path": "matrix/told", "Items": { "n": number.to_string() } });
-        talk.call(stream, "Variables.Apply", &json!({ "Region": "global", "Op": "set", "Var": var })).ok();
-        world.told.store(number, Ordering::Relaxed);
+        conn.call(stream, "Variables.Apply", &json!({ "Region": "global", "Op": "set", "Var": var })).ok();
+        world.published.store(number, Ordering::Relaxed);
         count.fetch_add(1, Ordering::Relaxed);
         crate::rig::quiet_for(Duration::from_millis(20));
     }
@@ -140,19 +140,19 @@ fn is_last(world: &World, count: &AtomicU64, seen: &mut u64, number: &Value) -> 
     assert!(number >= *seen, "{number} after {seen}");
     *seen = number;
     count.fetch_add(1, Ordering::Relaxed);
-    !world.goes_on() && number >= world.told.load(Ordering::Relaxed)
+    !world.goes_on() && number >= world.published.load(Ordering::Relaxed)
 }
 
 // R4.14
 fn wait_by_rpc(world: &World, count: &AtomicU64) {
-    let mut talk = RpcConn::dial(world.rpc, 6);
-    let (stream, mut seen, mut index) = (talk.open(), 0, Value::from(0));
+    let mut conn = RpcConn::dial(world.rpc, 6);
+    let (stream, mut seen, mut index) = (conn.open(), 0, Value::from(0));
     loop {
         let query = json!({
             "Region": "global", "Namespace": "default", "Path": "matrix/told", "MinQueryIndex": index,
             "MaxQueryTime": 2_000_000_000_u64,
         });
-        let reply = talk.call(stream, "Variables.Read", &query).ok();
+        let reply = conn.call(stream, "Variables.Read", &query).ok();
         assert!(reply["Index"].as_u64() >= index.as_u64(), "{reply} after {index}");
         index = reply["Index"].clone();
         if is_last(world, count, &mut seen, &reply["Data"]["Items"]["n"]) {
@@ -163,12 +163,12 @@ fn wait_by_rpc(world: &World, count: &AtomicU64) {
 
 // R4.14, R4.22
 fn wait_by_http(world: &World, count: &AtomicU64) {
-    let (mut web, mut seen, mut index) = (HttpClient::dial(world.http), 0, "0".to_owned());
+    let (mut client, mut seen, mut index) = (HttpClient::dial(world.http), 0, "0".to_owned());
     loop {
-        let answer = web.get(&format!("/v1/var/matrix/told?wait=2s&index={index}"));
-        assert!(matches!(answer.status, 200 | 404), "{}: {}", answer.status, answer.text());
-        answer.header("x-nomad-index").unwrap().clone_into(&mut index);
-        let var = if answer.status == 200 { answer.json() } else { Value::Null };
+        let response = client.get(&format!("/v1/var/matrix/told?wait=2s&index={index}"));
+        assert!(matches!(response.status, 200 | 404), "{}: {}", response.status, response.text());
+        response.header("x-nomad-index").unwrap().clone_into(&mut index);
+        let var = if response.status == 200 { response.json() } else { Value::Null };
         if is_last(world, count, &mut seen, &var["Items"]["n"]) {
             return;
         }
@@ -188,18 +188,18 @@ fn is_last_event(world: &World, count: &AtomicU64, seen: &mut Option<u64>, docum
         *seen = Some(number);
         count.fetch_add(1, Ordering::Relaxed);
     }
-    !world.goes_on() && seen.is_some_and(|seen| seen >= world.told.load(Ordering::Relaxed))
+    !world.goes_on() && seen.is_some_and(|seen| seen >= world.published.load(Ordering::Relaxed))
 }
 
 // R4.17
 fn listen_by_rpc(world: &World, count: &AtomicU64, first: u8) {
-    let mut talk = RpcConn::dial(world.rpc, first);
-    let (stream, mut seen) = (talk.open_kind(5), None);
-    talk.say(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
-    talk.say(stream, &msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 })));
-    assert_eq!(talk.value(stream), json!({ "Error": "" }));
+    let mut conn = RpcConn::dial(world.rpc, first);
+    let (stream, mut seen) = (conn.open_kind(5), None);
+    conn.send(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
+    conn.send(stream, &msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 })));
+    assert_eq!(conn.value(stream), json!({ "Error": "" }));
     loop {
-        let message = talk.value(stream);
+        let message = conn.value(stream);
         let text = message["Event"]["Data"].as_str().unwrap_or_else(|| panic!("{message}"));
         if text != "{}" && is_last_event(world, count, &mut seen, &serde_json::from_str(text).unwrap()) {
             return;
@@ -209,10 +209,10 @@ fn listen_by_rpc(world: &World, count: &AtomicU64, first: u8) {
 
 // R4.17
 fn listen_by_http(world: &World, count: &AtomicU64) {
-    let (mut web, mut seen) = (HttpClient::dial(world.http), None);
-    web.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
-    assert_eq!(web.head().status, 200);
-    while !is_last_event(world, count, &mut seen, &web.document().unwrap()) {}
+    let (mut client, mut seen) = (HttpClient::dial(world.http), None);
+    client.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
+    assert_eq!(client.head().status, 200);
+    while !is_last_event(world, count, &mut seen, &client.document().unwrap()) {}
 }
 
 /// Clients of every kind at work behind one relay.
@@ -223,7 +223,8 @@ struct Clients {
 
 impl Clients {
     fn start(relay: &Daemon) -> Clients {
-        let world = World { rpc: relay.rpc, http: relay.http, ends: AtomicBool::new(false), told: AtomicU64::new(0) };
+        let world =
+            World { rpc: relay.rpc, http: relay.http, ends: AtomicBool::new(false), published: AtomicU64::new(0) };
         let world = Arc::new(world);
         let begin = |(name, run): Client| {
             let (world, count) = (Arc::clone(&world), Arc::new(AtomicU64::new(0)));
@@ -256,7 +257,7 @@ impl Clients {
 }
 
 /// Does harm to the leader and then to a follower, while clients of every kind go on.
-fn all_go_on(what: &str, harm: fn(&mut Cluster, usize), heal: fn(&mut Cluster, usize)) {
+fn all_go_on(what: &str, fault: fn(&mut Cluster, usize), heal: fn(&mut Cluster, usize)) {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let leader = cluster.until_leader();
     cluster.put(leader, "before", 1).unwrap();
@@ -268,16 +269,16 @@ fn all_go_on(what: &str, harm: fn(&mut Cluster, usize), heal: fn(&mut Cluster, u
     for leads in [true, false] {
         let leader = cluster.until_leader();
         let at = if leads { leader } else { cluster.running_but(leader)[0] };
-        harm(&mut cluster, at);
+        fault(&mut cluster, at);
         clients.until_more(5);
         heal(&mut cluster, at);
         cluster.until_ready();
         clients.until_more(5);
     }
     // R4.8
-    for talk in &mut idle {
-        let stream = talk.open();
-        talk.call(stream, "Namespace.ListNamespaces", &json!({ "Region": "global" })).ok();
+    for conn in &mut idle {
+        let stream = conn.open();
+        conn.call(stream, "Namespace.ListNamespaces", &json!({ "Region": "global" })).ok();
     }
     eprintln!("{what}: {}", clients.finish());
 }

@@ -24,11 +24,11 @@ struct Certificates(TempDir);
 
 impl Certificates {
     fn new() -> Certificates {
-        let site = Certificates(tempfile::tempdir().unwrap());
+        let certificates = Certificates(tempfile::tempdir().unwrap());
         for line in ["ca", "cert --server", "cert --client", "cert --cli", "cert --relay", "crl"] {
-            site.tls(line);
+            certificates.tls(line);
         }
-        site
+        certificates
     }
 
     fn tls(&self, line: &str) {
@@ -77,9 +77,9 @@ impl Certificates {
 }
 
 /// Returns the error of a call, which is empty on success.
-fn error_of(mut talk: RpcConn, method: &str, body: &Value) -> String {
-    let stream = talk.open();
-    talk.call(stream, method, body).error.replace("rpc error: ", "")
+fn error_of(mut conn: RpcConn, method: &str, body: &Value) -> String {
+    let stream = conn.open();
+    conn.call(stream, method, body).error.replace("rpc error: ", "")
 }
 
 fn dial_unix(file: &Path) -> RpcConn {
@@ -95,40 +95,44 @@ fn check(setup: &Setup) -> (bool, String) {
 
 #[test]
 fn callers_get_the_same_verdict_through_a_relay_with_any_certificate() {
-    let site = Certificates::new();
-    let (own, none) = (site.pair("relay-client"), String::new());
+    let certificates = Certificates::new();
+    let (own, none) = (certificates.pair("relay-client"), String::new());
     for (trust, listens, dials, warning) in [
         (TRUST, "relay", &own, None),
         ("", "relay", &own, None),
         ("", "client", &none, Some("agents cannot use this relay")),
         ("", "server", &none, Some("can join the cluster")),
     ] {
-        site.tls("cert --client --name stolen --force");
-        let server = site.server(trust);
-        let setup = site.relay(server.rpc, listens, dials);
-        let (passes, said) = check(&setup);
-        assert!(passes && warning.map_or(!said.contains("tls cert"), |text| said.contains(text)), "{listens}: {said}");
+        certificates.tls("cert --client --name stolen --force");
+        let server = certificates.server(trust);
+        let setup = certificates.relay(server.rpc, listens, dials);
+        let (passes, output) = check(&setup);
+        assert!(
+            passes && warning.map_or(!output.contains("tls cert"), |text| output.contains(text)),
+            "{listens}: {output}"
+        );
         let relay = setup.start();
         relay.reload();
 
-        let register = |stem: &str| error_of(site.dial(relay.rpc, stem, 6), "Node.Register", &registration(&id(1)));
+        let register =
+            |stem: &str| error_of(certificates.dial(relay.rpc, stem, 6), "Node.Register", &registration(&id(1)));
         let list = json!({ "Region": "global" });
         assert_eq!(register("cli"), "Permission denied", "{listens}");
-        assert_eq!(error_of(site.dial(relay.rpc, "cli", 6), "Node.List", &list), "");
-        let local = || dial_unix(&site.path("relay.sock"));
+        assert_eq!(error_of(certificates.dial(relay.rpc, "cli", 6), "Node.List", &list), "");
+        let local = || dial_unix(&certificates.path("relay.sock"));
         assert_eq!(error_of(local(), "Node.Register", &registration(&id(1))), "Permission denied", "{listens}");
         assert_eq!(error_of(local(), "Node.List", &list), "");
         assert_eq!((register("client"), register("stolen")), Default::default(), "{listens}");
 
         // Only the server has the revocation list.
-        let mut events = site.dial(relay.rpc, "stolen", 6);
+        let mut events = certificates.dial(relay.rpc, "stolen", 6);
         let stream = events.open_kind(5);
         for part in [json!({ "Method": "Event.Stream" }), json!({ "Region": "global", "Topics": { "Node": ["*"] } })] {
-            events.say(stream, &crate::rig::msgpack::pack(&part));
+            events.send(stream, &crate::rig::msgpack::pack(&part));
         }
         assert_eq!(events.value(stream)["Error"], "");
         assert_eq!(events.value(stream)["Error"], Value::Null);
-        site.tls("crl --revoke stolen.pem");
+        certificates.tls("crl --revoke stolen.pem");
         server.reload();
         assert_eq!((register("client").as_str(), register("stolen").as_str()), ("", "Permission denied"), "{listens}");
         let error =
@@ -136,23 +140,23 @@ fn callers_get_the_same_verdict_through_a_relay_with_any_certificate() {
         assert!(error.to_string().contains("Permission denied"), "{error}");
 
         let line = eventually("the audit line", || {
-            let text = fs::read_to_string(site.path("audit")).ok()?;
+            let text = fs::read_to_string(certificates.path("audit")).ok()?;
             serde_json::from_str::<Value>(text.lines().rfind(|line| line.contains("\"refused\""))?).ok()
         });
         let is_trusted = trust == TRUST || listens == "server";
         assert_eq!(line["peer"].as_str().unwrap().starts_with("127.0.0.7:"), is_trusted, "{line}");
         assert_eq!(line["relay_name"] == "web1", is_trusted, "{line}");
-        fs::remove_file(site.path("audit")).unwrap();
+        fs::remove_file(certificates.path("audit")).unwrap();
     }
 }
 
 #[test]
 fn the_certificate_that_a_relay_listens_with_proves_no_membership() {
-    let site = Certificates::new();
-    let (passes, said) = check(&site.relay(([127, 0, 0, 1], 1).into(), "relay", ""));
-    assert!(!passes && said.contains("relay.cert_file"), "{said}");
+    let certificates = Certificates::new();
+    let (passes, output) = check(&certificates.relay(([127, 0, 0, 1], 1).into(), "relay", ""));
+    assert!(!passes && output.contains("relay.cert_file"), "{output}");
 
-    let (ca, own) = (site.path("ca.pem"), site.pair("relay"));
+    let (ca, own) = (certificates.path("ca.pem"), certificates.pair("relay"));
     let tls = format!("[tls]\nrpc = true\nca_file = {ca:?}");
     let joining = |other: &Daemon, own: &str| {
         let config = format!("[cluster]\nbootstrap_expect = 2\njoin = [\"{}\"]\n{tls}\n{own}", other.rpc);
@@ -161,8 +165,8 @@ fn the_certificate_that_a_relay_listens_with_proves_no_membership() {
     let waiting =
         |own: &str| Setup::new(&format!("[cluster]\nbootstrap_expect = 2\n{tls}\n{own}")).without_leader().start();
     let impostor = waiting(&own);
-    joining(&impostor, &site.pair("server")).log.until("the peer's certificate is a relay's");
-    let server = waiting(&site.pair("server"));
+    joining(&impostor, &certificates.pair("server")).log.until("the peer's certificate is a relay's");
+    let server = waiting(&certificates.pair("server"));
     let _impostor = joining(&server, &own);
     server.log.until("failed TLS handshake");
 }

@@ -47,7 +47,7 @@ fn assert_restored(hosts: &[Server], unsaved: &Unsaved) {
         });
         let index = number(&changed, "ModifyIndex");
         assert!(unsaved.index < index && index < 1 << 53, "{} is followed by {changed}", unsaved.index);
-        assert_eq!(host.ask("GET", "/v1/var/own/created?stale", "").0, 404);
+        assert_eq!(host.request("GET", "/v1/var/own/created?stale", "").0, 404);
     }
 }
 

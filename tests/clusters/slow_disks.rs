@@ -18,9 +18,9 @@ impl SlowSyncs {
         let words = ["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid];
         let mut strace =
             Command::new("strace").args(words).stderr(Stdio::piped()).spawn().expect("SKIP: strace is missing");
-        let said = Log::read(strace.stderr.take().unwrap()).until("attach");
+        let output = Log::read(strace.stderr.take().unwrap()).until("attach");
         let slow = SlowSyncs(strace);
-        assert!(said.contains("attached"), "SKIP: strace may not attach here: {said}");
+        assert!(output.contains("attached"), "SKIP: strace may not attach here: {output}");
         slow
     }
 }
@@ -85,7 +85,13 @@ fn a_snapshot_is_installed_although_its_syncs_together_exceed_the_limit() {
         number += 1;
         assert!(number < 2000, "no snapshot was taken");
         let target = format!("/v1/var/large/{}", number % 130);
-        drop(Caller::default().ask(cluster.http(others[0]), "PUT", &target, body.as_bytes(), Duration::from_secs(20)));
+        drop(Caller::default().request(
+            cluster.http(others[0]),
+            "PUT",
+            &target,
+            body.as_bytes(),
+            Duration::from_secs(20),
+        ));
     }
     eventually("the last write", || cluster.put(others[0], "last", 1).ok());
     cluster.run(behind);

@@ -23,11 +23,12 @@ fn on_disks(shape: Shape, size: &str) -> (Cluster, Vec<SmallDisk>) {
     (cluster, disks)
 }
 
-fn ask(cluster: &Cluster, at: usize, method: &str, target: &str, body: &Value) -> Result<(), String> {
+fn request(cluster: &Cluster, at: usize, method: &str, target: &str, body: &Value) -> Result<(), String> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    let answer = Caller::default().ask(cluster.http(at), method, target, body.as_bytes(), Duration::from_secs(20));
-    let answer = answer.map_err(|trouble| format!("{trouble:?}"))?;
-    if answer.status < 300 { Ok(()) } else { Err(format!("{}: {}", answer.status, answer.text())) }
+    let response =
+        Caller::default().request(cluster.http(at), method, target, body.as_bytes(), Duration::from_secs(20));
+    let response = response.map_err(|error| format!("{error:?}"))?;
+    if response.status < 300 { Ok(()) } else { Err(format!("{}: {}", response.status, response.text())) }
 }
 
 /// Writes a large variable. Its value is random, because stored values are compressed.
@@ -38,12 +39,12 @@ fn put_large(cluster: &Cluster, number: u64) -> Result<(), String> {
         char::from(b'#' + u8::try_from((bits >> 40) % 57).unwrap())
     };
     let value: String = (0..VALUE_BYTES).map(|_| next()).collect();
-    ask(cluster, 0, "PUT", &format!("/v1/var/large/{number}"), &json!({ "Items": { "value": value } }))
+    request(cluster, 0, "PUT", &format!("/v1/var/large/{number}"), &json!({ "Items": { "value": value } }))
 }
 
 fn lock(cluster: &Cluster, at: usize, operation: &str) -> Result<(), String> {
     let body = json!({ "Lock": { "ID": LOCK_ID, "TTL": "1h" } });
-    ask(cluster, at, "PUT", &format!("/v1/var/held?lock-{operation}"), &body)
+    request(cluster, at, "PUT", &format!("/v1/var/held?lock-{operation}"), &body)
 }
 
 fn snapshots(cluster: &Cluster, at: usize) -> Vec<String> {
@@ -96,7 +97,7 @@ fn outgrow(shape: Shape, size: &str, fitting_bytes: u64) {
         lock(&cluster, at, "renew").unwrap();
     }
     for number in 0..count {
-        ask(&cluster, last, "DELETE", &format!("/v1/var/large/{number}"), &Value::Null).unwrap();
+        request(&cluster, last, "DELETE", &format!("/v1/var/large/{number}"), &Value::Null).unwrap();
     }
     for at in cluster.running() {
         eventually("writes again", || put_large(&cluster, 0).and_then(|()| cluster.put(at, "small", 2)).ok());
@@ -131,7 +132,7 @@ fn a_snapshot_that_does_not_fit_is_postponed_until_variables_are_deleted() {
     assert_eq!(cluster.get(0, "small", ""), Ok(Some(1)));
     assert!(snapshots(&cluster, 0).is_empty());
     for number in 0..count {
-        ask(&cluster, 0, "DELETE", &format!("/v1/var/large/{number}"), &Value::Null).unwrap();
+        request(&cluster, 0, "DELETE", &format!("/v1/var/large/{number}"), &Value::Null).unwrap();
     }
     eventually("the space of the log", || (disks[0].free() > 20 * MIB).then_some(()));
     disks[0].clear();

@@ -41,7 +41,7 @@ impl Client {
         let headers = format!("{}\r\nX-Holdfast-Session: {}\r\nX-Holdfast-Sequence: 1", self.token, self.session);
         let (target, body) = (format!("/v1/var/{}?lock-acquire", self.path), json!({ "Lock": { "TTL": "1h" } }));
         until("a lock", || {
-            let (status, text) = host.ask_with_token(&headers, "PUT", &target, &body.to_string());
+            let (status, text) = host.request_with_token(&headers, "PUT", &target, &body.to_string());
             require(status == 200, &text)?;
             Ok(serde_json::from_str::<Value>(&text).unwrap()["Lock"]["ID"].as_str().unwrap().to_owned())
         })

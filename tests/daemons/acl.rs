@@ -30,8 +30,8 @@ fn the_first_token_opens_the_rest_and_survives_a_restart() {
     let root = secret_of(&bootstrap(&daemon));
     let policy = json!({ "Policies": [{ "Name": "readers", "Rules": "node {\n  policy = \"read\"\n}\n" }] });
     call(&daemon, &root, "ACL.UpsertPolicies", policy).ok();
-    let asked = json!({ "Tokens": [{ "Name": "r", "Type": "client", "Policies": ["readers"] }] });
-    let reader = secret_of(&call(&daemon, &root, "ACL.UpsertTokens", asked).ok()["Tokens"][0]);
+    let request = json!({ "Tokens": [{ "Name": "r", "Type": "client", "Policies": ["readers"] }] });
+    let reader = secret_of(&call(&daemon, &root, "ACL.UpsertTokens", request).ok()["Tokens"][0]);
     let check = |daemon: &Daemon| {
         call(daemon, &reader, "Node.List", json!({})).ok();
         assert_eq!(call(daemon, &reader, "Node.Deregister", json!({ "NodeID": NODE })).err(), "Permission denied");
@@ -107,17 +107,17 @@ fn roles_and_tokens_can_be_edited_after_their_links_are_deleted() {
 #[test]
 fn agents_go_on_with_acls_on() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let mut talk = RpcConn::dial(daemon.rpc, 1);
+    let mut conn = RpcConn::dial(daemon.rpc, 1);
     let node = json!({
         "ID": NODE, "SecretID": SECRET, "Name": "n", "Datacenter": "dc1", "Status": "initializing",
         "HTTPAddr": "127.0.0.1:1", "Attributes": { "nomad.version": "1.1.2" },
     });
-    let reply = talk.call(0, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
+    let reply = conn.call(0, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
     assert!(reply["HeartbeatTTL"].as_u64().unwrap() > 0);
     let beat = json!({ "Region": "global", "NodeID": NODE, "Status": "ready" });
-    assert!(talk.call(0, "Node.UpdateStatus", &beat).ok()["HeartbeatTTL"].as_u64().unwrap() > 0);
-    let ask = json!({ "Region": "global", "NodeID": NODE, "SecretID": SECRET });
-    assert!(talk.call(0, "Node.GetClientAllocs", &ask).ok()["Index"].as_u64().unwrap() > 0);
+    assert!(conn.call(0, "Node.UpdateStatus", &beat).ok()["HeartbeatTTL"].as_u64().unwrap() > 0);
+    let request = json!({ "Region": "global", "NodeID": NODE, "SecretID": SECRET });
+    assert!(conn.call(0, "Node.GetClientAllocs", &request).ok()["Index"].as_u64().unwrap() > 0);
     // Whoever knows no more than the node's id is nobody.
     assert_eq!(call(&daemon, "", "Node.UpdateStatus", beat).err(), "node not found");
     assert_eq!(call(&daemon, "", "Node.GetNode", json!({ "NodeID": NODE })).err(), "Permission denied");
@@ -198,20 +198,20 @@ fn caches_are_told_not_to_store_secrets() {
 fn with_acls_other_origins_and_hosts_need_a_valid_token() {
     const JUNK: &str = "99999999-aaaa-bbbb-cccc-000000000009";
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let ask = |line: &str, visitor: &str, token: &str| {
+    let request = |line: &str, visitor: &str, token: &str| {
         let head =
             format!("{visitor}\r\nX-Nomad-Token: {token}\r\nAccess-Control-Request-Method: PUT\r\nContent-Length: 0");
-        let mut web = HttpClient::dial(daemon.http);
-        web.peer.write(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
-        web.answer()
+        let mut client = HttpClient::dial(daemon.http);
+        client.peer.write(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
+        client.response()
     };
     let (page, rebound) = ("Host: localhost\r\nOrigin: https://other.example", "Host: other.example");
     for (visitor, token) in [(page, ""), (page, JUNK), (rebound, ""), (rebound, JUNK)] {
-        assert_eq!(ask("POST /v1/acl/bootstrap", visitor, token).status, 403, "{visitor} {token}");
-        assert_eq!(ask("GET /readyz", visitor, token).status, 200, "{visitor} {token}");
+        assert_eq!(request("POST /v1/acl/bootstrap", visitor, token).status, 403, "{visitor} {token}");
+        assert_eq!(request("GET /readyz", visitor, token).status, 200, "{visitor} {token}");
     }
     let root = secret_of(&bootstrap(&daemon));
-    assert_eq!(ask("POST /v1/acl/bootstrap", page, &root).status, 403);
+    assert_eq!(request("POST /v1/acl/bootstrap", page, &root).status, 403);
     let anonymous = json!({ "Policies": [{ "Name": "anonymous", "Rules": "namespace \"*\" { policy = \"write\" }" }] });
     call(&daemon, &root, "ACL.UpsertPolicies", anonymous).ok();
     for (line, visitor) in [
@@ -220,10 +220,10 @@ fn with_acls_other_origins_and_hosts_need_a_valid_token() {
         ("GET /v1/metrics", rebound),
         ("GET /v1/regions", rebound),
     ] {
-        assert_eq!(["", JUNK].map(|token| ask(line, visitor, token).status), [403; 2], "{line}");
-        assert!(ask(line, visitor, &root).status < 300, "{line}");
+        assert_eq!(["", JUNK].map(|token| request(line, visitor, token).status), [403; 2], "{line}");
+        assert!(request(line, visitor, &root).status < 300, "{line}");
     }
-    let may_read = |line, token| ask(line, page, token).header("access-control-allow-origin").is_some();
+    let may_read = |line, token| request(line, page, token).header("access-control-allow-origin").is_some();
     assert_eq!(
         [may_read("GET /v1/vars", ""), may_read("GET /v1/vars", &root), may_read("OPTIONS /v1/var/a", "")],
         [false, true, true]

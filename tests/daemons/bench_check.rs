@@ -48,10 +48,10 @@ fn check_works_with_tls_and_names_what_a_token_lacks() {
     assert!(run(&narrow, &format!("{CHECK} --health")).failed(1).contains("the token lacks node:read"));
     assert!(run(&narrow, &format!("{CHECK} --lock-ttl 3s")).failed(2).contains("between 15 seconds and"));
     for (capabilities, lacking) in [(["write", "destroy"], "read"), (["read", "destroy"], "write")] {
-        let said = run(&token(&capabilities), "bench check").failed(1);
+        let output = run(&token(&capabilities), "bench check").failed(1);
         assert!(
-            said.contains(&format!("lacks the capability \"{lacking}\" for the variables bench/check/*")),
-            "{said}"
+            output.contains(&format!("lacks the capability \"{lacking}\" for the variables bench/check/*")),
+            "{output}"
         );
     }
     assert!(!run(&admin, "var list").ok().contains("bench/"), "every run removes its variables");

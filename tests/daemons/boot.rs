@@ -24,8 +24,8 @@ fn get_node(daemon: &Daemon, id: &Value) -> Value {
 }
 
 /// The answers to heartbeats, in order.
-fn heartbeats(heard: &Received) -> Vec<Value> {
-    let values = heard.values(3);
+fn heartbeats(received: &Received) -> Vec<Value> {
+    let values = received.values(3);
     let pairs = values.chunks(2).filter(|pair| pair[0]["ServiceMethod"] == "Node.UpdateStatus");
     pairs.map(|pair| pair[1].clone()).collect()
 }
@@ -33,31 +33,31 @@ fn heartbeats(heard: &Received) -> Vec<Value> {
 /// A second client that calls the node back through the daemon, when the recording does.
 #[derive(Default)]
 struct Caller {
-    talk: Option<RpcConn>,
+    conn: Option<RpcConn>,
     monitor: u32,
 }
 
 impl Caller {
     fn step(&mut self, daemon: &Daemon, session: &Recorded, turn: usize) {
-        match (turn, &mut self.talk) {
+        match (turn, &mut self.conn) {
             (27, None) => {
-                let mut talk = RpcConn::dial(daemon.rpc, 6);
-                let stream = talk.open();
-                talk.request(stream, "NodeMeta.Read", &session.messages(2)[1]);
-                self.talk = Some(talk);
+                let mut conn = RpcConn::dial(daemon.rpc, 6);
+                let stream = conn.open();
+                conn.request(stream, "NodeMeta.Read", &session.messages(2)[1]);
+                self.conn = Some(conn);
             }
-            (31..=33, Some(talk)) if self.monitor == 0 => {
-                assert_eq!(talk.reply(1).ok(), session.messages(2)[3]);
-                self.monitor = talk.open_kind(5);
-                talk.say(self.monitor, &msgpack::pack(&json!({ "Method": "Agent.Monitor" })));
-                talk.say(self.monitor, &msgpack::pack(&session.messages(4)[2]));
+            (31..=33, Some(conn)) if self.monitor == 0 => {
+                assert_eq!(conn.reply(1).ok(), session.messages(2)[3]);
+                self.monitor = conn.open_kind(5);
+                conn.send(self.monitor, &msgpack::pack(&json!({ "Method": "Agent.Monitor" })));
+                conn.send(self.monitor, &msgpack::pack(&session.messages(4)[2]));
             }
-            (38, Some(talk)) if self.monitor != 0 => {
+            (38, Some(conn)) if self.monitor != 0 => {
                 // The ack of the daemon, then the agent's messages byte for byte.
                 let wanted = &session.messages(4);
-                let got: Vec<Value> = (0..3).map(|_| talk.value(self.monitor)).collect();
+                let got: Vec<Value> = (0..3).map(|_| conn.value(self.monitor)).collect();
                 assert_eq!(got, [json!({ "Error": "" }), wanted[3].clone(), wanted[4].clone()]);
-                talk.fin(self.monitor);
+                conn.fin(self.monitor);
                 self.monitor = 0;
             }
             _ => {}
@@ -71,19 +71,19 @@ fn boot(name: &str, cut: Cut) {
     let node = registered(&session);
     let (id, secret) = (node["ID"].clone(), node["SecretID"].clone());
     let caller = RefCell::new(Caller::default());
-    let heard =
+    let received =
         Replay { meanwhile: &|turn| caller.borrow_mut().step(&daemon, &session, turn), ..Replay::new(&session, cut) }
             .play(daemon.rpc);
 
     // It became ready, was told when to come again, and its plain heartbeats wrote nothing (R1.84's index is not theirs).
-    let answers = heartbeats(&heard);
+    let answers = heartbeats(&received);
     assert!(answers.len() >= 6, "{answers:?}");
-    assert!(answers.iter().all(|answer| answer["HeartbeatTTL"].as_i64().unwrap() > 0), "{answers:?}");
+    assert!(answers.iter().all(|response| response["HeartbeatTTL"].as_i64().unwrap() > 0), "{answers:?}");
     assert!(answers[0]["Index"].as_u64().unwrap() > 0);
-    let indexes: Vec<u64> = answers[2..].iter().map(|answer| answer["Index"].as_u64().unwrap()).collect();
+    let indexes: Vec<u64> = answers[2..].iter().map(|response| response["Index"].as_u64().unwrap()).collect();
     assert_eq!(indexes, vec![0; indexes.len()], "{name}");
     // The query for its allocations stayed: nothing on stream 1 but what came before it.
-    assert!(!heard.items(1).contains(&Item::Rst));
+    assert!(!received.items(1).contains(&Item::Rst));
     assert_eq!(get_node(&daemon, &id)["Status"], "ready");
 
     // It says no more.
@@ -103,8 +103,8 @@ fn boot(name: &str, cut: Cut) {
         assert_eq!(kept[key], down[key], "{key}");
     }
     let body = json!({ "Region": "global", "NodeID": id, "Status": "ready", "AuthToken": secret });
-    let answer = call_once(daemon.rpc, "Node.UpdateStatus", &body).ok();
-    assert!(answer["HeartbeatTTL"].as_i64().unwrap() > 0 && answer["Index"].as_u64().unwrap() > 0, "{answer}");
+    let response = call_once(daemon.rpc, "Node.UpdateStatus", &body).ok();
+    assert!(response["HeartbeatTTL"].as_i64().unwrap() > 0 && response["Index"].as_u64().unwrap() > 0, "{response}");
     assert_eq!(get_node(&daemon, &id)["Status"], "ready");
 }
 
@@ -135,12 +135,12 @@ fn the_old_agent_in_single_bytes() {
 fn a_cloned_machine_is_told_who_holds_its_id() {
     let daemon = Daemon::start("");
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
-    let register = |talk: &mut RpcConn, secret: &str, http: &str| {
+    let register = |conn: &mut RpcConn, secret: &str, http: &str| {
         let node = json!({
             "ID": id, "SecretID": secret, "Datacenter": "dc1", "Name": "original", "Status": "initializing",
             "HTTPAddr": http, "Attributes": { "nomad.version": "2.0.5" },
         });
-        talk.call(0, "Node.Register", &json!({ "Region": "global", "Node": node }))
+        conn.call(0, "Node.Register", &json!({ "Region": "global", "Node": node }))
     };
     let mut original = RpcConn::dial(daemon.rpc, 1);
     register(&mut original, "11111111-0001-0002-0003-00000000abcd", "10.0.0.1:4646").ok();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::rig::nodes::{SECRET, answer, registration, session};
+use crate::rig::nodes::{SECRET, registration, respond, session};
 use crate::rig::received::{ACK, DATA, FIN, Item, PING, SYN, WINDOW, frame};
 use crate::rig::rpc::{call_bytes, call_once};
 use crate::rig::{self, Daemon, RpcConn, Setup, Value, default_deadline, eventually, json, msgpack};
@@ -37,12 +37,12 @@ fn touch(daemon: &Daemon, id: &str) {
 }
 
 /// Opens streams as a Go peer does: never more than a backlog of them that were not taken.
-fn open_many(talk: &mut RpcConn, count: u32) -> Vec<u32> {
+fn open_many(conn: &mut RpcConn, count: u32) -> Vec<u32> {
     let mut streams = Vec::new();
     for _ in 0..count {
-        streams.push(talk.open());
+        streams.push(conn.open());
         if streams.len().is_multiple_of(128) {
-            talk.ping(1_000 + streams.len() as u32);
+            conn.ping(1_000 + streams.len() as u32);
         }
     }
     streams
@@ -53,19 +53,19 @@ fn open_many(talk: &mut RpcConn, count: u32) -> Vec<u32> {
 fn sixty_four_streams_go_on_beside_a_query_that_waits() {
     let daemon = Daemon::start("");
     for first in [3, 6] {
-        let mut talk = RpcConn::dial(daemon.rpc, first);
-        let waiting = talk.open();
-        talk.request(waiting, "Node.List", &blocking(FAR, 60_000));
-        let streams: Vec<u32> = (0..64).map(|_| talk.open()).collect();
+        let mut conn = RpcConn::dial(daemon.rpc, first);
+        let waiting = conn.open();
+        conn.request(waiting, "Node.List", &blocking(FAR, 60_000));
+        let streams: Vec<u32> = (0..64).map(|_| conn.open()).collect();
         for _ in 0..5 {
             for stream in &streams {
-                talk.request(*stream, "Status.Leader", &region());
+                conn.request(*stream, "Status.Leader", &region());
             }
             for stream in &streams {
-                assert_eq!(talk.reply(*stream).ok(), daemon.rpc.to_string());
+                assert_eq!(conn.reply(*stream).ok(), daemon.rpc.to_string());
             }
         }
-        assert!(!talk.has_item(waiting));
+        assert!(!conn.has_item(waiting));
     }
 }
 
@@ -73,16 +73,16 @@ fn sixty_four_streams_go_on_beside_a_query_that_waits() {
 #[test]
 fn ten_thousand_calls_use_one_stream() {
     let daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     for _ in 0..100 {
-        let seqs: Vec<u64> = (0..100).map(|_| talk.request(stream, "Status.Ping", &json!({}))).collect();
+        let seqs: Vec<u64> = (0..100).map(|_| conn.request(stream, "Status.Ping", &json!({}))).collect();
         for seq in seqs {
-            assert_eq!(talk.reply(stream).seq, seq);
+            assert_eq!(conn.reply(stream).seq, seq);
         }
     }
     assert_eq!(daemon.metric("holdfast.rpc.request"), 10_000.0);
-    assert!(!talk.heard.finished(stream));
+    assert!(!conn.received.finished(stream));
 }
 
 // R1.43
@@ -90,13 +90,13 @@ fn ten_thousand_calls_use_one_stream() {
 fn a_slow_call_before_a_fast_one_is_answered_before_it() {
     let daemon = Daemon::start("");
     for first in [1, 3, 6] {
-        let mut talk = RpcConn::dial(daemon.rpc, first);
-        let stream = talk.open();
+        let mut conn = RpcConn::dial(daemon.rpc, first);
+        let stream = conn.open();
         let both = [call_bytes(1, "Node.List", &blocking(FAR, 300)), call_bytes(2, "Status.Ping", &json!({}))].concat();
-        talk.say(stream, &both);
-        let slow = talk.reply(stream);
+        conn.send(stream, &both);
+        let slow = conn.reply(stream);
         assert_eq!((slow.seq, slow.method.as_str()), (1, "Node.List"));
-        assert_eq!(talk.reply(stream).seq, 2);
+        assert_eq!(conn.reply(stream).seq, 2);
     }
 }
 
@@ -104,10 +104,10 @@ fn a_slow_call_before_a_fast_one_is_answered_before_it() {
 #[test]
 fn errors_of_methods_keep_the_stream_and_unknown_methods_end_it() {
     let daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
-    assert_eq!(talk.call(stream, "Node.GetNode", &region()).err(), "missing node ID");
-    talk.call(stream, "Status.Ping", &json!({})).ok();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
+    assert_eq!(conn.call(stream, "Node.GetNode", &region()).err(), "missing node ID");
+    conn.call(stream, "Status.Ping", &json!({})).ok();
     assert_eq!(daemon.metric("holdfast.rpc.request"), 2.0);
     assert_eq!(daemon.metric("holdfast.rpc.request_error"), 0.0);
     let unknown = [
@@ -130,57 +130,57 @@ fn errors_of_methods_keep_the_stream_and_unknown_methods_end_it() {
     }
     assert_eq!(daemon.metric("holdfast.rpc.request"), 2.0);
     // The session never saw any of it.
-    talk.call(stream, "Status.Ping", &json!({})).ok();
+    conn.call(stream, "Status.Ping", &json!({})).ok();
 }
 
 // R1.45
 #[test]
 fn a_request_over_the_cap_ends_its_stream_only() {
     let daemon = Daemon::start("[rpc]\nmax_message = \"64KiB\"");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let (large, other) = (talk.open(), talk.open());
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let (large, other) = (conn.open(), conn.open());
     let body = json!({ "Region": "global", "Filter": "x".repeat(70_000) });
-    talk.request(large, "Node.List", &body);
-    talk.until("end of the stream", |heard| heard.reset(large));
-    talk.call(other, "Status.Ping", &json!({})).ok();
+    conn.request(large, "Node.List", &body);
+    conn.until("end of the stream", |received| received.reset(large));
+    conn.call(other, "Status.Ping", &json!({})).ok();
     assert!(daemon.log.until("RPC error").contains(" ERROR "));
     assert_eq!(daemon.metric("holdfast.rpc.request_error"), 1.0);
     // As large as it may be, it is served.
     let body = json!({ "Region": "global", "AuthToken": "", "Name": "x".repeat(60_000) });
-    talk.call(other, "Status.Ping", &body).ok();
+    conn.call(other, "Status.Ping", &body).ok();
 }
 
 // R1.42
 #[test]
 fn a_half_closed_stream_is_answered_and_a_reset_one_is_forgotten() {
     let daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let (closed, reset) = (talk.open(), talk.open());
-    talk.request(closed, "Node.List", &blocking(FAR, 300));
-    talk.fin(closed);
-    talk.request(reset, "Node.List", &blocking(FAR, 60_000));
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let (closed, reset) = (conn.open(), conn.open());
+    conn.request(closed, "Node.List", &blocking(FAR, 300));
+    conn.fin(closed);
+    conn.request(reset, "Node.List", &blocking(FAR, 60_000));
     daemon.until_metric("holdfast.parked", 2.0);
-    talk.rst(reset);
+    conn.rst(reset);
     // R1.97
     daemon.until_metric("holdfast.parked", 1.0);
-    talk.reply(closed).ok();
-    assert_eq!(talk.item(closed), Item::Fin);
-    assert!(talk.heard.items(reset).is_empty());
+    conn.reply(closed).ok();
+    assert_eq!(conn.item(closed), Item::Fin);
+    assert!(conn.received.items(reset).is_empty());
     daemon.until_metric("holdfast.parked", 0.0);
-    talk.ping(5);
+    conn.ping(5);
 }
 
 // R1.42: after the client's GoAway(0) its streams go on, and it may even open more; after any other the session ends.
 #[test]
 fn go_away_ends_what_it_says() {
     let daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let before = talk.open();
-    talk.call(before, "Node.Register", &registration(A)).ok();
-    talk.go_away(0);
-    talk.call(before, "Status.Ping", &json!({})).ok();
-    let after = talk.open();
-    talk.call(after, "Status.Ping", &json!({})).ok();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let before = conn.open();
+    conn.call(before, "Node.Register", &registration(A)).ok();
+    conn.go_away(0);
+    conn.call(before, "Status.Ping", &json!({})).ok();
+    let after = conn.open();
+    conn.call(after, "Status.Ping", &json!({})).ok();
     // It takes no streams of ours: there is no path to its node.
     let body = json!({ "Region": "global", "NodeID": A });
     assert_eq!(call_once(daemon.rpc, "NodeMeta.Read", &body).err(), "No path to node");
@@ -191,7 +191,7 @@ fn go_away_ends_what_it_says() {
         other.go_away(code);
         other.until_closed();
     }
-    talk.ping(1);
+    conn.ping(1);
 }
 
 // R1.32, R1.42: a keepalive ping at 30 s, and the end 10 s later when nobody answers.
@@ -204,9 +204,9 @@ fn a_peer_that_answers_no_ping_is_dropped() {
     polite.ping(1);
     silent.ping(1);
     let from = Instant::now();
-    let pinged = silent.pump(from + Duration::from_secs(60), |heard| heard.pings == [0]);
+    let pinged = silent.pump(from + Duration::from_secs(60), |received| received.pings == [0]);
     assert!(pinged && from.elapsed() > Duration::from_secs(25), "{:?}", from.elapsed());
-    polite.until("a ping", |heard| heard.pings == [0]);
+    polite.until("a ping", |received| received.pings == [0]);
     silent.until_closed();
     assert!(from.elapsed() > Duration::from_secs(35), "{:?}", from.elapsed());
     assert!(daemon.log.until("multiplex_v2 conn accept failed").contains("keepalive timeout"));
@@ -220,36 +220,36 @@ fn a_streaming_call_owns_its_stream_until_its_end() {
     let daemon = Daemon::start("");
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
     let argument = msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] }, "Index": 0 }));
-    let begin = |talk: &mut RpcConn| {
-        let stream = talk.open_kind(5);
+    let begin = |conn: &mut RpcConn| {
+        let stream = conn.open_kind(5);
         // Header and argument in one write.
-        talk.say(stream, &[&header[..], &argument].concat());
-        assert_eq!(talk.value(stream), json!({ "Error": "" }));
-        assert_eq!(talk.value(stream)["Event"]["Data"], "{}");
+        conn.send(stream, &[&header[..], &argument].concat());
+        assert_eq!(conn.value(stream), json!({ "Error": "" }));
+        assert_eq!(conn.value(stream)["Event"]["Data"], "{}");
         stream
     };
     begin(&mut RpcConn::dial(daemon.rpc, 5));
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = begin(&mut talk);
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = begin(&mut conn);
     assert_eq!(daemon.metric("holdfast.streaming_rpc.request"), 2.0);
     register(&daemon, A);
-    let event: Value = serde_json::from_str(talk.value(stream)["Event"]["Data"].as_str().unwrap()).unwrap();
+    let event: Value = serde_json::from_str(conn.value(stream)["Event"]["Data"].as_str().unwrap()).unwrap();
     assert_eq!((&event["Events"][0]["Topic"], &event["Events"][0]["Key"]), (&json!("Node"), &json!(A)));
     // A second header is none: the stream was another call's.
-    talk.fin(stream);
-    talk.until("end of the stream", |heard| heard.finished(stream));
-    talk.say(stream, &header);
-    talk.ping(1);
-    assert!(!talk.has_item(stream) || talk.item(stream) == Item::Fin);
+    conn.fin(stream);
+    conn.until("end of the stream", |received| received.finished(stream));
+    conn.send(stream, &header);
+    conn.ping(1);
+    assert!(!conn.has_item(stream) || conn.item(stream) == Item::Fin);
     // R1.50: the ack with the reason comes whole, then the end.
     for first in [5, 6] {
-        let mut talk = RpcConn::dial(daemon.rpc, first);
-        let stream = talk.open_kind(5);
-        talk.say(stream, &msgpack::pack(&json!({ "Method": "Nope.Stream" })));
-        assert_eq!(talk.value(stream), json!({ "Error": "Unknown rpc method: \"Nope.Stream\"" }));
+        let mut conn = RpcConn::dial(daemon.rpc, first);
+        let stream = conn.open_kind(5);
+        conn.send(stream, &msgpack::pack(&json!({ "Method": "Nope.Stream" })));
+        assert_eq!(conn.value(stream), json!({ "Error": "Unknown rpc method: \"Nope.Stream\"" }));
         match first {
-            5 => talk.until_closed(),
-            _ => assert_eq!(talk.item(stream), Item::Fin),
+            5 => conn.until_closed(),
+            _ => assert_eq!(conn.item(stream), Item::Fin),
         }
     }
     assert_eq!(daemon.metric("holdfast.streaming_rpc.request_error"), 2.0);
@@ -265,14 +265,14 @@ fn the_latest_connection_of_a_node_is_called() {
     let stream = caller.open();
     let mut call = |node: &mut RpcConn, even: u32, text: &str| {
         caller.request(stream, "NodeMeta.Read", &read);
-        assert_eq!(answer(node, even, text)["NodeID"], A);
+        assert_eq!(respond(node, even, text)["NodeID"], A);
         assert_eq!(caller.reply(stream).ok()["Meta"]["from"], text);
     };
     let mut first = session(daemon.rpc, A);
     call(&mut first, 2, "first");
     // R1.60: byte for byte.
     let wanted = [&[1][..], &call_bytes(1, "NodeMeta.Read", &read)].concat();
-    assert_eq!(first.heard.streams[&2].bytes, wanted);
+    assert_eq!(first.received.streams[&2].bytes, wanted);
     let mut second = session(daemon.rpc, A);
     call(&mut second, 2, "second");
     let third = session(daemon.rpc, A);
@@ -298,14 +298,14 @@ fn the_latest_connection_of_a_node_is_called() {
 #[test]
 fn heartbeats_of_one_connection_are_one_entry() {
     let daemon = Daemon::start("");
-    let mut talk = session(daemon.rpc, A);
+    let mut conn = session(daemon.rpc, A);
     let body = json!({ "Region": "global", "NodeID": A, "Status": "ready", "AuthToken": SECRET });
     for _ in 0..3 {
-        let stream = talk.open();
-        talk.call(stream, "Node.UpdateStatus", &body).ok();
+        let stream = conn.open();
+        conn.call(stream, "Node.UpdateStatus", &body).ok();
     }
     assert_eq!(daemon.metric("holdfast.node_conns"), 1.0);
-    drop(talk);
+    drop(conn);
     daemon.until_metric("holdfast.node_conns", 0.0);
 }
 
@@ -345,23 +345,23 @@ fn a_node_that_goes_while_called_is_an_error_of_that_call() {
 #[test]
 fn queries_that_need_not_wait_do_not() {
     let daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     // An empty table has an index to wait for.
-    let empty = talk.call(stream, "Node.List", &blocking(0, 60_000)).ok();
+    let empty = conn.call(stream, "Node.List", &blocking(0, 60_000)).ok();
     assert!(empty["Index"].as_u64().unwrap() >= 1, "{empty}");
     let index = register(&daemon, A);
-    let listed = talk.call(stream, "Node.List", &blocking(index - 1, 60_000)).ok();
+    let listed = conn.call(stream, "Node.List", &blocking(index - 1, 60_000)).ok();
     assert_eq!((listed["Index"].as_u64(), listed["Nodes"].as_array().unwrap().len()), (Some(index), 1));
     // The deadline is no error, and changes nothing.
-    let late = talk.call(stream, "Node.List", &blocking(index, 200)).ok();
+    let late = conn.call(stream, "Node.List", &blocking(index, 200)).ok();
     assert_eq!(late, listed);
-    let ahead = talk.call(stream, "Node.List", &blocking(FAR, 200)).ok();
+    let ahead = conn.call(stream, "Node.List", &blocking(FAR, 200)).ok();
     assert_eq!(ahead["Index"], index);
     // An error does not wait.
-    assert_eq!(talk.call(stream, "Node.GetNode", &blocking(FAR, 60_000)).err(), "missing node ID");
+    assert_eq!(conn.call(stream, "Node.GetNode", &blocking(FAR, 60_000)).err(), "missing node ID");
     let unknown = json!({ "Region": "mars", "MinQueryIndex": FAR, "MaxQueryTime": 60_000 * MILLIS });
-    assert_eq!(talk.call(stream, "Node.List", &unknown).err(), "No path to region");
+    assert_eq!(conn.call(stream, "Node.List", &unknown).err(), "No path to region");
 }
 
 // R1.87
@@ -370,11 +370,11 @@ fn a_query_wakes_for_its_own_key_only() {
     let daemon = Daemon::start("");
     let index = register(&daemon, A);
     register(&daemon, B);
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     let mut body = blocking(index, 60_000);
     body["NodeID"] = json!(A);
-    talk.request(stream, "Node.GetNode", &body);
+    conn.request(stream, "Node.GetNode", &body);
     daemon.until_metric("holdfast.parked", 1.0);
     let runs = daemon.metric("holdfast.rpc.query");
     let set = |id: &str, eligibility: &str| {
@@ -384,11 +384,11 @@ fn a_query_wakes_for_its_own_key_only() {
     for eligibility in ["ineligible", "eligible", "ineligible"] {
         set(B, eligibility);
     }
-    talk.ping(1);
-    assert!(!talk.has_item(stream));
+    conn.ping(1);
+    assert!(!conn.has_item(stream));
     assert_eq!(daemon.metric("holdfast.rpc.query"), runs, "nobody looked again");
     set(A, "ineligible");
-    let got = talk.reply(stream).ok();
+    let got = conn.reply(stream).ok();
     assert!(got["Index"].as_u64().unwrap() > index);
     assert_eq!(got["Node"]["SchedulingEligibility"], "ineligible");
 }
@@ -398,11 +398,11 @@ fn a_query_wakes_for_its_own_key_only() {
 fn a_wake_up_that_brings_nothing_new_keeps_the_deadline() {
     let daemon = Daemon::start("");
     register(&daemon, A);
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     let before = daemon.metric("holdfast.rpc.query");
     let from = Instant::now();
-    talk.request(stream, "Node.List", &blocking(FAR, 2_000));
+    conn.request(stream, "Node.List", &blocking(FAR, 2_000));
     daemon.until_metric("holdfast.rpc.query", before + 1.0);
     for wake in 1..=3 {
         touch(&daemon, A);
@@ -410,12 +410,12 @@ fn a_wake_up_that_brings_nothing_new_keeps_the_deadline() {
     }
     // Writes go on until it is answered: each would put a new deadline off.
     let deadline = default_deadline();
-    while !talk.pump(Instant::now() + Duration::from_millis(50), |heard| heard.values(stream).len() >= 2) {
+    while !conn.pump(Instant::now() + Duration::from_millis(50), |received| received.values(stream).len() >= 2) {
         touch(&daemon, A);
         assert!(Instant::now() < deadline);
     }
     let took = from.elapsed();
-    talk.reply(stream).ok();
+    conn.reply(stream).ok();
     assert!(took >= Duration::from_millis(1_990) && took < Duration::from_secs(8), "{took:?}");
 }
 
@@ -424,23 +424,23 @@ fn a_wake_up_that_brings_nothing_new_keeps_the_deadline() {
 fn the_time_that_is_asked_for_is_clamped_then_jittered() {
     let daemon = Daemon::start("[rpc]\nmax_query_time = \"800ms\"\ndefault_query_time = \"400ms\"");
     // An hour; nothing; less than nothing.
-    for (asked, floor) in
+    for (max_query_time, floor) in
         [(json!(3_600_000 * MILLIS), 800), (json!(0), 400), (json!(-1), 400), (json!(300 * MILLIS), 300)]
     {
-        let mut talks: Vec<RpcConn> = (0..16).map(|_| RpcConn::dial(daemon.rpc, 1)).collect();
+        let mut conns: Vec<RpcConn> = (0..16).map(|_| RpcConn::dial(daemon.rpc, 1)).collect();
         let from = Instant::now();
-        for talk in &mut talks {
-            let body = json!({ "Region": "global", "MinQueryIndex": FAR, "MaxQueryTime": asked });
-            talk.request(0, "Node.List", &body);
+        for conn in &mut conns {
+            let body = json!({ "Region": "global", "MinQueryIndex": FAR, "MaxQueryTime": max_query_time });
+            conn.request(0, "Node.List", &body);
         }
-        for talk in &mut talks {
-            talk.reply(0).ok();
+        for conn in &mut conns {
+            conn.reply(0).ok();
         }
         let took = from.elapsed();
         let floor = Duration::from_millis(floor);
         assert!(
             took >= floor - Duration::from_millis(10) && took < floor + Duration::from_secs(5),
-            "{asked}: {took:?}"
+            "{max_query_time}: {took:?}"
         );
     }
 }
@@ -515,8 +515,8 @@ fn without_a_leader_calls_are_held_and_then_refused() {
     }
     assert_eq!(writer.reply(0).err(), "No cluster leader");
     // HTTP says the same.
-    let answer = daemon.http("GET /.well-known/jwks.json");
-    let (status, body) = (answer.status, answer.text());
+    let response = daemon.http("GET /.well-known/jwks.json");
+    let (status, body) = (response.status, response.text());
     assert_eq!((status, body.as_str()), (500, "No cluster leader"));
     assert_eq!(daemon.metric("holdfast.held"), 0.0);
 }
@@ -541,10 +541,10 @@ fn a_stop_ends_the_hold() {
 fn metrics_are_the_same_in_both_forms() {
     let daemon = Daemon::start("");
     let metrics = daemon.metrics();
-    let answer = daemon.http("GET /v1/metrics?format=prometheus");
-    let (status, text) = (answer.status, answer.text());
+    let response = daemon.http("GET /v1/metrics?format=prometheus");
+    let (status, text) = (response.status, response.text());
     assert_eq!(status, 200);
-    assert!(answer.header("content-type").unwrap().contains("version=0.0.4"), "{:?}", answer.headers);
+    assert!(response.header("content-type").unwrap().contains("version=0.0.4"), "{:?}", response.headers);
     let counters = [
         ("holdfast.rpc.accept_conn", "holdfast_rpc_connections_accepted_total"),
         ("holdfast.rpc.raft_handoff", "holdfast_rpc_raft_handoffs_total"),
@@ -622,7 +622,7 @@ fn a_monitor_sees_what_the_log_says() {
         let mut peer = rig::Peer::dial(daemon.rpc);
         peer.write(&bad);
         peer.read_to_end();
-        if monitor.pump(Instant::now() + Duration::from_millis(300), |heard| heard.values(0).len() > 1) {
+        if monitor.pump(Instant::now() + Duration::from_millis(300), |received| received.values(0).len() > 1) {
             all.push_str(&monitor.value(0)["Payload"].to_string());
         }
     }
@@ -634,21 +634,21 @@ fn odd_but_legal_frames_are_served() {
     let daemon = Daemon::start("");
     let call = [&[1][..], &call_bytes(3, "Status.Ping", &json!({}))].concat();
     let whole = |flags: u16, stream: u32| [frame(DATA, flags, stream, call.len() as u32), call.clone()].concat();
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
     // Descending ids, everything in one frame; empty frames; pings between.
-    talk.peer.write(&[whole(SYN | FIN, 5), whole(SYN | FIN, 3), frame(PING, SYN | ACK, 0, 9), whole(SYN, 1)].concat());
-    talk.peer.write(&[frame(DATA, 0, 1, 0), frame(WINDOW, 0, 1, 1), frame(DATA, FIN, 1, 0)].concat());
+    conn.peer.write(&[whole(SYN | FIN, 5), whole(SYN | FIN, 3), frame(PING, SYN | ACK, 0, 9), whole(SYN, 1)].concat());
+    conn.peer.write(&[frame(DATA, 0, 1, 0), frame(WINDOW, 0, 1, 1), frame(DATA, FIN, 1, 0)].concat());
     for stream in [5, 3, 1] {
-        assert_eq!(talk.reply(stream).seq, 3);
-        assert_eq!(talk.item(stream), Item::Fin);
+        assert_eq!(conn.reply(stream).seq, 3);
+        assert_eq!(conn.item(stream), Item::Fin);
     }
-    talk.until("pong", |heard| heard.pongs == [9]);
+    conn.until("pong", |received| received.pongs == [9]);
     // A header of two frames, a body of many.
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     for byte in call_bytes(1, "Status.Leader", &region()) {
-        talk.say(stream, &[byte]);
+        conn.send(stream, &[byte]);
     }
-    assert_eq!(talk.reply(stream).ok(), daemon.rpc.to_string());
-    assert_eq!(talk.heard.torn(), 0);
+    assert_eq!(conn.reply(stream).ok(), daemon.rpc.to_string());
+    assert_eq!(conn.received.torn(), 0);
 }

@@ -27,8 +27,8 @@ fn variables_are_written_read_listed_and_removed() {
     let daemon = fresh();
     let (secret, items) =
         (file(&daemon, "secret", b"s3cret\n"), file(&daemon, "items.json", b"{\"a\":\"1\",\"b\":\"2\"}"));
-    let said = daemon.holdfast(&["var", "put", "app/db", "user=web", &format!("password=@{secret}"), "eq=a=b"]).ok();
-    assert!(said.starts_with("Wrote app/db, index "), "{said}");
+    let output = daemon.holdfast(&["var", "put", "app/db", "user=web", &format!("password=@{secret}"), "eq=a=b"]).ok();
+    assert!(output.starts_with("Wrote app/db, index "), "{output}");
     let shown = daemon.holdfast(&["var", "get", "--json", "app/db"]).json();
     // A file is taken byte for byte, the end of its line too.
     assert_eq!(shown["items"], json!({ "user": "web", "password": "s3cret\n", "eq": "a=b" }));
@@ -70,25 +70,25 @@ fn a_conflict_is_status_one_and_says_what_to_do() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "p", "k=1"]).ok();
     let index = index_of(&daemon, "p");
-    let said = daemon.holdfast(&["var", "put", "p", "k=2"]).failed(1);
-    assert!(said.contains(&format!("with index {index}; see --check-index and --force")), "{said}");
+    let output = daemon.holdfast(&["var", "put", "p", "k=2"]).failed(1);
+    assert!(output.contains(&format!("with index {index}; see --check-index and --force")), "{output}");
     daemon.holdfast(&["var", "put", "--check-index", &index, "p", "k=2"]).ok();
-    let said = daemon.holdfast(&["var", "put", "--check-index", &index, "p", "k=3"]).failed(1);
-    assert!(said.contains(&format!("not {index}: read it again")), "{said}");
-    let said = daemon.holdfast(&["var", "put", "--check-index", "7777", "missing", "k=3"]).failed(1);
-    assert!(said.contains("no longer exists"), "{said}");
-    let said = daemon.holdfast(&["var", "purge", "--check-index", &index, "p"]).failed(1);
-    assert!(said.contains("read it again"), "{said}");
+    let output = daemon.holdfast(&["var", "put", "--check-index", &index, "p", "k=3"]).failed(1);
+    assert!(output.contains(&format!("not {index}: read it again")), "{output}");
+    let output = daemon.holdfast(&["var", "put", "--check-index", "7777", "missing", "k=3"]).failed(1);
+    assert!(output.contains("no longer exists"), "{output}");
+    let output = daemon.holdfast(&["var", "purge", "--check-index", &index, "p"]).failed(1);
+    assert!(output.contains("read it again"), "{output}");
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "p"]).ok(), "2", "nothing refused was written");
     daemon.holdfast(&["var", "purge", "--check-index", &index_of(&daemon, "p"), "p"]).ok();
     // R8.1: a fence is remembered, and never falls.
     daemon.holdfast(&["var", "put", "--force", "--fence", "40", "data", "k=new"]).ok();
-    let said = daemon.holdfast(&["var", "put", "--force", "--fence", "39", "data", "k=late"]).failed(1);
-    assert!(said.contains("a higher fence than 39"), "{said}");
-    let said = daemon
+    let output = daemon.holdfast(&["var", "put", "--force", "--fence", "39", "data", "k=late"]).failed(1);
+    assert!(output.contains("a higher fence than 39"), "{output}");
+    let output = daemon
         .holdfast(&["var", "put", "--check-index", &index_of(&daemon, "data"), "--fence", "39", "data", "k=late"])
         .failed(1);
-    assert!(said.contains("a higher fence than 39"), "{said}");
+    assert!(output.contains("a higher fence than 39"), "{output}");
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "k", "data"]).ok(), "new");
     daemon.holdfast(&["var", "put", "--force", "--fence", "40", "data", "k=again"]).ok();
 }
@@ -157,8 +157,8 @@ fn namespaces_are_made_changed_and_removed() {
     daemon.holdfast(&["var", "put", "app/x", "k=default"]).ok();
     let listed = daemon.holdfast(&["var", "list", "--namespace", "*"]).ok();
     assert!(listed.contains("default    app/x") && listed.contains("web        app/x"), "{listed}");
-    let said = daemon.holdfast(&["namespace", "delete", "web"]).failed(1);
-    assert!(said.contains("has variables"), "{said}");
+    let output = daemon.holdfast(&["namespace", "delete", "web"]).failed(1);
+    assert!(output.contains("has variables"), "{output}");
     daemon.holdfast(&["var", "purge", "--namespace", "web", "app/x"]).ok();
     daemon.holdfast(&["namespace", "delete", "web"]).ok();
     daemon.holdfast(&["namespace", "status", "web"]).failed(1);
@@ -208,12 +208,12 @@ fn tokens_policies_and_roles_say_who_may_do_what() {
     let name = name.to_str().unwrap();
     daemon.holdfast_as(&boot, &["operator", "snapshot", "save", name]).ok();
     for line in [["operator", "snapshot", "restore", name], ["operator", "snapshot", "save", "-"]] {
-        let said = daemon.holdfast_as(&reader, &line).failed(1);
-        assert!(said.contains("Permission denied; see"), "{said}");
+        let output = daemon.holdfast_as(&reader, &line).failed(1);
+        assert!(output.contains("Permission denied; see"), "{output}");
     }
     // A lock needs to write.
-    let said = daemon.holdfast_as(&reader, &["var", "lock", "app/x", "true"]).failed(1);
-    assert!(said.contains("Permission denied; see"), "{said}");
+    let output = daemon.holdfast_as(&reader, &["var", "lock", "app/x", "true"]).failed(1);
+    assert!(output.contains("Permission denied; see"), "{output}");
     // A token in a file, with the end of its line.
     let token_file = file(&daemon, "token", format!("{reader}\n").as_bytes());
     daemon.holdfast(&["var", "get", "--token-file", &token_file, "app/x"]).ok();
@@ -268,9 +268,9 @@ fn a_bootstrap_secret_may_be_brought() {
     let daemon = Daemon::start("[acl]\nenabled = true");
     let secret = "2b778dd9-f5f1-6f29-b4b4-9a5fa948757a";
     daemon.holdfast_reads(b"no uuid", &["acl", "bootstrap", "--secret-file", "-"]).failed(1);
-    let said =
+    let output =
         daemon.holdfast_reads(format!("{secret}\n").as_bytes(), &["acl", "bootstrap", "--secret-file", "-"]).ok();
-    assert!(said.contains(secret) && said.contains("management"), "{said}");
+    assert!(output.contains(secret) && output.contains("management"), "{output}");
     daemon.holdfast_as(secret, &["acl", "token", "list"]).ok();
 }
 
@@ -278,8 +278,8 @@ fn a_bootstrap_secret_may_be_brought() {
 fn without_acls_their_commands_say_so() {
     let daemon = Daemon::start("");
     for line in [&["acl", "token", "list"][..], &["acl", "bootstrap"], &["acl", "policy", "list"]] {
-        let said = daemon.holdfast(line).failed(1);
-        assert!(said.contains("ACL support disabled; see acl.enabled"), "{said}");
+        let output = daemon.holdfast(line).failed(1);
+        assert!(output.contains("ACL support disabled; see acl.enabled"), "{output}");
     }
     assert!(daemon.holdfast(&["acl", "token", "self"]).ok().contains("acls-disabled"));
 }
@@ -314,8 +314,8 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
     daemon.holdfast(&["var", "put", "app/x", "k=first"]).ok();
     let snapshot = daemon.setup.folder().join("save.snap");
     let name = snapshot.to_str().unwrap();
-    let said = daemon.holdfast(&["operator", "snapshot", "save", name]).ok();
-    assert!(said.starts_with("Saved ") && said.contains(name), "{said}");
+    let output = daemon.holdfast(&["operator", "snapshot", "save", name]).ok();
+    assert!(output.starts_with("Saved ") && output.contains(name), "{output}");
     assert_eq!(fs::metadata(&snapshot).unwrap().permissions().mode() & 0o777, 0o600);
     let shown = daemon.holdfast(&["operator", "snapshot", "inspect", "--json", name]).json();
     let keys = daemon.holdfast(&["operator", "keyring", "list", "--json"]).json();
@@ -336,8 +336,8 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
     for (which, damaged) in [("cut", &bytes[..bytes.len() - 9]), ("changed", &changed[..]), ("other", b"PK\x03\x04")] {
         let damaged = file(&daemon, which, damaged);
         for command in ["inspect", "restore"] {
-            let said = daemon.holdfast(&["operator", "snapshot", command, &damaged]).failed(2);
-            assert!(said.contains(&damaged), "{said}");
+            let output = daemon.holdfast(&["operator", "snapshot", command, &damaged]).failed(2);
+            assert!(output.contains(&damaged), "{output}");
         }
     }
     assert_eq!(index_of(&daemon, "app/x"), index);
@@ -355,16 +355,16 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
 #[test]
 fn servers_say_how_they_are() {
     let daemon = Daemon::start("");
-    let said = daemon.holdfast(&["operator", "health"]).ok();
-    assert!(said.starts_with("Healthy: yes, failure tolerance: 0\n"), "{said}");
+    let output = daemon.holdfast(&["operator", "health"]).ok();
+    assert!(output.starts_with("Healthy: yes, failure tolerance: 0\n"), "{output}");
     assert_eq!(daemon.holdfast(&["operator", "health", "--json"]).json()["healthy"], true);
     let peers = daemon.holdfast(&["operator", "raft", "list-peers", "--json"]).json();
     assert_eq!((peers.as_array().unwrap().len(), &peers[0]["leader"]), (1, &json!(true)));
     let id = peers[0]["id"].as_str().unwrap();
-    let said = daemon.holdfast(&["operator", "raft", "transfer-leadership", id]).ok();
-    assert!(said.starts_with("Already the leader"), "{said}");
-    let said = daemon.holdfast(&["operator", "raft", "remove-peer", "nobody"]).failed(1);
-    assert!(said.contains("was not found in the Raft configuration"), "{said}");
+    let output = daemon.holdfast(&["operator", "raft", "transfer-leadership", id]).ok();
+    assert!(output.starts_with("Already the leader"), "{output}");
+    let output = daemon.holdfast(&["operator", "raft", "remove-peer", "nobody"]).failed(1);
+    assert!(output.contains("was not found in the Raft configuration"), "{output}");
 }
 
 #[test]
@@ -375,12 +375,12 @@ fn the_only_server_is_a_cluster_of_one() {
     assert_eq!((members.as_array().unwrap().len(), &members[0]["asked"]), (1, &json!(true)));
     let id = members[0]["id"].as_str().unwrap();
     assert_eq!(daemon.holdfast(&["server", "health", "--json"]).json()["leader"], id);
-    let said = daemon.holdfast(&["operator", "raft", "remove-peer", id]).failed(1);
-    assert!(said.contains("it is the only one with a vote"), "{said}");
+    let output = daemon.holdfast(&["operator", "raft", "remove-peer", id]).failed(1);
+    assert!(output.contains("it is the only one with a vote"), "{output}");
     let address = members[0]["address"].as_str().unwrap();
     daemon.holdfast(&["operator", "raft", "transfer-leadership", address]).ok();
-    let said = daemon.holdfast(&["operator", "raft", "transfer-leadership", "127.0.0.1:1"]).failed(1);
-    assert!(said.contains("address \"127.0.0.1:1\" was not found in the Raft configuration"), "{said}");
+    let output = daemon.holdfast(&["operator", "raft", "transfer-leadership", "127.0.0.1:1"]).failed(1);
+    assert!(output.contains("address \"127.0.0.1:1\" was not found in the Raft configuration"), "{output}");
     // One that cannot be reached is passed over.
     let both = format!("127.0.0.1:1,{address}");
     daemon.holdfast(&["--address", &both, "server", "health"]).ok();
@@ -393,11 +393,14 @@ fn a_stopped_server_begins_anew_when_told_twice() {
     daemon.holdfast(&["var", "put", "app/x", "k=v"]).ok();
     let folder = daemon.setup.data_dir();
     let recover = ["operator", "recover", folder.to_str().unwrap()];
-    let said = daemon.holdfast(&recover).failed(1);
-    assert!(said.contains(folder.to_str().unwrap()), "a server runs on it: {said}");
+    let output = daemon.holdfast(&recover).failed(1);
+    assert!(output.contains(folder.to_str().unwrap()), "a server runs on it: {output}");
     daemon.stop();
-    let said = daemon.holdfast(&recover).ok();
-    assert!(said.contains("becomes the only member") && said.ends_with("Run again with --yes to recover.\n"), "{said}");
+    let output = daemon.holdfast(&recover).ok();
+    assert!(
+        output.contains("becomes the only member") && output.ends_with("Run again with --yes to recover.\n"),
+        "{output}"
+    );
     let planned = daemon.holdfast(&[&recover[..], &["--json"]].concat()).json();
     assert_eq!((&planned["done"], &planned["dropped"]), (&Value::Null, &json!([])));
     let done = daemon.holdfast(&[&recover[..], &["--yes", "--json"]].concat()).json();
@@ -446,10 +449,10 @@ fn events_come_a_line_each_until_the_server_goes() {
 #[test]
 fn events_need_rights() {
     let daemon = Daemon::start("[acl]\nenabled = true");
-    let said = daemon.holdfast(&["events"]).failed(1);
-    assert!(said.contains("Permission denied"), "{said}");
-    let said = daemon.holdfast(&["monitor"]).failed(1);
-    assert!(said.contains("Permission denied"), "{said}");
+    let output = daemon.holdfast(&["events"]).failed(1);
+    assert!(output.contains("Permission denied"), "{output}");
+    let output = daemon.holdfast(&["monitor"]).failed(1);
+    assert!(output.contains("Permission denied"), "{output}");
 }
 
 #[test]
@@ -466,8 +469,8 @@ fn a_log_is_followed() {
     assert!(text.out.lines()[0].contains("[INFO]"), "{:?}", text.out.lines());
     let line = lines.out.lines()[0].clone();
     assert!(serde_json::from_str::<Value>(&line).unwrap().is_object(), "{line}");
-    let said = daemon.holdfast(&["monitor", "--server", "nobody"]).failed(1);
-    assert!(said.contains("unknown"), "{said}");
+    let output = daemon.holdfast(&["monitor", "--server", "nobody"]).failed(1);
+    assert!(output.contains("unknown"), "{output}");
     daemon.stop();
     assert_eq!((text.status(), lines.status(), errors.status()), (Some(3), Some(3), Some(3)));
     assert_eq!(errors.out.count("new key in use"), 0);

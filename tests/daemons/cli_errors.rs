@@ -41,8 +41,8 @@ fn a_denial_names_the_permission_or_the_fault_of_the_token() {
         (accessor, "node ls", "the token is unknown"),
         ("hunter2", "node ls", "the token is malformed"),
     ] {
-        let said = daemon.holdfast_as(token, &words(line)).failed(1);
-        assert!(said.contains(detail) && (token.is_empty() || !said.contains(token)), "{line}: {said}");
+        let output = daemon.holdfast_as(token, &words(line)).failed(1);
+        assert!(output.contains(detail) && (token.is_empty() || !output.contains(token)), "{line}: {output}");
     }
     let json: Value = serde_json::from_str(&daemon.holdfast(&words("node ls --json")).failed(1)).unwrap();
     assert_eq!(json["error"], "Permission denied");
@@ -72,30 +72,30 @@ fn a_rejected_certificate_is_explained_and_leaves_no_doubt_about_a_write() {
         (format!("--ca-file {own}/ca.pem {foreign_pair}"), "does not trust the CA", "see --cert-file"),
     ] {
         for command in ["status", "namespace rm web", "monitor"] {
-            let said = daemon.holdfast(&words(&format!("{options} {command}"))).failed(3);
-            assert!(said.contains(cause) && said.contains(hint), "{command}: {said}");
+            let output = daemon.holdfast(&words(&format!("{options} {command}"))).failed(3);
+            assert!(output.contains(cause) && output.contains(hint), "{command}: {output}");
         }
     }
 }
 
 #[test]
 fn a_benchmark_names_the_limit_or_the_certificate_that_stops_it() {
-    let said = Daemon::start("").holdfast(&words("bench idle --count 300")).failed(3);
-    assert!(said.contains("raise limits.rpc_max_conns_per_client"), "{said}");
+    let output = Daemon::start("").holdfast(&words("bench idle --count 300")).failed(3);
+    assert!(output.contains("raise limits.rpc_max_conns_per_client"), "{output}");
     // The remedy does not depend on which connection is refused, or on the default of the limit.
     let daemon = Daemon::start("[limits]\nrpc_max_conns_per_client = 26");
-    let said = daemon.holdfast(&words("bench idle --count 30")).failed(3);
-    assert!(said.contains("raise limits.rpc_max_conns_per_client"), "{said}");
-    let said = daemon.holdfast(&words(&format!("bench idle --count 300 --address {}", daemon.http))).failed(3);
-    assert!(!said.contains("limits."), "{said}");
+    let output = daemon.holdfast(&words("bench idle --count 30")).failed(3);
+    assert!(output.contains("raise limits.rpc_max_conns_per_client"), "{output}");
+    let output = daemon.holdfast(&words(&format!("bench idle --count 300 --address {}", daemon.http))).failed(3);
+    assert!(!output.contains("limits."), "{output}");
 
     let (server, cli, authority) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Authority::new());
     let files = Files::write(server.path(), &authority, &authority.issue("server.global.nomad", 1));
     Files::write(cli.path(), &authority, &authority.issue("cli.global.nomad", 2));
     let (daemon, cli) = (Daemon::start(&files.table("")), cli.path().display());
     let options = format!("--ca-file {cli}/ca.pem --cert-file {cli}/server.pem --key-file {cli}/server-key.pem");
-    let said = daemon.holdfast(&words(&format!("{options} bench heartbeat --nodes 2 --duration 10ms"))).failed(1);
-    assert!(said.contains("tls cert --client"), "{said}");
+    let output = daemon.holdfast(&words(&format!("{options} bench heartbeat --nodes 2 --duration 10ms"))).failed(1);
+    assert!(output.contains("tls cert --client"), "{output}");
 }
 
 #[test]
@@ -120,10 +120,10 @@ fn without_a_leader_every_command_ends_alike_and_names_the_awaited_server() {
     for (line, run) in lines.iter().zip(&mut running) {
         let status = run.status();
         run.err.until_end();
-        let said = run.err.lines();
-        assert_eq!(status, Some(1), "{line}: {said:?}");
-        assert!(said[0].starts_with("holdfast: No cluster leader; the request was not carried out"), "{said:?}");
-        assert!(said[1].contains(&format!("awaited: {awaited}")), "{line}: {said:?}");
+        let output = run.err.lines();
+        assert_eq!(status, Some(1), "{line}: {output:?}");
+        assert!(output[0].starts_with("holdfast: No cluster leader; the request was not carried out"), "{output:?}");
+        assert!(output[1].contains(&format!("awaited: {awaited}")), "{line}: {output:?}");
     }
 }
 
@@ -137,10 +137,10 @@ fn a_key_that_ends_with_a_star_selects_a_prefix() {
     events.out.until("app/last");
     assert_eq!((events.out.lines().len(), events.out.count("app/db")), (2, 1), "{:?}", events.out.lines());
     daemon.follow(&words("events --topic Variable:app/")).err.until("selects only this exact key");
-    let mut web = HttpClient::dial(daemon.http);
-    web.peer.write(&rig::http::request("GET", "/v1/event/stream?index=1&topic=Variable:app/*", &[], b""));
-    assert_eq!(web.head().status, 200);
-    let first = std::iter::from_fn(|| web.document()).find(|document| document["Events"][0].is_object()).unwrap();
+    let mut client = HttpClient::dial(daemon.http);
+    client.peer.write(&rig::http::request("GET", "/v1/event/stream?index=1&topic=Variable:app/*", &[], b""));
+    assert_eq!(client.head().status, 200);
+    let first = std::iter::from_fn(|| client.document()).find(|document| document["Events"][0].is_object()).unwrap();
     assert_eq!(first["Events"][0]["Key"], "app/db");
 }
 
@@ -149,9 +149,9 @@ fn http_gives_the_rule_for_paths_and_both_lists_of_servers_give_one_version() {
     let daemon = Daemon::start("").with_keys();
     let txn = r#"{"Ops":[{"Op":"set","Var":{"Path":"a.b","Items":{"k":"v"}}}]}"#;
     for (target, body) in [("/v1/var/a.b", r#"{"Items":{"k":"v"}}"#), ("/v1/holdfast/txn", txn)] {
-        let answer = HttpClient::dial(daemon.http).ask("PUT", target, &[], body.as_bytes());
-        assert_eq!(answer.status, 400);
-        assert!(answer.text().contains("invalid path \"a.b\"; a path has up to 128"), "{}", answer.text());
+        let response = HttpClient::dial(daemon.http).request("PUT", target, &[], body.as_bytes());
+        assert_eq!(response.status, 400);
+        assert!(response.text().contains("invalid path \"a.b\"; a path has up to 128"), "{}", response.text());
     }
     for line in ["status", "server members"] {
         let shown = daemon.holdfast(&words(line)).ok();

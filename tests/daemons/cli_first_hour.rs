@@ -38,13 +38,13 @@ fn doctor(folder: &Path, config: &str, change: impl Fn(&mut Command)) -> (Option
     command.args(["doctor", "--json", "-c"]).arg(&file);
     change(&mut command);
     let Output { status, stdout, stderr } = command.output().unwrap();
-    let told = serde_json::from_slice(&stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&stderr)));
-    (status.code(), told)
+    let report = serde_json::from_slice(&stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&stderr)));
+    (status.code(), report)
 }
 
 /// The checks of a group that have this verdict, as texts.
-fn found(told: &Value, group: &str, verdict: &str) -> Vec<String> {
-    let all = told["checks"].as_array().unwrap().iter();
+fn found(report: &Value, group: &str, verdict: &str) -> Vec<String> {
+    let all = report["checks"].as_array().unwrap().iter();
     let wanted = all.filter(|one| one["group"] == group && one["verdict"] == verdict);
     wanted.map(|one| format!("{}: {} ({})", one["what"], one["detail"], one["hint"])).collect()
 }
@@ -80,24 +80,24 @@ fn certificates_of_ours_secure_a_server_and_the_doctor_agrees() {
     let named = daemon.holdfast(&[&secure[..], &["--tls-server-name", "server.west.nomad", "status"]].concat());
     assert!(named.failed(3).contains("server.global.nomad"), "the name that it has is told");
 
-    let (status, told) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "server")), |_| ());
-    assert_eq!((status, &told["fail"]), (Some(0), &json!(0)), "{told:#}");
-    assert_eq!(found(&told, "ports", "ok").len(), 2, "{told:#}");
-    assert!(found(&told, "ports", "ok")[0].contains("which answers"), "{told:#}");
-    assert_eq!(found(&told, "certificates", "ok").len(), 4, "{told:#}");
-    assert!(found(&told, "data", "fail").is_empty() && !found(&told, "data", "ok").is_empty(), "{told:#}");
-    assert!(found(&told, "limits", "ok").iter().any(|one| one.contains(" open")), "{told:#}");
-    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{told:#}");
+    let (status, report) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "server")), |_| ());
+    assert_eq!((status, &report["fail"]), (Some(0), &json!(0)), "{report:#}");
+    assert_eq!(found(&report, "ports", "ok").len(), 2, "{report:#}");
+    assert!(found(&report, "ports", "ok")[0].contains("which answers"), "{report:#}");
+    assert_eq!(found(&report, "certificates", "ok").len(), 4, "{report:#}");
+    assert!(found(&report, "data", "fail").is_empty() && !found(&report, "data", "ok").is_empty(), "{report:#}");
+    assert!(found(&report, "limits", "ok").iter().any(|one| one.contains(" open")), "{report:#}");
+    assert!(found(&report, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{report:#}");
 
     // The certificate of the wrong region: nobody would take this server for one of its region.
-    let (status, told) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "west")), |_| ());
+    let (status, report) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "west")), |_| ());
     assert_eq!(status, Some(1));
-    let failed = found(&told, "certificates", "fail");
-    assert!(failed.len() == 1 && failed[0].contains("is not for server.global.nomad"), "{told:#}");
+    let failed = found(&report, "certificates", "fail");
+    assert!(failed.len() == 1 && failed[0].contains("is not for server.global.nomad"), "{report:#}");
     // A key that everybody can read.
     fs::set_permissions(at("server-key.pem"), fs::Permissions::from_mode(0o644)).unwrap();
-    let (status, told) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "server")), |_| ());
-    assert_eq!((status, found(&told, "secrets", "fail").len()), (Some(1), 1), "{told:#}");
+    let (status, report) = doctor(&folder, &format!("{}{}", places(&daemon), table(&folder, "server")), |_| ());
+    assert_eq!((status, found(&report, "secrets", "fail").len()), (Some(1), 1), "{report:#}");
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn the_doctor_says_what_others_are_told_to_dial() {
     let listen = "[listen]\nrpc = \"0.0.0.0:0\"\nhttp = \"127.0.0.1:0\"";
     let everywhere = format!("data_dir = {:?}\n{listen}\n", setup.data_dir());
     for (advertise, lines) in [("", 1), ("[advertise]\nrpc = \"10.0.0.1:4647\"\n", 0)] {
-        let (_, told) = doctor(setup.folder(), &format!("{everywhere}{advertise}"), |_| ());
-        let shown = told["checks"].as_array().unwrap().iter().filter(|one| one["what"] == "advertise.rpc");
-        assert_eq!(shown.count(), lines, "{told:#}");
+        let (_, report) = doctor(setup.folder(), &format!("{everywhere}{advertise}"), |_| ());
+        let shown = report["checks"].as_array().unwrap().iter().filter(|one| one["what"] == "advertise.rpc");
+        assert_eq!(shown.count(), lines, "{report:#}");
     }
 }
 
@@ -126,33 +126,36 @@ fn the_doctor_tells_what_is_taken_gone_or_silent() {
          [regions]\nwest = [\"{}\"]\n",
         daemon.rpc, daemon.rpc
     );
-    let (status, told) = doctor(folder, &config, |_| ());
+    let (status, report) = doctor(folder, &config, |_| ());
     assert_eq!(status, Some(1));
-    let ports = found(&told, "ports", "fail");
-    assert!(ports.len() == 1 && ports[0].contains("another program uses") && ports[0].contains("ss -"), "{told:#}");
-    assert!(found(&told, "data", "note").iter().any(|one| one.contains("/nowhere/at/all does not exist")), "{told:#}");
-    let up = found(&told, "peers", "ok");
-    assert!(up.iter().any(|one| one.contains(".global, name")), "{told:#}");
-    assert!(up.iter().any(|one| one.contains("clock of")), "{told:#}");
-    let refused = found(&told, "peers", "warn");
-    assert!(refused.len() == 1 && refused[0].contains(&gone.to_string()), "{told:#}");
-    let failed = found(&told, "peers", "fail");
-    assert!(failed.iter().any(|one| one.contains("nowhere.invalid")), "{told:#}");
-    assert!(failed.iter().any(|one| one.contains("of another region than west")), "{told:#}");
+    let ports = found(&report, "ports", "fail");
+    assert!(ports.len() == 1 && ports[0].contains("another program uses") && ports[0].contains("ss -"), "{report:#}");
+    assert!(
+        found(&report, "data", "note").iter().any(|one| one.contains("/nowhere/at/all does not exist")),
+        "{report:#}"
+    );
+    let up = found(&report, "peers", "ok");
+    assert!(up.iter().any(|one| one.contains(".global, name")), "{report:#}");
+    assert!(up.iter().any(|one| one.contains("clock of")), "{report:#}");
+    let refused = found(&report, "peers", "warn");
+    assert!(refused.len() == 1 && refused[0].contains(&gone.to_string()), "{report:#}");
+    let failed = found(&report, "peers", "fail");
+    assert!(failed.iter().any(|one| one.contains("nowhere.invalid")), "{report:#}");
+    assert!(failed.iter().any(|one| one.contains("of another region than west")), "{report:#}");
     // What answers first speaks for the cluster.
-    assert!(found(&told, "cluster", "warn").iter().any(|one| one.contains("3 expected")), "{told:#}");
+    assert!(found(&report, "cluster", "warn").iter().any(|one| one.contains("3 expected")), "{report:#}");
 
     // With ACLs on a server is known to be one, and who it is only with a token.
     let shut = Daemon::start("[acl]\nenabled = true\n");
     let config = format!("{}[acl]\nenabled = true\n", places(&shut));
-    let (_, told) = doctor(shut.setup.folder(), &config, |_| ());
-    assert_eq!(found(&told, "ports", "ok").len(), 2, "{told:#}");
-    assert!(found(&told, "cluster", "note").iter().any(|one| one.contains("Permission denied")), "{told:#}");
+    let (_, report) = doctor(shut.setup.folder(), &config, |_| ());
+    assert_eq!(found(&report, "ports", "ok").len(), 2, "{report:#}");
+    assert!(found(&report, "cluster", "note").iter().any(|one| one.contains("Permission denied")), "{report:#}");
     let root = shut.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
-    let (_, told) = doctor(shut.setup.folder(), &config, |command| {
+    let (_, report) = doctor(shut.setup.folder(), &config, |command| {
         command.env("HOLDFAST_TOKEN", &root);
     });
-    assert!(found(&told, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{told:#}");
+    assert!(found(&report, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{report:#}");
 
     let output = rig::cli::program().args(["doctor", "-c", "/nowhere/at/all.toml"]).output().unwrap();
     assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));
@@ -182,10 +185,10 @@ fn what_a_caller_may_not_see_is_no_fault_of_the_thing() {
         command.uid(NOBODY).gid(NOBODY);
     }
     let output = command.output().unwrap();
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{told:#}");
-    let unseen = found(&told, "data", "note");
-    assert!(unseen.len() == 1 && unseen[0].contains("this user cannot measure it"), "{told:#}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{report:#}");
+    let unseen = found(&report, "data", "note");
+    assert!(unseen.len() == 1 && unseen[0].contains("this user cannot measure it"), "{report:#}");
 }
 
 /// Every file below a folder.
@@ -221,8 +224,8 @@ fn an_archive_for_support_holds_facts_and_no_secret() {
 
     let archive = daemon.setup.folder().join("debug.tar.gz");
     let line = ["operator", "debug", "--json", "--duration", "1s", "-o", archive.to_str().unwrap()];
-    let told = daemon.holdfast_as(&root, &line).json();
-    assert_eq!(told["missing"], 0, "{told}");
+    let report = daemon.holdfast_as(&root, &line).json();
+    assert_eq!(report["missing"], 0, "{report}");
     assert_eq!(fs::metadata(&archive).unwrap().permissions().mode() & 0o777, 0o600);
     let unpacked = tempfile::tempdir().unwrap();
     let tar = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(unpacked.path()).output().unwrap();
@@ -232,7 +235,7 @@ fn an_archive_for_support_holds_facts_and_no_secret() {
     let index: Value = serde_json::from_str(&read("index.json")).unwrap();
     let listed = index["files"].as_array().unwrap();
     let names: Vec<&str> = listed.iter().map(|entry| entry["file"].as_str().unwrap()).collect();
-    assert_eq!(listed.len(), told["files"].as_u64().unwrap() as usize);
+    assert_eq!(listed.len(), report["files"].as_u64().unwrap() as usize);
     for entry in listed {
         let name = entry["file"].as_str().unwrap();
         assert_eq!(read(name).len() as u64, entry["bytes"].as_u64().unwrap(), "{name}");
@@ -244,9 +247,9 @@ fn an_archive_for_support_holds_facts_and_no_secret() {
     assert!(read("cluster/locks.json").contains("jobs/nightly") && read("cluster/locks.json").contains("tester"));
     assert!(read("cluster/sessions.json").contains("billing") && read("cluster/nodes.json").contains(&id));
     let of = |end: &str| read(names.iter().find(|name| name.ends_with(end)).unwrap());
-    let told: Value = serde_json::from_str(&of("agent-self.json")).unwrap();
-    assert_eq!(told["config"]["ACL"]["Enabled"], true);
-    assert!(told["stats"]["holdfast"]["digest_index"].is_string(), "{told:#}");
+    let report: Value = serde_json::from_str(&of("agent-self.json")).unwrap();
+    assert_eq!(report["config"]["ACL"]["Enabled"], true);
+    assert!(report["stats"]["holdfast"]["digest_index"].is_string(), "{report:#}");
     assert!(of("metrics-end.prom").contains("# TYPE holdfast_") && of("connections.json").contains(&id));
     assert!(of("log.txt").contains("DEBUG") || of("log.txt").contains("TRACE") || of("log.txt").is_empty());
 
@@ -276,8 +279,8 @@ fn without_a_token_or_a_server_there_is_an_archive_that_says_so() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     let archive = daemon.setup.folder().join("debug.tar.gz");
     let line = ["operator", "debug", "--json", "--duration", "100ms", "--out", archive.to_str().unwrap()];
-    let told = daemon.holdfast(&line).json();
-    assert!(told["missing"].as_u64().unwrap() > 3 && told["files"].as_u64().unwrap() > 3, "{told}");
+    let report = daemon.holdfast(&line).json();
+    assert!(report["missing"].as_u64().unwrap() > 3 && report["files"].as_u64().unwrap() > 3, "{report}");
     let index = Command::new("tar").arg("-xOzf").arg(&archive).arg("index.json").output().unwrap().stdout;
     let index: Value = serde_json::from_slice(&index).unwrap();
     let refused = index["files"].as_array().unwrap().iter().filter(|entry| entry["error"] == "Permission denied");
@@ -286,6 +289,6 @@ fn without_a_token_or_a_server_there_is_an_archive_that_says_so() {
     let nobody = own_address().to_string();
     let output = rig::cli::program().args(["--address", &nobody]).args(line).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&told["files"], &told["missing"]), (&json!(2), &json!(1)));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["files"], &report["missing"]), (&json!(2), &json!(1)));
 }

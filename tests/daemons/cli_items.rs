@@ -17,11 +17,12 @@ fn a_piped_variable_is_written_where_the_command_line_says() {
     daemon.holdfast(&["var", "put", "--namespace", "staging", "app/db", "user=web", "password=old"]).ok();
     let read = daemon.holdfast(&["var", "get", "--json", "--namespace", "staging", "app/db"]).ok();
 
-    let said = daemon.holdfast_reads(read.as_bytes(), &["var", "put", "-", "password=new"]).ok();
-    assert!(said.starts_with("Wrote app/db, ") && said.ends_with(", in namespace staging\n"), "{said}");
+    let output = daemon.holdfast_reads(read.as_bytes(), &["var", "put", "-", "password=new"]).ok();
+    assert!(output.starts_with("Wrote app/db, ") && output.ends_with(", in namespace staging\n"), "{output}");
     // The file's index belongs to the original, and is no condition for a copy.
-    let said = daemon.holdfast_reads(read.as_bytes(), &["var", "put", "--json", "--namespace", "default", "-"]).json();
-    assert_eq!(said["namespace"], "default");
+    let output =
+        daemon.holdfast_reads(read.as_bytes(), &["var", "put", "--json", "--namespace", "default", "-"]).json();
+    assert_eq!(output["namespace"], "default");
     daemon.holdfast_reads(read.as_bytes(), &["var", "put", "app/copy", "-"]).ok();
 
     assert_eq!(items(&daemon, "staging", "app/db"), json!({"user": "web", "password": "new"}));

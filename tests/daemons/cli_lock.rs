@@ -111,8 +111,8 @@ fn items_outlive_locks_and_the_holder_writes_them() {
     command.args(["var", "lock", "p", "--", "sh", "-c", &script]).stdin(Stdio::piped());
     let mut first = Follow::start(&mut command);
     first.out.until("held");
-    let said = daemon.holdfast(&["var", "put", "--force", "p", "k=by-another"]).failed(1);
-    assert!(said.contains("another client holds the lock; see \"holdfast var lock show\""), "{said}");
+    let output = daemon.holdfast(&["var", "put", "--force", "p", "k=by-another"]).failed(1);
+    assert!(output.contains("another client holds the lock; see \"holdfast var lock show\""), "{output}");
     daemon.holdfast(&["var", "purge", "p"]).failed(1);
     let mut second = lock(&daemon, &["--wait", "40s"], "p", &format!("{holdfast} var get --item k p; echo"));
     until_waiting(&daemon, "p", 1);
@@ -224,13 +224,13 @@ fn a_broken_lock_ends_the_command() {
     for (path, follow) in [("polite", &mut polite), ("deaf", &mut deaf)] {
         daemon.holdfast(&["var", "lock", "break", path]).ok();
         assert_eq!(follow.status(), Some(76), "{:?}", follow.err.lines());
-        let said = follow.err.lines().join("\n");
-        assert!(said.contains(&format!("the lock on {path} is lost (")) && !said.contains("RPC Error"), "{said}");
+        let output = follow.err.lines().join("\n");
+        assert!(output.contains(&format!("the lock on {path} is lost (")) && !output.contains("RPC Error"), "{output}");
     }
     polite.out.until("asked");
     assert!(!pids.into_iter().any(runs));
-    let said = daemon.holdfast(&["var", "lock", "break", "polite"]).failed(1);
-    assert!(said.contains("doesn't hold a lock"), "{said}");
+    let output = daemon.holdfast(&["var", "lock", "break", "polite"]).failed(1);
+    assert!(output.contains("doesn't hold a lock"), "{output}");
     daemon.holdfast(&["var", "lock", "break", "missing"]).failed(1);
 }
 

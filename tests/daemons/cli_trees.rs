@@ -23,16 +23,19 @@ fn file(daemon: &Daemon, name: &str) -> String {
 /// Writes the variables `many/0`, `many/1` and so on.
 fn fill(daemon: &Daemon, count: usize) {
     let op = |n: usize| json!({"Op": "set", "Var": {"Path": format!("many/{n}"), "Items": {"n": n.to_string()}}});
-    let mut web = HttpClient::dial(daemon.http);
+    let mut request = HttpClient::dial(daemon.http);
     for batch in (0..count).map(op).collect::<Vec<_>>().chunks(64) {
-        assert_eq!(web.ask("PUT", "/v1/holdfast/txn", &[], json!({"Ops": batch}).to_string().as_bytes()).status, 200);
+        assert_eq!(
+            request.request("PUT", "/v1/holdfast/txn", &[], json!({"Ops": batch}).to_string().as_bytes()).status,
+            200
+        );
     }
 }
 
 fn lock(daemon: &Daemon, path: &str, items: &Value) {
     let body = json!({"Items": items, "Lock": {"TTL": "1h"}}).to_string();
     let target = format!("/v1/var/{path}?lock-acquire");
-    assert_eq!(HttpClient::dial(daemon.http).ask("PUT", &target, &[], body.as_bytes()).status, 200);
+    assert_eq!(HttpClient::dial(daemon.http).request("PUT", &target, &[], body.as_bytes()).status, 200);
 }
 
 fn paths(daemon: &Daemon) -> Vec<String> {
@@ -51,8 +54,8 @@ fn all_pages_and_namespaces_are_copied_without_their_locks() {
     lock(&old, "locks/without", &Value::Null);
 
     let name = file(&old, "all.jsonl");
-    let said = old.holdfast(&["var", "export", "--namespace", "*", "--out", &name]).ok();
-    assert_eq!(said, format!("Exported 1108 variables to {name}; left out 1 variable without items\n"));
+    let output = old.holdfast(&["var", "export", "--namespace", "*", "--out", &name]).ok();
+    assert_eq!(output, format!("Exported 1108 variables to {name}; left out 1 variable without items\n"));
     assert_eq!(fs::metadata(&name).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(new.holdfast(&["var", "import", "--json", &name]).json()["created"], 1108);
     assert_eq!(new.holdfast(&["var", "export", "--namespace", "*"]).ok(), fs::read_to_string(&name).unwrap());
@@ -103,27 +106,27 @@ fn an_import_can_be_repeated_and_replaces_only_with_force() {
 #[test]
 fn a_narrow_token_is_told_which_variable_it_may_not_touch() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let web = |token: &str, target: &str, body: &Value| {
+    let request = |token: &str, target: &str, body: &Value| {
         let header = format!("X-Nomad-Token: {token}");
-        HttpClient::dial(daemon.http).ask("PUT", target, &[&header], body.to_string().as_bytes())
+        HttpClient::dial(daemon.http).request("PUT", target, &[&header], body.to_string().as_bytes())
     };
     let secret = |token: Value| token["SecretID"].as_str().unwrap().to_owned();
-    let root = secret(web("", "/v1/acl/bootstrap", &json!({})).json());
+    let root = secret(request("", "/v1/acl/bootstrap", &json!({})).json());
     let rules = r#"namespace "*" { variables {
         path "app/db" { capabilities = ["read", "write"] }
         path "app/motd" { capabilities = ["read"] }
         path "other/*" { capabilities = ["list", "destroy"] } } }"#;
-    assert_eq!(web(&root, "/v1/acl/policy/narrow", &json!({"Name": "narrow", "Rules": rules})).status, 200);
-    let narrow = secret(web(&root, "/v1/acl/token", &json!({"Type": "client", "Policies": ["narrow"]})).json());
+    assert_eq!(request(&root, "/v1/acl/policy/narrow", &json!({"Name": "narrow", "Rules": rules})).status, 200);
+    let narrow = secret(request(&root, "/v1/acl/token", &json!({"Type": "client", "Policies": ["narrow"]})).json());
     let put = || daemon.holdfast_as(&root, &["var", "put", "other/a", "k=v"]).status == Some(0);
     crate::rig::eventually("a key ring", || put().then_some(()));
     let name = file(&daemon, "1.jsonl");
     fs::write(&name, FIXTURE).unwrap();
 
-    let said = daemon.holdfast_as(&narrow, &["var", "import", &name]).failed(1);
-    assert!(said.contains("changing app/motd in namespace web: Permission denied"), "{said}");
-    let said = daemon.holdfast_as(&narrow, &["var", "export"]).failed(1);
-    assert!(said.contains("reading other/a in namespace default: Permission denied"), "{said}");
+    let output = daemon.holdfast_as(&narrow, &["var", "import", &name]).failed(1);
+    assert!(output.contains("changing app/motd in namespace web: Permission denied"), "{output}");
+    let output = daemon.holdfast_as(&narrow, &["var", "export"]).failed(1);
+    assert!(output.contains("reading other/a in namespace default: Permission denied"), "{output}");
     assert!(daemon.holdfast_as(&narrow, &["var", "purge", "other/a"]).ok().starts_with("Removed other/a"));
     assert!(daemon.holdfast_as(&narrow, &["var", "purge", "other/a"]).ok().starts_with("Nothing was removed"));
 }
@@ -175,8 +178,8 @@ fn a_snapshot_of_either_format_is_exported_without_a_server() {
     fs::rename(&key, &deleted).unwrap();
     assert_eq!(export(&first).ok().as_bytes(), FIXTURE);
     fs::rename(&deleted, keys.join("2f2d1c08-9e27-4b0a-a3b5-7d5f9be7a111.pk8")).unwrap();
-    let said = export(&second).failed(2);
-    assert!(said.contains(key.file_stem().unwrap().to_str().unwrap()) && said.contains("app/db"), "{said}");
+    let output = export(&second).failed(2);
+    assert!(output.contains(key.file_stem().unwrap().to_str().unwrap()) && output.contains("app/db"), "{output}");
 }
 
 #[test]
@@ -186,8 +189,8 @@ fn purge_removes_a_tree_only_when_told_to() {
         daemon.holdfast(&["var", "put", path, "k=v"]).ok();
     }
     for path in ["app", "app/"] {
-        let said = daemon.holdfast(&["var", "purge", path]).ok();
-        assert!(said.starts_with("Nothing was removed") && said.contains("--recursive"), "{said}");
+        let output = daemon.holdfast(&["var", "purge", path]).ok();
+        assert!(output.starts_with("Nothing was removed") && output.contains("--recursive"), "{output}");
     }
     assert!(daemon.holdfast(&["var", "purge", "--recursive", "app"]).failed(2).contains("remove 2 variables"));
     daemon.holdfast(&["var", "purge", "--recursive", "--yes", ""]).failed(2);
@@ -206,18 +209,18 @@ fn purge_removes_a_tree_only_when_told_to() {
 fn purge_asks_on_a_terminal_and_removes_only_what_it_counted() {
     let daemon = fresh("");
     daemon.holdfast(&["var", "put", "app/a", "k=v"]).ok();
-    for (answer, later, left) in [("\n", "other", ["app/a", "other"]), ("y\n", "app/later", ["app/later", "other"])] {
+    for (response, later, left) in [("\n", "other", ["app/a", "other"]), ("y\n", "app/later", ["app/later", "other"])] {
         // script(1) provides the terminal, and records what appears on it.
         let (program, screen) =
-            (cli::program().get_program().to_owned(), file(&daemon, &format!("{}.txt", answer.len())));
+            (cli::program().get_program().to_owned(), file(&daemon, &format!("{}.txt", response.len())));
         let mut script = std::process::Command::new("script");
         script.args(["-qefc", "\"$PROGRAM\" var purge --recursive app/", &screen]).stdin(Stdio::piped());
         script.env("SHELL", "/bin/sh").env("PROGRAM", program).env("HOLDFAST_RPC_ADDR", daemon.rpc.to_string());
         let mut purge = Follow::start(script.env_remove("HOLDFAST_TOKEN"));
-        let question = "Remove 1 variable below app/ in namespace default? [y/N]";
-        crate::rig::eventually("the question", || fs::read_to_string(&screen).ok()?.contains(question).then_some(()));
+        let prompt = "Remove 1 variable below app/ in namespace default? [y/N]";
+        crate::rig::eventually("the question", || fs::read_to_string(&screen).ok()?.contains(prompt).then_some(()));
         daemon.holdfast(&["var", "put", later, "k=v"]).ok();
-        purge.child.stdin.as_mut().unwrap().write_all(answer.as_bytes()).unwrap();
+        purge.child.stdin.as_mut().unwrap().write_all(response.as_bytes()).unwrap();
         assert_eq!(purge.status(), Some(1));
         assert_eq!(paths(&daemon), left);
     }

@@ -78,8 +78,8 @@ fn each_port_that_was_mixed_up_is_named_with_the_remedy() {
         (&["--address", &format!("{rpc}/"), "status"], 2, "leave the slash out"),
         (&["--address", "127.0.0.1", "status"], 2, "the port is missing"),
     ] {
-        let told = daemon.holdfast(line).failed(status);
-        assert!(told.contains(part), "{line:?}: {told}");
+        let message = daemon.holdfast(line).failed(status);
+        assert!(message.contains(part), "{line:?}: {message}");
     }
     daemon.log.until("TLS connection attempted, server not configured for TLS");
 }
@@ -118,9 +118,9 @@ fn a_shell_completes_the_names_that_the_server_knows() {
         let mut shell = daemon.cli();
         shell.env("HOLDFAST_COMPLETE", "bash").env("_CLAP_IFS", "\n");
         shell.env("_CLAP_COMPLETE_INDEX", (line.len() - 1).to_string());
-        let said = shell.arg("--").args(line).output().unwrap();
-        assert!(said.status.success() && said.stderr.is_empty(), "{said:?}");
-        String::from_utf8(said.stdout).unwrap().lines().map(str::to_owned).collect::<Vec<_>>()
+        let output = shell.arg("--").args(line).output().unwrap();
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect::<Vec<_>>()
     };
     assert_eq!(complete(&["holdfast", "var", "get", "a"]), ["app/"]);
     assert_eq!(complete(&["holdfast", "var", "get", "app/"]), ["app/db", "app/web/"]);

@@ -157,7 +157,7 @@ fn events_go_on_where_they_broke_off() {
     let client = client(&address);
     let vars = variables(&client);
     let mut events = Events::new(&client, Scope::default(), &[("Variable", "*")], 0);
-    let mut heard = |path: &str| {
+    let mut received = |path: &str| {
         let mut indexes = Vec::new();
         loop {
             match events.next().unwrap() {
@@ -173,11 +173,11 @@ fn events_go_on_where_they_broke_off() {
         }
     };
     vars.put("e/one", items("1")).unwrap().done().unwrap();
-    let first = heard("e/one");
+    let first = received("e/one");
     let _daemon = daemon.killed_and_again();
     let vars = variables(&client);
     vars.put("e/two", items("2")).unwrap().done().unwrap();
-    let second = heard("e/two");
+    let second = received("e/two");
     assert!(second.first() > first.last(), "{first:?} {second:?}: told twice");
 }
 
@@ -204,9 +204,9 @@ fn whoever_holds_a_lock_writes_under_it_and_later_holders_shut_it_out() {
     vars.put_when("other", &index, items("3")).unwrap().done().unwrap();
     assert_eq!(vars.put_when("other", &index, items("4")).unwrap().index(), None, "another write came first");
 
-    let told = eventually("an event", || events.next_within(TIMEOUT).unwrap().map(|heard| heard.happened()));
-    let Some(Thing::Variable { path, is_removed: false, .. }) = told.first().map(|one| &one.thing) else {
-        panic!("{told:?}")
+    let event = eventually("an event", || events.next_within(TIMEOUT).unwrap().map(|received| received.happened()));
+    let Some(Thing::Variable { path, is_removed: false, .. }) = event.first().map(|one| &one.thing) else {
+        panic!("{event:?}")
     };
     assert_eq!(path, "other");
 }

@@ -97,11 +97,16 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("PUT", "agent/service/register", "{}", 501, "not served"),
         ("GET", "vars", "", 501, "not served"),
     ] {
-        let answer = consul.ask(method, path, body);
-        assert!(answer.status == status && answer.text().contains(text), "{path}: {} {}", answer.status, answer.text());
+        let response = consul.request(method, path, body);
+        assert!(
+            response.status == status && response.text().contains(text),
+            "{path}: {} {}",
+            response.status,
+            response.text()
+        );
     }
     assert_eq!(
-        HttpClient::dial(consul.address).ask("PUT", "/v1/kv/k", &["Origin: https://example.org"], b"x").status,
+        HttpClient::dial(consul.address).request("PUT", "/v1/kv/k", &["Origin: https://example.org"], b"x").status,
         403
     );
     assert_eq!((index_of(&consul.get("kv/?keys")), consul.get("session/list").json()), (before, json!([])));
@@ -113,7 +118,7 @@ fn a_transaction_applies_all_operations_or_none() {
     let id = consul.session(LONG);
     let txn = |ops: &[Value]| {
         let ops: Vec<Value> = ops.iter().map(|op| json!({"KV": op, "Node": null})).collect();
-        consul.ask("PUT", "txn", json!(ops).to_string())
+        consul.request("PUT", "txn", json!(ops).to_string())
     };
     let check = json!({"Verb": "check-session", "Key": "lock", "Session": id, "Value": null, "Flags": 0, "Index": 0});
     let set = json!({"Verb": "set", "Key": "data", "Value": "aGk="});
@@ -144,8 +149,8 @@ fn blocking_queries_wake_for_their_own_keys() {
                 assert_eq!(daemon.metric("holdfast.parked"), 1.0);
                 assert!(consul.done(method, &format!("kv/{written}"), "v"));
                 daemon.until_metric("holdfast.parked", 0.0);
-                let answer = waiting.join().unwrap();
-                assert!(answer.status == status && index_of(&answer) > index, "{answer:?}");
+                let response = waiting.join().unwrap();
+                assert!(response.status == status && index_of(&response) > index, "{response:?}");
             });
         }
     }
@@ -164,7 +169,7 @@ fn a_session_lasts_twice_its_ttl_and_then_frees_its_keys_after_the_delay() {
         consul.put(&format!("leader?acquire={id}"), "db1") && !consul.put(&format!("leader?acquire={other}"), "db2")
     );
     let renewed_at = Instant::now();
-    let renewed = consul.ask("PUT", &format!("session/renew/{id}"), "").json();
+    let renewed = consul.request("PUT", &format!("session/renew/{id}"), "").json();
     assert_eq!((&renewed[0]["TTL"], &renewed[0]["LockDelay"]), (&json!("2.0s"), &json!(1_000_000_000)));
     assert_eq!(consul.get(&format!("session/info/{id}")).json(), renewed);
     let index = index_of(&consul.get("kv/leader"));
@@ -183,7 +188,7 @@ fn at_the_quota_writes_are_refused_and_renewals_go_on() {
     let id = consul.session(LONG);
     daemon.holdfast(&["var", "put", "v", "k=v"]).ok();
     assert!(consul.put("a", "1"));
-    let refused = consul.ask("PUT", "kv/b", "1");
+    let refused = consul.request("PUT", "kv/b", "1");
     assert!(refused.status == 400 && refused.text().contains("limits.variables_per_namespace"), "{refused:?}");
     daemon.holdfast(&["var", "put", "w", "k=v"]).failed(1);
     assert!(consul.renew(&id) == 200 && consul.put(&format!("a?acquire={id}"), "2"));
@@ -196,7 +201,7 @@ fn the_connection_limit_answers_500_and_is_reloaded() {
     let daemon = Daemon::start(&limit(26));
     let address = Consul::of(&daemon).address;
     let mut open: Vec<HttpClient> = (0..26).map(|_| HttpClient::dial(address)).collect();
-    open.iter_mut().for_each(|web| assert_eq!(web.get("/v1/agent/self").status, 200));
+    open.iter_mut().for_each(|client| assert_eq!(client.get("/v1/agent/self").status, 200));
     assert_eq!(HttpClient::dial(address).get("/v1/agent/self").status, 500);
     daemon.log.until("option=limits.consul_max_conns_per_client");
     assert_eq!(daemon.http("GET /v1/agent/self").status, 200);
@@ -225,10 +230,10 @@ fn the_listener_has_the_tls_of_the_http_port() {
     let (setup, authority) = (Setup::new(""), Authority::new());
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
     let daemon = setup.config(&format!("{LISTEN}{}", files.table("http = true"))).start();
-    let mut web = HttpClient::over(
+    let mut client = HttpClient::over(
         Peer::dial(Consul::of(&daemon).address).shake_hands(&authority.client(None), "server.global.nomad").unwrap(),
     );
-    assert_eq!(web.get("/v1/kv/a").status, 404);
+    assert_eq!(client.get("/v1/kv/a").status, 404);
 }
 
 #[test]
@@ -239,9 +244,9 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
     let daemon = setup.config(&config).start();
     let post = |path: &str, token: &str, body: Value| {
         let header = format!("X-Nomad-Token: {token}");
-        HttpClient::dial(daemon.http).ask("PUT", path, &[&header], body.to_string().as_bytes())
+        HttpClient::dial(daemon.http).request("PUT", path, &[&header], body.to_string().as_bytes())
     };
-    let secret = |answer: crate::rig::http::Response| answer.json()["SecretID"].as_str().unwrap().to_owned();
+    let secret = |response: crate::rig::http::Response| response.json()["SecretID"].as_str().unwrap().to_owned();
     let root = secret(post("/v1/acl/bootstrap", "", json!({})));
     let token = |namespace: &str| {
         let paths = r#"path "pg/*" { capabilities = ["read", "write", "destroy"] }"#;
@@ -265,12 +270,12 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
         (&own, "DELETE", "kv/?recurse"),
         (&own, "DELETE", "kv/nobodys/?recurse"),
     ] {
-        assert_eq!(who.ask(method, path, LONG).status, 403, "{method} {path}");
+        assert_eq!(who.request(method, path, LONG).status, 403, "{method} {path}");
     }
-    assert_eq!(nobody.ask("PUT", "kv/pg/a", vec![0; 100_000]).status, 403);
+    assert_eq!(nobody.request("PUT", "kv/pg/a", vec![0; 100_000]).status, 403);
     assert_eq!(nobody.get(&format!("kv/pg/a?token={own_token}")).status, 200);
     let bearer = format!("Authorization: Bearer {own_token}");
-    assert_eq!(HttpClient::dial(nobody.address).ask("GET", "/v1/kv/pg/a", &[&bearer], b"").status, 200);
+    assert_eq!(HttpClient::dial(nobody.address).request("GET", "/v1/kv/pg/a", &[&bearer], b"").status, 200);
 
     assert!(own.renew(&own.session(LONG)) == 200 && own.done("DELETE", "kv/pg/?recurse", ""));
     let text =

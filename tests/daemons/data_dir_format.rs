@@ -78,7 +78,8 @@ fn holds_keys_and_service(daemon: &Daemon, token: &str, name: &str) {
     assert_eq!(consul.get(&format!("session/info/{session}")).json()[0]["Name"], name);
     assert_eq!(consul.renew(session), 200);
     let header = format!("X-Nomad-Token: {token}");
-    let instances = HttpClient::dial(daemon.http).ask("GET", &format!("/v1/service/{name}"), &[&header], b"").json();
+    let instances =
+        HttpClient::dial(daemon.http).request("GET", &format!("/v1/service/{name}"), &[&header], b"").json();
     assert_eq!((&instances[0]["Port"], &instances[0]["Tags"]), (&json!(8080), &json!(["fixture"])), "{instances}");
 }
 
@@ -139,9 +140,9 @@ fn a_later_version_is_left_alone() {
     let mut daemon = setup.spawn();
     assert_eq!(daemon.exit().code(), Some(2));
     let line = daemon.log.until("could not start: ");
-    let said =
+    let output =
         format!("the data directory {} is of format 2, and this build knows up to 1", setup.data_dir().display());
-    assert!(line.contains(&said), "{line}");
+    assert!(line.contains(&output), "{line}");
     assert_eq!(everything(), before);
     fs::write(&file, "none").unwrap();
     let mut daemon = setup.spawn();

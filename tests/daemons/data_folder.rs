@@ -95,13 +95,14 @@ fn what_may_not_be_read_is_named_and_is_no_damage() {
 fn what_is_missing_is_named_and_is_not_made_anew() {
     let setup = unpacked();
     let (data, aside) = (setup.data_dir(), setup.folder().join("aside"));
-    for (name, told) in [("server-id", "server-id"), ("raft", "raft"), ("raft/0000000000000001.raftlog", "the log in ")]
+    for (name, message) in
+        [("server-id", "server-id"), ("raft", "raft"), ("raft/0000000000000001.raftlog", "the log in ")]
     {
         fs::rename(data.join(name), &aside).unwrap();
         let line = refused(&mut setup.command());
         fs::rename(&aside, data.join(name)).unwrap();
         eprintln!("{line}");
-        assert!(line.contains(told) && line.contains(data.to_str().unwrap()), "{name}: {line}");
+        assert!(line.contains(message) && line.contains(data.to_str().unwrap()), "{name}: {line}");
         assert!(line.contains(" is missing") && line.contains("holdfast-backup(7)"), "{name}: {line}");
         assert!(!line.contains("damaged"), "{name}: {line}");
     }
@@ -137,9 +138,9 @@ fn what_is_damaged_is_named_with_what_to_do() {
 #[test]
 fn the_end_takes_nothing_from_threads_that_still_run() {
     let setup = Setup::new("");
-    let told = setup.folder().join("linker");
-    let mut daemon = setup.env("LD_DEBUG", "files").env("LD_DEBUG_OUTPUT", told.to_str().unwrap()).start();
+    let trace = setup.folder().join("linker");
+    let mut daemon = setup.env("LD_DEBUG", "files").env("LD_DEBUG_OUTPUT", trace.to_str().unwrap()).start();
     daemon.stop();
-    let told = fs::read_to_string(told.with_extension(daemon.child.id().to_string())).unwrap();
-    assert!(told.contains("calling init: ") && !told.contains("calling fini: "), "{told}");
+    let trace = fs::read_to_string(trace.with_extension(daemon.child.id().to_string())).unwrap();
+    assert!(trace.contains("calling init: ") && !trace.contains("calling fini: "), "{trace}");
 }

@@ -14,8 +14,8 @@ use rustls::{AlertDescription, ClientConfig};
 const SERVER: &str = "server.global.nomad";
 const CLIENT: &str = "client.global.nomad";
 
-fn ping(talk: &mut RpcConn) {
-    talk.call(0, "Status.Ping", &json!({})).ok();
+fn ping(conn: &mut RpcConn) {
+    conn.call(0, "Status.Ping", &json!({})).ok();
 }
 
 /// Says these bytes and expects to be closed without an answer.
@@ -28,7 +28,7 @@ fn refused(daemon: &Daemon, bytes: &[u8]) {
 
 /// The line with this text has this level and names its peer.
 #[track_caller]
-fn told(daemon: &Daemon, level: &str, text: &str) -> String {
+fn logged(daemon: &Daemon, level: &str, text: &str) -> String {
     let line = daemon.log.until(text);
     assert!(line.contains(&format!(" {level} ")), "{line}");
     assert!(line.contains("remote_addr=127.0.0.1:"), "{line}");
@@ -43,12 +43,12 @@ fn silence_has_an_end_and_a_line() {
     refused(&daemon, b"");
     let took = from.elapsed();
     assert!(took >= Duration::from_millis(390), "{took:?}");
-    let line = told(&daemon, "ERROR", "failed to read first RPC byte");
+    let line = logged(&daemon, "ERROR", "failed to read first RPC byte");
     assert!(line.contains("timeout"), "{line}");
     // R1.16: after the byte silence is legal.
-    let mut talk = RpcConn::dial(daemon.rpc, 1);
-    assert!(talk.peer.stays_silent(Duration::from_millis(1200)));
-    ping(&mut talk);
+    let mut conn = RpcConn::dial(daemon.rpc, 1);
+    assert!(conn.peer.stays_silent(Duration::from_millis(1200)));
+    ping(&mut conn);
     assert_eq!(daemon.log.errors().len(), 1);
 }
 
@@ -63,7 +63,7 @@ fn without_a_handshake_timeout_silence_has_no_end() {
     assert!(peer.stays_silent(Duration::from_millis(1500)));
     ping(&mut RpcConn::over(peer, 1));
     stream.listen(Duration::from_millis(1));
-    assert!(!stream.heard.reset(silent));
+    assert!(!stream.received.reset(silent));
 }
 
 // R1.15, R1.102
@@ -81,7 +81,7 @@ fn an_end_is_no_error_and_a_reset_is_one() {
     daemon.until_metric("holdfast.rpc.request", 1.0);
     assert_eq!(daemon.log.errors(), Vec::<String>::new());
     Peer::dial(daemon.rpc).abort();
-    told(&daemon, "ERROR", "failed to read first RPC byte");
+    logged(&daemon, "ERROR", "failed to read first RPC byte");
 }
 
 // R1.17, R1.20, R1.27, R1.29
@@ -90,15 +90,15 @@ fn what_is_no_protocol_is_closed_without_a_byte() {
     let daemon = Daemon::start("");
     for byte in [0x00, 0x07, 0x16, 0x47, 0x53, 0xff] {
         refused(&daemon, &[byte]);
-        let line = told(&daemon, "ERROR", &format!("byte={byte:#04x}"));
+        let line = logged(&daemon, "ERROR", &format!("byte={byte:#04x}"));
         assert!(line.contains("unrecognized RPC byte"), "{line}");
     }
     refused(&daemon, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
     refused(&daemon, &[4]);
     refused(&daemon, &[4, 0x16, 3, 1]);
-    told(&daemon, "WARN", "TLS connection attempted, server not configured for TLS");
+    logged(&daemon, "WARN", "TLS connection attempted, server not configured for TLS");
     refused(&daemon, &[2, 1, 2, 3, 4]);
-    told(&daemon, "WARN", "raft link failed");
+    logged(&daemon, "WARN", "raft link failed");
     assert_eq!(daemon.metric("holdfast.rpc.raft_handoff"), 1.0);
     ping(&mut RpcConn::dial(daemon.rpc, 1));
 }
@@ -153,9 +153,9 @@ fn broken_input_is_told_in_the_words_of_the_protocol() {
         peer.write(&bytes);
         if what.contains("stream") && bytes[0] == 3 {
             // Only that stream ends.
-            let mut talk = RpcConn::after(peer, 3);
-            talk.until("end of the stream", |heard| heard.finished(1) || heard.reset(1));
-            talk.ping(3);
+            let mut conn = RpcConn::after(peer, 3);
+            conn.until("end of the stream", |received| received.finished(1) || received.reset(1));
+            conn.ping(3);
         } else {
             peer.finish();
             peer.read_to_end();
@@ -215,15 +215,15 @@ impl Secure {
 
 /// Whether a protocol serves, over a connection that has said nothing.
 fn served(peer: Peer, first: u8) {
-    let mut talk = RpcConn::over(peer, first);
+    let mut conn = RpcConn::over(peer, first);
     match first {
         5 => {
-            talk.peer.write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
-            assert_eq!(talk.value(0), json!({ "Error": "" }));
+            conn.peer.write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
+            assert_eq!(conn.value(0), json!({ "Error": "" }));
         }
         _ => {
-            let stream = talk.open();
-            talk.call(stream, "Status.Ping", &json!({})).ok();
+            let stream = conn.open();
+            conn.call(stream, "Status.Ping", &json!({})).ok();
         }
     }
 }
@@ -235,7 +235,7 @@ fn with_tls_nobody_plain_is_let_in() {
     for byte in [1, 2, 3, 5, 6, 0xff] {
         refused(&secure.daemon, &[byte]);
     }
-    told(&secure.daemon, "WARN", "non-TLS connection attempted with RequireTLS set");
+    logged(&secure.daemon, "WARN", "non-TLS connection attempted with RequireTLS set");
     let peer = secure.dial();
     for first in [1, 3, 5, 6] {
         served(secure.dial(), first);
@@ -248,17 +248,17 @@ fn with_tls_nobody_plain_is_let_in() {
     let mut nested = secure.dial();
     nested.write(&[4]);
     assert_eq!(nested.read_to_end(), b"");
-    told(&secure.daemon, "ERROR", "TLS connection attempting to establish inner TLS connection");
+    logged(&secure.daemon, "ERROR", "TLS connection attempting to establish inner TLS connection");
     // R1.29 inside.
     let mut unknown = secure.dial();
     unknown.write(&[0x53]);
     assert_eq!(unknown.read_to_end(), b"");
-    told(&secure.daemon, "ERROR", "unrecognized RPC byte");
+    logged(&secure.daemon, "ERROR", "unrecognized RPC byte");
     // R1.26, R1.27: raft's byte is for servers.
     let mut raft = secure.dial();
     raft.write(&[2]);
     assert_eq!(raft.read_to_end(), b"");
-    told(&secure.daemon, "WARN", "raft connection attempted with a certificate that is not a server's");
+    logged(&secure.daemon, "WARN", "raft connection attempted with a certificate that is not a server's");
     assert_eq!(secure.daemon.metric("holdfast.rpc.raft_handoff"), 0.0);
     let server = secure.authority.client(Some(&secure.authority.issue(SERVER, 101)));
     let mut raft = Peer::dial(secure.daemon.rpc).secure(&server, SERVER).unwrap();
@@ -319,13 +319,13 @@ fn tls_in_single_bytes_and_in_one_piece() {
                 stream.write_all(&hello).unwrap()
             }
             let call = [&[1][..], &rpc::call_bytes(7, "Status.Ping", &json!({}))].concat();
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             let mut read = |secured: &mut dyn Read| {
-                while !answer.ends_with(&[0x80]) {
+                while !response.ends_with(&[0x80]) {
                     let mut buffer = [0; 256];
                     let count = secured.read(&mut buffer).unwrap();
                     assert_ne!(count, 0);
-                    answer.extend_from_slice(&buffer[..count]);
+                    response.extend_from_slice(&buffer[..count]);
                 }
             };
             if dripping {
@@ -337,8 +337,8 @@ fn tls_in_single_bytes_and_in_one_piece() {
                 secured.write_all(&call).unwrap();
                 read(&mut secured);
             }
-            let (head, length) = msgpack::unpack(&answer).unwrap();
-            assert_eq!((&head["Error"], &head["Seq"], &answer[length..]), (&json!(""), &json!(7), &[0x80][..]));
+            let (head, length) = msgpack::unpack(&response).unwrap();
+            assert_eq!((&head["Error"], &head["Seq"], &response[length..]), (&json!(""), &json!(7), &[0x80][..]));
         }
     }
 }
@@ -389,8 +389,8 @@ fn a_handshake_that_fails_is_told_on_both_sides() {
     old.extend([0, 0, 2, 0xc0, 0x13, 1, 0]);
     let mut peer = Peer::dial(daemon.rpc);
     peer.write(&old);
-    let said = peer.read_to_end();
-    assert_eq!(said.first(), Some(&0x15), "an alert: {said:02x?}");
+    let output = peer.read_to_end();
+    assert_eq!(output.first(), Some(&0x15), "an alert: {output:02x?}");
     one_more("TLS 1.1");
     // Those who do not, hear nothing (R1.23).
     refused(daemon, b"\x04GET / HTTP/1.1\r\n\r\n");
@@ -440,7 +440,7 @@ fn a_new_certificate_is_shown_to_the_next_and_the_old_finish_their_call() {
     let new = secure.dial();
     assert_ne!(new.server_certificate(), old_certificate);
     served(new, 6);
-    session.until("GoAway", |heard| heard.go_aways == [0]);
+    session.until("GoAway", |received| received.go_aways == [0]);
     session.reply(query).ok();
     session.until_closed();
     plain.reply(0).ok();
@@ -466,7 +466,7 @@ fn a_revoked_certificate_is_out_at_once() {
     files.revocations(&authority.revoke(&[666]));
     daemon.reload();
     session.until_closed();
-    assert_eq!(told(&daemon, "WARN", "its certificate is no longer accepted").matches("remote_addr").count(), 1);
+    assert_eq!(logged(&daemon, "WARN", "its certificate is no longer accepted").matches("remote_addr").count(), 1);
     assert_eq!(alert(&daemon, &authority.client(Some(&stolen))), AlertDescription::CertificateRevoked);
     // Nobody else is harmed.
     ping(&mut other);

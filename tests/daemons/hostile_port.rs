@@ -53,12 +53,12 @@ impl Healthy<'_> {
     fn run(&self, address: SocketAddr) -> Duration {
         let mut client = Plain::connect(address);
         let mut longest = Duration::ZERO;
-        let registered = client.ask::<_, nodes::Registered>("Node.Register", &nodes::register(7777, 1, 10));
+        let registered = client.request::<_, nodes::Registered>("Node.Register", &nodes::register(7777, 1, 10));
         registered.unwrap().unwrap();
         while !self.stop.load(Ordering::Relaxed) {
             let begin = Instant::now();
             client.ping().unwrap();
-            let node: nodes::One = client.ask("Node.GetNode", &nodes::get_node(7777)).unwrap().unwrap();
+            let node: nodes::One = client.request("Node.GetNode", &nodes::get_node(7777)).unwrap().unwrap();
             assert_eq!(nodes::mark_of(&node).map(|(mark, _)| mark), Some(1));
             longest = longest.max(begin.elapsed());
             self.calls.fetch_add(2, Ordering::Relaxed);
@@ -86,7 +86,13 @@ fn beside_a_healthy_client(address: SocketAddr, attack: impl FnOnce()) {
 }
 
 /// One connection's worth of harm.
-fn harm(rng: &mut Rng, samples: &[Vec<Vec<u8>>], requests: &[Vec<u8>], rpc: SocketAddr, http: SocketAddr) {
+fn send_invalid_input(
+    rng: &mut Rng,
+    samples: &[Vec<Vec<u8>>],
+    requests: &[Vec<u8>],
+    rpc: SocketAddr,
+    http: SocketAddr,
+) {
     let to_http = rng.chance(1, 3);
     // Over the limit of an address connections are refused, which is one more way to be treated badly.
     let Ok(mut stream) = connect_from(2, if to_http { http } else { rpc }) else { return };
@@ -147,7 +153,7 @@ fn noise_and_harmed_conversations() {
                     scope.spawn(move || {
                         let mut rng = Rng::from_seed(seed ^ attacker << 32 ^ u64::from(round) << 48);
                         while Instant::now() < end {
-                            harm(&mut rng, samples, requests, rpc, http);
+                            send_invalid_input(&mut rng, samples, requests, rpc, http);
                             connections.fetch_add(1, Ordering::Relaxed);
                         }
                     });
@@ -325,9 +331,9 @@ fn violations_end_the_session_with_goaway_1() {
 /// Registers a node of 0.9 MiB, and a hundred smaller ones that are as much together.
 fn register_much(daemon: &Daemon) {
     let mut client = Plain::connect(daemon.rpc);
-    client.ask::<_, nodes::Registered>("Node.Register", &nodes::register(1, 1, 900 << 10)).unwrap().unwrap();
+    client.request::<_, nodes::Registered>("Node.Register", &nodes::register(1, 1, 900 << 10)).unwrap().unwrap();
     for number in 2..102 {
-        client.ask::<_, nodes::Registered>("Node.Register", &nodes::register(number, 1, 9 << 10)).unwrap().unwrap();
+        client.request::<_, nodes::Registered>("Node.Register", &nodes::register(number, 1, 9 << 10)).unwrap().unwrap();
     }
 }
 
@@ -542,7 +548,7 @@ fn small_pairs(count: u32) -> Vec<u8> {
 }
 
 /// The lines of harm that msgpack can do in few bytes.
-fn bodies_of_harm() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+fn invalid_bodies() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let nested = |depth: usize, marker: &[u8]| [marker.repeat(depth), vec![0xc0]].concat();
     let array = |of: &[u8], count: u32| [&[0xdd][..], &count.to_be_bytes(), &of.repeat(count as usize)].concat();
     let within = |key: &str, value: Vec<u8>| {
@@ -591,7 +597,7 @@ fn bodies_of_harm() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 // R1.105: 8 Mi nils are decoded within the message's own size.
 #[test]
 fn messages_are_decoded_within_their_own_size() {
-    for (what, method, body) in bodies_of_harm() {
+    for (what, method, body) in invalid_bodies() {
         // A fresh one each time: memory that an earlier case has left free would hide what this one takes.
         let mut daemon = Setup::hostile("").start();
         let grown = growth_kib(&daemon, || {

@@ -24,36 +24,36 @@ fn register(daemon: &Daemon, name: &str) {
 }
 
 /// Writes a variable.
-fn put(web: &mut HttpClient, path: &str, value: &str) -> Response {
+fn put(client: &mut HttpClient, path: &str, value: &str) -> Response {
     let body = json!({ "Items": { "k": value } }).to_string();
     // A fresh server has its first key a moment after it leads.
     eventually("a key to seal with", || {
-        let answer = web.ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
-        let early = answer.text() == "key ring is not ready";
-        assert!(early || answer.status == 200, "{}", answer.text());
-        (!early).then_some(answer)
+        let response = client.request("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
+        let early = response.text() == "key ring is not ready";
+        assert!(early || response.status == 200, "{}", response.text());
+        (!early).then_some(response)
     })
 }
 
-fn index(answer: &Response) -> u64 {
-    answer.header("x-nomad-index").unwrap().parse().unwrap()
+fn index(response: &Response) -> u64 {
+    response.header("x-nomad-index").unwrap().parse().unwrap()
 }
 
 /// Waits until the daemon has closed a connection; gives what it said before.
-fn closed(mut web: HttpClient) -> String {
-    String::from_utf8_lossy(&web.rest()).into_owned()
+fn closed(mut client: HttpClient) -> String {
+    String::from_utf8_lossy(&client.rest()).into_owned()
 }
 
 #[test]
 fn one_connection_serves_one_request_after_another() {
     let daemon = Daemon::start("");
-    let mut web = HttpClient::dial(daemon.http);
+    let mut client = HttpClient::dial(daemon.http);
     for _ in 0..3 {
-        let answer = web.get("/v1/status/leader");
-        assert_eq!((answer.status, answer.json()), (200, json!(daemon.rpc.to_string())));
-        assert_eq!(answer.header("content-type"), Some("application/json"));
-        assert_eq!((answer.header("vary"), answer.header("connection")), (Some("Accept-Encoding"), None));
-        let date = answer.header("date").unwrap();
+        let response = client.get("/v1/status/leader");
+        assert_eq!((response.status, response.json()), (200, json!(daemon.rpc.to_string())));
+        assert_eq!(response.header("content-type"), Some("application/json"));
+        assert_eq!((response.header("vary"), response.header("connection")), (Some("Accept-Encoding"), None));
+        let date = response.header("date").unwrap();
         assert!(date.len() == 29 && date.ends_with(" GMT"), "{date}");
     }
     // Errors are plain text without a newline, and keep the connection.
@@ -66,27 +66,27 @@ fn one_connection_serves_one_request_after_another() {
         ("GET", "/v1/var/%zz", 400, "invalid URL escape in path"),
         ("GET", "/v1/var/%00", 404, "variable not found"),
     ] {
-        let answer = web.ask(method, target, &[], b"");
-        assert_eq!(answer.status, status, "{target}: {}", answer.text());
-        assert!(text.is_empty() || answer.text() == text, "{target}: {}", answer.text());
+        let response = client.request(method, target, &[], b"");
+        assert_eq!(response.status, status, "{target}: {}", response.text());
+        assert!(text.is_empty() || response.text() == text, "{target}: {}", response.text());
     }
     // HEAD is not GET, and its answer has no body.
-    web.peer.write(&[request("HEAD", "/v1/regions", &[], b""), request("GET", "/v1/regions", &[], b"")].concat());
-    let head = web.answer_to("HEAD");
+    client.peer.write(&[request("HEAD", "/v1/regions", &[], b""), request("GET", "/v1/regions", &[], b"")].concat());
+    let head = client.response_to("HEAD");
     assert_eq!((head.status, head.header("content-length")), (405, Some("14")));
-    assert_eq!(web.answer().json(), json!(["global"]));
+    assert_eq!(client.response().json(), json!(["global"]));
     // Pipelined, they are answered in order; the target may name the authority.
     let all = ["/v1/regions", "http://localhost/v1/status/leader?pretty", "/v1/status/peers", "/nothing"];
-    web.peer.write(&all.map(|target| request("GET", target, &[], b"")).concat());
-    assert_eq!(web.answer().json(), json!(["global"]));
-    assert_eq!(web.answer().text(), format!("{:?}\n", daemon.rpc.to_string()));
-    assert_eq!(web.answer().json(), json!([daemon.rpc.to_string()]));
-    assert_eq!(web.answer().status, 404);
+    client.peer.write(&all.map(|target| request("GET", target, &[], b"")).concat());
+    assert_eq!(client.response().json(), json!(["global"]));
+    assert_eq!(client.response().text(), format!("{:?}\n", daemon.rpc.to_string()));
+    assert_eq!(client.response().json(), json!([daemon.rpc.to_string()]));
+    assert_eq!(client.response().status, 404);
     // An old client's connection ends with its answer, unless it asks for more.
-    web.peer.write(b"GET /v1/regions HTTP/1.0\r\nConnection: keep-alive\r\n\r\nGET /v1/regions HTTP/1.0\r\n\r\n");
-    assert_eq!(web.answer().header("connection"), Some("keep-alive"));
-    assert_eq!(web.answer().header("connection"), Some("close"));
-    assert_eq!(closed(web), "");
+    client.peer.write(b"GET /v1/regions HTTP/1.0\r\nConnection: keep-alive\r\n\r\nGET /v1/regions HTTP/1.0\r\n\r\n");
+    assert_eq!(client.response().header("connection"), Some("keep-alive"));
+    assert_eq!(client.response().header("connection"), Some("close"));
+    assert_eq!(closed(client), "");
     // Two refusals of a request and 15 answers.
     let metrics = daemon.metrics();
     assert_eq!(metrics.labelled("holdfast.http.answer", "5xx"), 0.0);
@@ -97,67 +97,67 @@ fn one_connection_serves_one_request_after_another() {
 #[test]
 fn answers_are_packed_for_whoever_asks() {
     let daemon = Daemon::start("[variables]\nmax_size = \"512KiB\"");
-    let mut web = HttpClient::dial(daemon.http);
-    put(&mut web, "small", "x");
+    let mut client = HttpClient::dial(daemon.http);
+    put(&mut client, "small", "x");
     // Made and packed on another thread.
     let large: String = (0..40_000).map(|n| format!("{n},")).collect();
-    put(&mut web, "large", &large);
+    put(&mut client, "large", &large);
     for target in ["/v1/var/small", "/v1/var/large", "/v1/var/large?pretty", "/v1/vars", "/v1/metrics", "/v1/regions"] {
-        let plain = web.get(target);
+        let plain = client.get(target);
         assert_eq!((plain.status, plain.header("content-encoding")), (200, None), "{target}");
         for asks in ["gzip", "deflate, GZIP;q=0.5", "br, gzip"] {
-            let packed = web.ask("GET", target, &[&format!("Accept-Encoding: {asks}")], b"");
-            assert_eq!(packed.header("content-encoding"), Some("gzip"), "{target} {asks}");
-            assert_eq!(packed.header("vary"), Some("Accept-Encoding"));
+            let compressed = client.request("GET", target, &[&format!("Accept-Encoding: {asks}")], b"");
+            assert_eq!(compressed.header("content-encoding"), Some("gzip"), "{target} {asks}");
+            assert_eq!(compressed.header("vary"), Some("Accept-Encoding"));
             if target != "/v1/metrics" {
-                assert_eq!(packed.unpacked(), plain.body, "{target}");
+                assert_eq!(compressed.decompressed(), plain.body, "{target}");
             }
-            assert!(plain.body.len() < 1000 || packed.body.len() < plain.body.len() * 2 / 3, "{target}");
+            assert!(plain.body.len() < 1000 || compressed.body.len() < plain.body.len() * 2 / 3, "{target}");
         }
         for asks in ["gzip;q=0", "identity", "x-gzipped"] {
-            let answer = web.ask("GET", target, &[&format!("Accept-Encoding: {asks}")], b"");
-            assert_eq!(answer.header("content-encoding"), None, "{target} {asks}");
+            let response = client.request("GET", target, &[&format!("Accept-Encoding: {asks}")], b"");
+            assert_eq!(response.header("content-encoding"), None, "{target} {asks}");
         }
     }
-    assert_eq!(web.get("/v1/var/large").json()["Items"]["k"], large);
-    let error = web.ask("GET", "/v1/var/gone", &[GZIP], b"");
-    assert_eq!((error.status, error.unpacked()), (404, b"variable not found".to_vec()));
+    assert_eq!(client.get("/v1/var/large").json()["Items"]["k"], large);
+    let error = client.request("GET", "/v1/var/gone", &[GZIP], b"");
+    assert_eq!((error.status, error.decompressed()), (404, b"variable not found".to_vec()));
     // Nothing is no body.
-    let nothing = web.ask("DELETE", "/v1/var/small", &[GZIP], b"");
+    let nothing = client.request("DELETE", "/v1/var/small", &[GZIP], b"");
     assert_eq!((nothing.status, nothing.header("content-encoding")), (204, None));
-    assert_eq!(web.get("/v1/regions").status, 200);
+    assert_eq!(client.get("/v1/regions").status, 200);
 }
 
 #[test]
 fn bodies_come_in_chunks_and_after_a_word() {
     let daemon = Daemon::start("");
-    let mut web = HttpClient::dial(daemon.http);
-    put(&mut web, "c", "whole");
+    let mut client = HttpClient::dial(daemon.http);
+    put(&mut client, "c", "whole");
     let body = json!({ "Items": { "k": "chunked" } }).to_string();
     let mut bytes = request("PUT", "/v1/var/c", &[CHUNKED], b"");
     for piece in body.as_bytes().chunks(7) {
         bytes.extend(format!("{:X};x=y\r\n", piece.len()).bytes().chain(piece.iter().copied()).chain(*b"\r\n"));
     }
     bytes.extend(b"0\r\nTrailer: x\r\n\r\n");
-    web.peer.drip(&bytes);
-    assert_eq!(web.answer().status, 200);
-    assert_eq!(web.get("/v1/var/c").json()["Items"]["k"], "chunked");
+    client.peer.drip(&bytes);
+    assert_eq!(client.response().status, 200);
+    assert_eq!(client.get("/v1/var/c").json()["Items"]["k"], "chunked");
     let head = format!(
         "PUT /v1/var/e HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    web.peer.write(head.as_bytes());
-    assert_eq!(web.answer().status, 100);
-    web.peer.write(body.as_bytes());
-    assert_eq!(web.answer().status, 200);
+    client.peer.write(head.as_bytes());
+    assert_eq!(client.response().status, 100);
+    client.peer.write(body.as_bytes());
+    assert_eq!(client.response().status, 200);
 }
 
 // R1.97, R1.98: whoever waits is forgotten once it has gone, and answered when the server ends.
 #[test]
 fn a_parked_query_ends_with_its_client_and_with_the_server() {
     let mut daemon = Daemon::start("");
-    let mut web = HttpClient::dial(daemon.http);
-    let waits = format!("/v1/var/w?index={}&wait=5m", index(&put(&mut web, "w", "1")));
+    let mut client = HttpClient::dial(daemon.http);
+    let waits = format!("/v1/var/w?index={}&wait=5m", index(&put(&mut client, "w", "1")));
     let park = |count: usize| {
         let waiters: Vec<HttpClient> = (0..count)
             .map(|_| {
@@ -190,18 +190,18 @@ fn a_parked_query_ends_with_its_client_and_with_the_server() {
     assert_eq!(waiter.read_to_end(), b"");
     // A change answers all, with one body.
     let waiters = park(20);
-    let written = index(&put(&mut web, "w", "2"));
+    let written = index(&put(&mut client, "w", "2"));
     for mut waiter in waiters {
-        let answer = waiter.answer();
-        assert_eq!((answer.status, index(&answer), &answer.json()["Items"]["k"]), (200, written, &json!("2")));
+        let response = waiter.response();
+        assert_eq!((response.status, index(&response), &response.json()["Items"]["k"]), (200, written, &json!("2")));
     }
     let waits = format!("/v1/var/w?index={written}&wait=5m");
     let mut waiter = HttpClient::dial(daemon.http);
     waiter.peer.write(&request("GET", &waits, &[], b""));
     daemon.until_metric("holdfast.parked", 1.0);
     daemon.signal(Signal::TERM);
-    let answer = waiter.answer();
-    assert_eq!((answer.status, index(&answer), answer.header("connection")), (200, written, Some("close")));
+    let response = waiter.response();
+    assert_eq!((response.status, index(&response), response.header("connection")), (200, written, Some("close")));
     assert_eq!(daemon.exit().code(), Some(0));
 }
 
@@ -212,45 +212,45 @@ fn a_client_that_has_closed_its_half_is_answered() {
     let both = [request("GET", "/v1/regions", &[], b""), request("GET", "/v1/status/peers", &[], b"")].concat();
     peer.write(&both);
     peer.finish();
-    let said = String::from_utf8(peer.read_to_end()).unwrap();
-    assert_eq!(said.matches("HTTP/1.1 200 OK").count(), 2, "{said}");
+    let output = String::from_utf8(peer.read_to_end()).unwrap();
+    assert_eq!(output.matches("HTTP/1.1 200 OK").count(), 2, "{output}");
 }
 
 #[test]
 fn events_come_as_lines() {
     let mut daemon = Daemon::start("");
-    let mut web = HttpClient::dial(daemon.http);
+    let mut client = HttpClient::dial(daemon.http);
     let target = "/v1/event/stream?topic=Node";
-    web.peer.write(&request("GET", target, &[GZIP], b""));
-    let head = web.head();
+    client.peer.write(&request("GET", target, &[GZIP], b""));
+    let head = client.head();
     assert_eq!((head.status, head.header("content-type")), (200, Some("application/json")));
     assert_eq!((head.header("transfer-encoding"), head.header("content-encoding")), (Some("chunked"), None));
     assert_eq!(head.header("cache-control"), Some("no-cache"));
-    assert_eq!(web.line().as_deref(), Some("{}"));
+    assert_eq!(client.line().as_deref(), Some("{}"));
     register(&daemon, "first");
-    let event = web.document().unwrap();
+    let event = client.document().unwrap();
     assert_eq!((&event["Events"][0]["Topic"], &event["Events"][0]["Key"]), (&json!("Node"), &json!(A)));
     // Resumed by index, by an old client: until the end of the connection.
     let old = &mut Peer::dial(daemon.http);
     old.write(format!("GET {target}&index={} HTTP/1.0\r\n\r\n", event["Index"]).as_bytes());
-    let mut heard = Vec::new();
-    while !String::from_utf8_lossy(&heard).contains("NodeRegistration") {
+    let mut received = Vec::new();
+    while !String::from_utf8_lossy(&received).contains("NodeRegistration") {
         match old.read(rig::default_deadline()) {
-            Read1::Bytes(bytes) => heard.extend(bytes),
-            other => panic!("{other:?} after {:?}", String::from_utf8_lossy(&heard)),
+            Read1::Bytes(bytes) => received.extend(bytes),
+            other => panic!("{other:?} after {:?}", String::from_utf8_lossy(&received)),
         }
     }
-    assert!(!String::from_utf8_lossy(&heard).contains("chunked"));
+    assert!(!String::from_utf8_lossy(&received).contains("chunked"));
     // What is decided before the beginning has a status.
     let mut other = HttpClient::dial(daemon.http);
     for (target, status, text) in [
         ("/v1/event/stream?topic=a:b:c", 400, "Invalid topic query: "),
         ("/v1/event/stream?index=x", 400, "Unable to parse index: "),
     ] {
-        let answer = other.get(target);
-        assert!(answer.status == status && answer.text().starts_with(text), "{answer:?}");
+        let response = other.get(target);
+        assert!(response.status == status && response.text().starts_with(text), "{response:?}");
     }
-    assert_eq!(other.ask("POST", target, &[], b"").status, 405);
+    assert_eq!(other.request("POST", target, &[], b"").status, 405);
     // A reader that goes, or says that it will say no more, is seen to.
     daemon.until_metric("holdfast.events.subscribers", 2.0);
     for finish in [false, true] {
@@ -268,7 +268,7 @@ fn events_come_as_lines() {
     }
     // The end of the server is the end of the reply.
     daemon.signal(Signal::TERM);
-    assert_eq!(web.document(), None);
+    assert_eq!(client.document(), None);
     assert_eq!(daemon.exit().code(), Some(0));
 }
 
@@ -303,8 +303,8 @@ fn log_lines_come_plain_and_in_frames() {
         (&format!("/v1/agent/monitor?node_id={A}"), 404, ""),
         ("/v1/agent/monitor?server_id=zz", 400, "unknown Nomad server zz"),
     ] {
-        let answer = other.get(target);
-        assert!(answer.status == status && answer.text().starts_with(text), "{target}: {answer:?}");
+        let response = other.get(target);
+        assert!(response.status == status && response.text().starts_with(text), "{target}: {response:?}");
     }
 }
 
@@ -312,16 +312,16 @@ fn log_lines_come_plain_and_in_frames() {
 #[test]
 fn a_snapshot_is_saved_and_restored() {
     let daemon = Daemon::start("");
-    let mut web = HttpClient::dial(daemon.http);
-    put(&mut web, "kept", "before");
-    let saved = web.get("/v1/operator/snapshot");
+    let mut client = HttpClient::dial(daemon.http);
+    put(&mut client, "kept", "before");
+    let saved = client.get("/v1/operator/snapshot");
     assert_eq!((saved.status, saved.header("content-type")), (200, Some("application/x-gzip")));
     assert_eq!(saved.header("transfer-encoding"), Some("chunked"));
     let sum = saved.header("digest").unwrap().strip_prefix("sha-256=").unwrap().to_owned();
     let mut expected = String::new();
     holdfast::wire::json::push_base64(digest(&SHA256, &saved.body).as_ref(), &mut expected);
     assert_eq!(sum, expected);
-    put(&mut web, "kept", "after");
+    put(&mut client, "kept", "after");
     // Damage is told, and has changed nothing.
     let mut damaged = saved.body.clone();
     let middle = damaged.len() / 2;
@@ -331,32 +331,32 @@ fn a_snapshot_is_saved_and_restored() {
         (&saved.body[..middle], "failed to restore from snapshot: "),
         (b"garbage", "failed to restore from snapshot: "),
     ] {
-        let answer = web.ask("PUT", "/v1/operator/snapshot", &[], archive);
-        assert!(answer.status == 500 && answer.text().starts_with(text), "{answer:?}");
-        assert_eq!(web.get("/v1/var/kept").json()["Items"]["k"], "after");
+        let response = client.request("PUT", "/v1/operator/snapshot", &[], archive);
+        assert!(response.status == 500 && response.text().starts_with(text), "{response:?}");
+        assert_eq!(client.get("/v1/var/kept").json()["Items"]["k"], "after");
     }
     // In chunks, after a word.
-    web.peer.write(&request("PUT", "/v1/operator/snapshot", &[CHUNKED, "Expect: 100-continue"], b""));
-    assert_eq!(web.head().status, 100);
+    client.peer.write(&request("PUT", "/v1/operator/snapshot", &[CHUNKED, "Expect: 100-continue"], b""));
+    assert_eq!(client.head().status, 100);
     for piece in saved.body.chunks(100) {
-        web.peer.write(&[format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat());
+        client.peer.write(&[format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat());
     }
-    web.peer.write(b"0\r\n\r\n");
-    let answer = web.answer();
-    assert_eq!((answer.status, answer.body.len()), (200, 0), "{}", answer.text());
-    assert_eq!(web.get("/v1/var/kept").json()["Items"]["k"], "before");
+    client.peer.write(b"0\r\n\r\n");
+    let response = client.response();
+    assert_eq!((response.status, response.body.len()), (200, 0), "{}", response.text());
+    assert_eq!(client.get("/v1/var/kept").json()["Items"]["k"], "before");
     // Whoever goes away in the middle of it leaves the place to the next.
     let mut gone = HttpClient::dial(daemon.http);
     let asks = ["Content-Length: 1000000", "Expect: 100-continue"];
     gone.peer.write(&request("PUT", "/v1/operator/snapshot", &asks, b""));
-    assert_eq!(gone.answer().status, 100);
+    assert_eq!(gone.response().status, 100);
     gone.peer.write(&saved.body);
-    let answer = web.ask("PUT", "/v1/operator/snapshot", &[], &saved.body);
-    assert_eq!((answer.status, answer.text().as_str()), (429, "another snapshot is being restored"));
+    let response = client.request("PUT", "/v1/operator/snapshot", &[], &saved.body);
+    assert_eq!((response.status, response.text().as_str()), (429, "another snapshot is being restored"));
     drop(gone);
     eventually("it is free again", || {
-        let mut web = HttpClient::dial(daemon.http);
-        (web.ask("PUT", "/v1/operator/snapshot", &[], &saved.body).status == 200).then_some(())
+        let mut client = HttpClient::dial(daemon.http);
+        (client.request("PUT", "/v1/operator/snapshot", &[], &saved.body).status == 200).then_some(())
     });
 }
 
@@ -367,14 +367,14 @@ fn all_of_it_goes_through_tls() {
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
     let daemon = setup.config(&files.table("").replace("rpc = true", "http = true")).start();
     let dial = || HttpClient::over(Peer::dial(daemon.http).shake_hands(&authority.client(None), "localhost").unwrap());
-    let mut web = dial();
+    let mut client = dial();
     let large = "0123456789".repeat(6_000);
-    put(&mut web, "large", &large);
-    assert_eq!(web.get("/v1/var/large").json()["Items"]["k"], large.as_str());
-    let packed = web.ask("GET", "/v1/var/large", &[GZIP], b"");
-    assert!(packed.body.len() < 10_000 && packed.unpacked().len() > 60_000);
-    let saved = web.get("/v1/operator/snapshot");
-    assert_eq!(web.ask("PUT", "/v1/operator/snapshot", &[], &saved.body).status, 200);
+    put(&mut client, "large", &large);
+    assert_eq!(client.get("/v1/var/large").json()["Items"]["k"], large.as_str());
+    let compressed = client.request("GET", "/v1/var/large", &[GZIP], b"");
+    assert!(compressed.body.len() < 10_000 && compressed.decompressed().len() > 60_000);
+    let saved = client.get("/v1/operator/snapshot");
+    assert_eq!(client.request("PUT", "/v1/operator/snapshot", &[], &saved.body).status, 200);
     let mut events = dial();
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node&index=0", &[], b""));
     assert_eq!((events.head().status, events.line().as_deref()), (200, Some("{}")));
@@ -434,19 +434,19 @@ fn what_is_no_request_harms_nobody_else() {
     let mut events = HttpClient::dial(daemon.http);
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
     assert_eq!((events.head().status, events.line().as_deref()), (200, Some("{}")));
-    let mut web = HttpClient::dial(daemon.http);
+    let mut client = HttpClient::dial(daemon.http);
     let cases = malformed();
     let round = || {
         for (what, bytes, status) in &cases {
             let mut peer = Peer::dial(daemon.http);
             // It may close before all was written: that is no error of ours.
             let _ = peer.try_write(bytes);
-            let said = String::from_utf8_lossy(&peer.read_to_end()).into_owned();
-            assert!(said.starts_with(&format!("HTTP/1.1 {status} ")), "{what}: {said}");
-            assert!(!said.contains("\r\n\r\nHTTP/1.1"), "{what}: {said}");
-            assert!(said.contains("\r\nConnection: close\r\n"), "{what}: {said}");
-            assert!(said.contains("\r\nContent-Type: text/plain; charset=utf-8\r\n"), "{what}: {said}");
-            assert!(!said.ends_with('\n'), "{what}: {said}");
+            let output = String::from_utf8_lossy(&peer.read_to_end()).into_owned();
+            assert!(output.starts_with(&format!("HTTP/1.1 {status} ")), "{what}: {output}");
+            assert!(!output.contains("\r\n\r\nHTTP/1.1"), "{what}: {output}");
+            assert!(output.contains("\r\nConnection: close\r\n"), "{what}: {output}");
+            assert!(output.contains("\r\nContent-Type: text/plain; charset=utf-8\r\n"), "{what}: {output}");
+            assert!(!output.ends_with('\n'), "{what}: {output}");
         }
     };
     for _ in 0..3 {
@@ -455,7 +455,7 @@ fn what_is_no_request_harms_nobody_else() {
     let before = daemon.resident();
     for _ in 0..30 {
         round();
-        assert_eq!(web.get("/v1/regions").status, 200);
+        assert_eq!(client.get("/v1/regions").status, 200);
     }
     let grown = daemon.resident().saturating_sub(before);
     eprintln!("memory rose by {} KiB", grown / 1024);
@@ -474,9 +474,9 @@ fn a_slow_head_is_told_and_closed() {
     slow.peer.write(b"GET /v1/regions HTTP/1.1\r\nHo");
     let begun = Instant::now();
     assert_eq!(HttpClient::dial(daemon.http).get("/v1/regions").status, 200);
-    let answer = slow.answer();
-    assert_eq!((answer.status, answer.text().as_str()), (408, "request timed out"));
-    assert_eq!(answer.header("connection"), Some("close"));
+    let response = slow.response();
+    assert_eq!((response.status, response.text().as_str()), (408, "request timed out"));
+    assert_eq!(response.header("connection"), Some("close"));
     let took = begun.elapsed();
     assert!(took > Duration::from_secs(9) && took < Duration::from_secs(30), "{took:?}");
     assert_eq!(closed(slow), "");
@@ -487,8 +487,8 @@ fn a_slow_head_is_told_and_closed() {
 fn without_a_leader_the_answer_says_when_to_ask_again() {
     let setup = Setup::new("[cluster]\nbootstrap_expect = 3\n[rpc]\nhold_timeout = \"200ms\"").without_leader();
     let daemon = setup.start();
-    let answer = HttpClient::dial(daemon.http).get("/v1/nodes");
-    assert_eq!((answer.status, answer.text().as_str()), (500, "No cluster leader"));
-    let seconds: u64 = answer.header("retry-after").unwrap().parse().unwrap();
+    let response = HttpClient::dial(daemon.http).get("/v1/nodes");
+    assert_eq!((response.status, response.text().as_str()), (500, "No cluster leader"));
+    let seconds: u64 = response.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=10).contains(&seconds));
 }

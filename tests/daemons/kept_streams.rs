@@ -40,7 +40,7 @@ enum Keeps {
 struct Pool {
     server: SocketAddr,
     keeps: Keeps,
-    talk: Option<RpcConn>,
+    conn: Option<RpcConn>,
     /// Streams, and how many messages came on them.
     kept: Vec<(u32, usize)>,
 }
@@ -52,40 +52,40 @@ fn body(path: &str) -> Value {
 
 impl Pool {
     fn new(server: SocketAddr, keeps: Keeps) -> Pool {
-        Pool { server, keeps, talk: None, kept: Vec::new() }
+        Pool { server, keeps, conn: None, kept: Vec::new() }
     }
 
     fn drop_session(&mut self) {
-        self.talk = None;
+        self.conn = None;
         self.kept.clear();
     }
 
     /// Takes a stream that was kept, or opens one; redials once, as `getClient` does.
     fn stream(&mut self) -> Option<(u32, usize)> {
         for _ in 0..2 {
-            if self.talk.is_none() {
+            if self.conn.is_none() {
                 let stream = std::net::TcpStream::connect_timeout(&self.server, Duration::from_secs(5)).ok()?;
                 let first = if self.keeps == Keeps::Streams { 6 } else { 1 };
                 let mut peer = Peer::over(stream);
                 peer.try_write(&[first]).ok()?;
-                self.talk = Some(RpcConn::after(peer, first));
+                self.conn = Some(RpcConn::after(peer, first));
             }
-            let talk = self.talk.as_mut()?;
+            let conn = self.conn.as_mut()?;
             // What has come by now, the pool's reader has seen.
-            talk.pump(Instant::now(), |_| false);
+            conn.pump(Instant::now(), |_| false);
             if let Some(kept) = self.kept.pop() {
                 return Some(kept);
             }
-            let may_open = !talk.heard.ended && talk.heard.go_aways.is_empty();
+            let may_open = !conn.received.ended && conn.received.go_aways.is_empty();
             if may_open {
-                let stream = if self.keeps == Keeps::Streams { talk.fresh_stream() } else { 0 };
+                let stream = if self.keeps == Keeps::Streams { conn.fresh_stream() } else { 0 };
                 if self.keeps == Keeps::Plain {
                     return Some((0, 0));
                 }
                 let mut bytes = frame(WINDOW, 1, stream, 0);
                 bytes.extend(frame(0, 0, stream, 1));
                 bytes.push(1);
-                if talk.peer.try_write(&bytes).is_ok() {
+                if conn.peer.try_write(&bytes).is_ok() {
                     return Some((stream, 0));
                 }
             }
@@ -99,9 +99,9 @@ impl Pool {
             return self.write_http(path);
         }
         let Some((stream, seen)) = self.stream() else { return Fate::NotSent };
-        let Some(talk) = &mut self.talk else { return Fate::NotSent };
+        let Some(conn) = &mut self.conn else { return Fate::NotSent };
         // An answer that is there already is the answer, whatever is sent now.
-        if talk.heard.ended && talk.heard.values(stream).len() < seen + 2 {
+        if conn.received.ended && conn.received.values(stream).len() < seen + 2 {
             self.drop_session();
             return Fate::NotSent;
         }
@@ -111,14 +111,14 @@ impl Pool {
             bytes.extend(frame(0, 0, stream, u32::try_from(call.len()).unwrap()));
         }
         bytes.extend(call);
-        let written = talk.peer.try_write(&bytes);
-        let answered = talk.pump(default_deadline(), |heard| {
-            let items = heard.items(stream);
-            heard.values(stream).len() >= seen + 2 || items.contains(&Item::Rst) || items.contains(&Item::Fin)
+        let written = conn.peer.try_write(&bytes);
+        let answered = conn.pump(default_deadline(), |received| {
+            let items = received.items(stream);
+            received.values(stream).len() >= seen + 2 || items.contains(&Item::Rst) || items.contains(&Item::Fin)
         });
-        let values = talk.heard.values(stream);
+        let values = conn.received.values(stream);
         let Some(head) = values.get(seen).filter(|_| values.len() >= seen + 2) else {
-            let how = format!("answered={answered} written={written:?} ended={}", talk.heard.ended);
+            let how = format!("answered={answered} written={written:?} ended={}", conn.received.ended);
             self.drop_session();
             return Fate::Unknown(how);
         };
@@ -128,7 +128,7 @@ impl Pool {
             return Fate::Done;
         }
         if self.keeps == Keeps::Streams {
-            let _ = talk.peer.try_write(&frame(WINDOW, FIN, stream, 0));
+            let _ = conn.peer.try_write(&frame(WINDOW, FIN, stream, 0));
         } else {
             self.drop_session();
         }
@@ -136,20 +136,20 @@ impl Pool {
     }
 
     fn write_http(&mut self, path: &str) -> Fate {
-        if self.talk.is_none() {
+        if self.conn.is_none() {
             let Ok(stream) = std::net::TcpStream::connect_timeout(&self.server, Duration::from_secs(5)) else {
                 return Fate::NotSent;
             };
-            self.talk = Some(RpcConn::after(Peer::over(stream), 0));
+            self.conn = Some(RpcConn::after(Peer::over(stream), 0));
         }
-        let Some(talk) = &mut self.talk else { return Fate::NotSent };
-        if matches!(talk.peer.read(Instant::now()), Read1::End(_)) {
-            self.talk = None;
+        let Some(conn) = &mut self.conn else { return Fate::NotSent };
+        if matches!(conn.peer.read(Instant::now()), Read1::End(_)) {
+            self.conn = None;
             return Fate::NotSent;
         }
         let text = json!({ "Namespace": "default", "Path": path, "Items": { "a": "b" } }).to_string();
         let request = rig::http::request("PUT", &format!("/v1/var/{path}"), &[], text.as_bytes());
-        let written = talk.peer.try_write(&request);
+        let written = conn.peer.try_write(&request);
         let (mut all, deadline) = (Vec::new(), default_deadline());
         loop {
             let text = String::from_utf8_lossy(&all).into_owned();
@@ -157,16 +157,16 @@ impl Pool {
                 let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
                 if length.is_some_and(|length| body.len() >= length.parse().unwrap()) {
                     if head.contains("Connection: close") {
-                        self.talk = None;
+                        self.conn = None;
                     }
                     let done = head.starts_with("HTTP/1.1 200");
                     return if done { Fate::Done } else { Fate::Refused(body.to_owned()) };
                 }
             }
-            match talk.peer.read(deadline) {
+            match conn.peer.read(deadline) {
                 Read1::Bytes(bytes) => all.extend(bytes),
                 Read1::Nothing | Read1::End(_) => {
-                    self.talk = None;
+                    self.conn = None;
                     return Fate::Unknown(format!("written={written:?} heard={text:?}"));
                 }
             }

@@ -20,8 +20,8 @@ struct Disk {
 /// Runs a command; says what it said when it fails.
 fn run(words: &[&str]) -> Result<(), String> {
     let ran = Command::new(words[0]).args(&words[1..]).output().map_err(|error| format!("{}: {error}", words[0]))?;
-    let said = || format!("{}: {}", words.join(" "), String::from_utf8_lossy(&ran.stderr).trim());
-    ran.status.success().then_some(()).ok_or_else(said)
+    let output = || format!("{}: {}", words.join(" "), String::from_utf8_lossy(&ran.stderr).trim());
+    ran.status.success().then_some(()).ok_or_else(output)
 }
 
 impl Disk {

@@ -59,7 +59,7 @@ fn write(writer: u64, daemon_at: std::net::SocketAddr, next: &AtomicU64, ledger:
         let mark = next.fetch_add(1, Ordering::Relaxed);
         let number = writer * NODES_EACH + mark % NODES_EACH + 1;
         let known = ledger.lock().unwrap().get(&number).copied();
-        let (attempt, answer) = match known {
+        let (attempt, response) = match known {
             // Every third write is a change of status, which a node must be known for: one whose registration was cut
             // short may not be there.
             Some(known) if known.index > 0 && mark.is_multiple_of(3) => {
@@ -67,22 +67,22 @@ fn write(writer: u64, daemon_at: std::net::SocketAddr, next: &AtomicU64, ledger:
                 let attempt = (known.mark, Some(ready));
                 note(ledger, number, attempt);
                 let word = if ready { "ready" } else { "initializing" };
-                (attempt, client.ask("Node.UpdateStatus", &nodes::update_status(number, word)))
+                (attempt, client.request("Node.UpdateStatus", &nodes::update_status(number, word)))
             }
             _ => {
                 let attempt = (mark, None);
                 note(ledger, number, attempt);
-                (attempt, client.ask("Node.Register", &nodes::register(number, mark, 200)))
+                (attempt, client.request("Node.Register", &nodes::register(number, mark, 200)))
             }
         };
-        let answer: nodes::Registered = match answer {
-            Ok(answer) => answer.unwrap_or_else(|e| panic!("writer {writer}, node {number}: {e}")),
+        let response: nodes::Registered = match response {
+            Ok(response) => response.unwrap_or_else(|e| panic!("writer {writer}, node {number}: {e}")),
             Err(_) => return,
         };
         let before = known.map_or(0, |known| known.index);
         // 0 when nothing had to be written: a status that was so already.
-        let unchanged = answer.node_modify_index == 0 && attempt.1.is_some();
-        let index = if unchanged { before } else { answer.node_modify_index };
+        let unchanged = response.node_modify_index == 0 && attempt.1.is_some();
+        let index = if unchanged { before } else { response.node_modify_index };
         assert!(unchanged || index > before, "an index went backward: {index} after {before}");
         let known = Known { mark: attempt.0, ready: attempt.1, index, maybe: None };
         ledger.lock().unwrap().insert(number, known);
@@ -97,14 +97,14 @@ fn note(ledger: &Ledger, number: u64, attempt: Written) {
 /// Every acknowledged write is there; what was not acknowledged may be there or not, but nothing else.
 fn check(round: u64, daemon: &Daemon, ledger: &Ledger, last_index: &mut u64) {
     let mut client = Plain::connect(daemon.rpc);
-    let stats: nodes::Stats = client.ask("Status.RaftStats", &nodes::options_only()).unwrap().unwrap();
+    let stats: nodes::Stats = client.request("Status.RaftStats", &nodes::options_only()).unwrap().unwrap();
     let mut ledger = ledger.lock().unwrap();
     let acknowledged = ledger.values().map(|known| known.index).max().unwrap_or(0);
     assert!(stats.last_index >= acknowledged.max(*last_index), "round {round}: the log ends at {}", stats.last_index);
     *last_index = stats.last_index;
     let mut indexes = BTreeMap::new();
     for (number, known) in ledger.iter_mut() {
-        let reply: nodes::One = client.ask("Node.GetNode", &nodes::get_node(*number)).unwrap().unwrap();
+        let reply: nodes::One = client.request("Node.GetNode", &nodes::get_node(*number)).unwrap().unwrap();
         let found = nodes::node_of(&reply);
         let Some(found) = found else {
             assert_eq!(known.index, 0, "round {round}: node {number} is lost, {known:?}");
@@ -164,7 +164,7 @@ fn a_start_that_is_cut_short_does_no_harm() {
     let setup = Setup::hostile("");
     let mut daemon = setup.start();
     let mut client = Plain::connect(daemon.rpc);
-    let _: nodes::Registered = client.ask("Node.Register", &nodes::register(1, 42, 10)).unwrap().unwrap();
+    let _: nodes::Registered = client.request("Node.Register", &nodes::register(1, 42, 10)).unwrap().unwrap();
     daemon.kill();
     let mut rng = Rng::from_seed(seed("starts cut short"));
     for _ in 0..number_from_env("HOLDFAST_KILLS", 15) {
@@ -174,7 +174,7 @@ fn a_start_that_is_cut_short_does_no_harm() {
     }
     let daemon = setup.start();
     let mut client = Plain::connect(daemon.rpc);
-    let found: nodes::One = client.ask("Node.GetNode", &nodes::get_node(1)).unwrap().unwrap();
+    let found: nodes::One = client.request("Node.GetNode", &nodes::get_node(1)).unwrap().unwrap();
     assert_eq!(nodes::mark_of(&found).map(|(mark, _)| mark), Some(42));
 }
 

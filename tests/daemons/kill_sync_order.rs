@@ -107,7 +107,8 @@ fn a_sync_returns_before_each_reply() {
     let mut daemon = setup.clone().wrapper(&words).start();
     let mut client = Plain::connect(daemon.rpc);
     for number in 1..=WRITES as u64 {
-        let _: nodes::Registered = client.ask("Node.Register", &nodes::register(number, number, 10)).unwrap().unwrap();
+        let _: nodes::Registered =
+            client.request("Node.Register", &nodes::register(number, number, 10)).unwrap().unwrap();
     }
     drop(client);
     daemon.stop();

@@ -224,7 +224,7 @@ fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {
         let setup = left.setup_with(&left.bytes[..at]);
         let mut daemon = setup.start();
         let mut client = Plain::connect(daemon.rpc);
-        let nodes: nodes::Listed = client.ask("Node.List", &nodes::list_all()).unwrap().unwrap();
+        let nodes: nodes::Listed = client.request("Node.List", &nodes::list_all()).unwrap().unwrap();
         let (has, must) = (nodes.nodes.len() as u64, left.must_have(at));
         assert!(has >= must, "cut at {at}: {has} nodes, {must} were acknowledged before");
         // And it goes on from there.
@@ -232,7 +232,7 @@ fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {
         daemon.kill();
         let mut daemon = setup.start();
         let mut client = Plain::connect(daemon.rpc);
-        let again: nodes::Listed = client.ask("Node.List", &nodes::list_all()).unwrap().unwrap();
+        let again: nodes::Listed = client.request("Node.List", &nodes::list_all()).unwrap().unwrap();
         assert_eq!(again.nodes.len() as u64, has + 1);
         daemon.assert_sound();
     }

@@ -12,15 +12,15 @@ use rustix::process::Signal;
 const LIMIT_26: &str = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26";
 const REJECTED: &str = "rejecting client for exceeding maximum RPC connections";
 
-fn ping(talk: &mut RpcConn) {
-    talk.call(0, "Status.Ping", &json!({})).ok();
+fn ping(conn: &mut RpcConn) {
+    conn.call(0, "Status.Ping", &json!({})).ok();
 }
 
 /// So many connections that all answer.
 fn open(address: SocketAddr, count: usize) -> Vec<RpcConn> {
-    let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::dial(address, 1)).collect();
-    talks.iter_mut().for_each(ping);
-    talks
+    let mut conns: Vec<RpcConn> = (0..count).map(|_| RpcConn::dial(address, 1)).collect();
+    conns.iter_mut().for_each(ping);
+    conns
 }
 
 /// Whether a connection is closed without a byte.
@@ -32,40 +32,40 @@ fn is_rejected(mut peer: Peer) -> bool {
 #[test]
 fn one_address_has_its_limit_and_another_its_own() {
     let daemon = Daemon::start(LIMIT_26);
-    let mut talks = open(daemon.rpc, 26);
+    let mut conns = open(daemon.rpc, 26);
     assert!(is_rejected(Peer::dial(daemon.rpc)));
     let line = daemon.log.until(REJECTED);
     assert!(line.contains(" ERROR ") && line.contains("remote_addr=127.0.0.1:") && line.contains("limit=26"), "{line}");
     assert_eq!(daemon.metric("holdfast.rpc.accept_conn"), 26.0);
     assert_eq!(daemon.metric("holdfast.rpc.reject_conn"), 1.0);
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
     let elsewhere = Peer::dial_from(Ipv4Addr::new(127, 0, 0, 2).into(), daemon.rpc).unwrap();
     ping(&mut RpcConn::over(elsewhere, 1));
     // A place that is given back is free.
-    drop(talks.pop());
+    drop(conns.pop());
     eventually("a free place", || {
-        let mut talk = RpcConn::dial(daemon.rpc, 1);
-        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut conn = RpcConn::dial(daemon.rpc, 1);
+        let _ = conn.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        conn.pump(default_deadline(), |received| received.values(0).len() == 2).then_some(())
     });
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
 }
 
 #[test]
 fn http_has_a_limit_of_its_own() {
     let daemon = Daemon::start(LIMIT_26);
     let held: Vec<Peer> = (0..26).map(|_| Peer::dial(daemon.http)).collect();
-    let answer = |path: &str| {
+    let response = |path: &str| {
         let mut peer = Peer::dial(daemon.http);
         let _ =
             peer.try_write(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes());
         String::from_utf8(peer.read_to_end()).unwrap()
     };
-    eventually("429", || answer("/v1/regions").starts_with("HTTP/1.1 429 ").then_some(()));
+    eventually("429", || response("/v1/regions").starts_with("HTTP/1.1 429 ").then_some(()));
     // Whoever watches over the machine is answered, and connections that ask nothing do not keep it out.
     let silent: Vec<Peer> = (0..10).map(|_| Peer::dial(daemon.http)).collect();
     for path in ["/v1/status/leader", "/v1/agent/health", "/livez", "/readyz"] {
-        assert!(answer(path).starts_with("HTTP/1.1 200 "), "{path}");
+        assert!(response(path).starts_with("HTTP/1.1 200 "), "{path}");
     }
     drop(silent);
     // The other port is another count.
@@ -86,11 +86,11 @@ fn an_address_counts_the_same_by_both_protocols() {
     let port = daemon.rpc.port();
     let mapped = IpAddr::from(Ipv4Addr::LOCALHOST.to_ipv6_mapped());
     let dial = |address: IpAddr| RpcConn::dial(SocketAddr::new(address, port), 1);
-    let mut talks: Vec<RpcConn> = Vec::new();
+    let mut conns: Vec<RpcConn> = Vec::new();
     for _ in 0..13 {
-        talks.extend([dial(Ipv4Addr::LOCALHOST.into()), dial(mapped)]);
+        conns.extend([dial(Ipv4Addr::LOCALHOST.into()), dial(mapped)]);
     }
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
     for address in [Ipv4Addr::LOCALHOST.into(), mapped] {
         assert!(is_rejected(Peer::dial(SocketAddr::new(address, port))), "{address}");
     }
@@ -134,8 +134,8 @@ fn every_way_out_gives_the_place_back() {
         let rpc = ["unknown", "rpc", "raft", "multiplex_v1", "multiplex_v2", "streaming", "tls"];
         (rpc.iter().map(|kind| metrics.labelled("holdfast.connections", kind)).sum::<f64>() == 0.0).then_some(())
     });
-    let mut talks = open(daemon.rpc, 26);
-    talks.iter_mut().for_each(ping);
+    let mut conns = open(daemon.rpc, 26);
+    conns.iter_mut().for_each(ping);
     assert!(is_rejected(Peer::dial(daemon.rpc)));
 }
 
@@ -143,28 +143,28 @@ fn every_way_out_gives_the_place_back() {
 #[test]
 fn a_lower_limit_puts_nobody_out() {
     let daemon = Daemon::start("");
-    let mut talks = open(daemon.rpc, 30);
+    let mut conns = open(daemon.rpc, 30);
     let _ = daemon.setup.clone().config(LIMIT_26);
     daemon.reload();
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
     assert!(is_rejected(Peer::dial(daemon.rpc)));
     // Below it there is room again; and a limit that is lifted is gone.
     let _ = daemon.setup.clone().config("[limits]\nrpc_max_conns_per_client = 0");
     daemon.reload();
     open(daemon.rpc, 120);
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
 }
 
 /// Opens an event stream; false when the connection is closed without an ack.
-fn event_stream(talk: &mut RpcConn) -> bool {
+fn event_stream(conn: &mut RpcConn) -> bool {
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
-    let _ = talk.peer.try_write(&header);
-    if !talk.pump(default_deadline(), |heard| !heard.values(0).is_empty()) {
+    let _ = conn.peer.try_write(&header);
+    if !conn.pump(default_deadline(), |received| !received.values(0).is_empty()) {
         return false;
     }
-    talk.peer.write(&msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })));
+    conn.peer.write(&msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })));
     // Its first message.
-    talk.pump(default_deadline(), |heard| heard.values(0).len() >= 2)
+    conn.pump(default_deadline(), |received| received.values(0).len() >= 2)
 }
 
 // R1.28
@@ -174,7 +174,7 @@ fn streaming_connections_leave_room_for_calls() {
     let mut streams: Vec<RpcConn> = (0..10).map(|_| RpcConn::dial(daemon.rpc, 5)).collect();
     assert!(streams.iter_mut().all(event_stream));
     let mut eleventh = RpcConn::dial(daemon.rpc, 5);
-    assert!(!event_stream(&mut eleventh) && eleventh.heard.total == 0);
+    assert!(!event_stream(&mut eleventh) && eleventh.received.total == 0);
     let line = daemon.log.until("rejecting client for exceeding maximum streaming RPC connections");
     assert!(line.contains(" ERROR ") && line.contains("stream_limit=10"), "{line}");
     open(daemon.rpc, 5);
@@ -182,8 +182,8 @@ fn streaming_connections_leave_room_for_calls() {
     let mut session = RpcConn::dial(daemon.rpc, 6);
     for _ in 0..25 {
         let stream = session.open_kind(5);
-        session.say(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
-        session.say(stream, &msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })));
+        session.send(stream, &msgpack::pack(&json!({ "Method": "Event.Stream" })));
+        session.send(stream, &msgpack::pack(&json!({ "Region": "global", "Topics": { "Node": ["*"] } })));
         assert_eq!(session.value(stream), json!({ "Error": "" }));
         assert_eq!(session.value(stream)["Event"]["Data"], "{}");
     }
@@ -225,9 +225,9 @@ fn without_descriptors_it_waits_and_forgets_nobody() {
     let queued = || -> Vec<RpcConn> {
         (0..10)
             .map(|_| {
-                let mut talk = RpcConn::dial(daemon.rpc, 1);
-                talk.peer.write(&calls);
-                talk
+                let mut conn = RpcConn::dial(daemon.rpc, 1);
+                conn.peer.write(&calls);
+                conn
             })
             .collect()
     };
@@ -244,8 +244,8 @@ fn without_descriptors_it_waits_and_forgets_nobody() {
     assert!(daemon.cpu() - cpu < from.elapsed() / 2, "{:?}", daemon.cpu() - cpu);
     // Nobody comes any more; those who wait are served.
     daemon.limit_descriptors(1024);
-    for talk in &mut first {
-        talk.reply(0).ok();
+    for conn in &mut first {
+        conn.reply(0).ok();
     }
     // After a success the delays begin anew.
     let before = delays(&daemon).len();

@@ -124,10 +124,10 @@ fn fifty_waiters_have_their_turns_in_order() {
     apply(&daemon, &acquire(&uuid(0), 60 * SECOND, 1, 0)).ok();
     let mut waiters = Vec::new();
     for number in 1..=WAITERS {
-        let mut talk = RpcConn::dial(daemon.rpc, 1);
-        talk.request(0, "Variables.Apply", &acquire(&uuid(number), 60 * SECOND, 1, 300 * SECOND));
+        let mut conn = RpcConn::dial(daemon.rpc, 1);
+        conn.request(0, "Variables.Apply", &acquire(&uuid(number), 60 * SECOND, 1, 300 * SECOND));
         daemon.until_metric("holdfast.locks.waiters", number as f64);
-        waiters.push(talk);
+        waiters.push(conn);
     }
     let shown = call_once(daemon.rpc, "Holdfast.LockRead", &json!({ "Region": "global", "Path": PATH })).ok();
     assert_eq!(shown["Lock"]["Waiters"], json!(WAITERS));
@@ -144,7 +144,7 @@ fn fifty_waiters_have_their_turns_in_order() {
         assert!(reply["Fence"].as_u64().unwrap() > fence, "turn {turn}");
         fence = reply["Fence"].as_u64().unwrap();
         holder = uuid(number);
-        assert!(waiters[turn + 1..].iter().all(|talk| !talk.has_item(0)), "turn {turn}: another one was answered");
+        assert!(waiters[turn + 1..].iter().all(|conn| !conn.has_item(0)), "turn {turn}: another one was answered");
     }
     daemon.until_metric("holdfast.locks.waiters", 0.0);
     // Each was proposed when it was its turn, and not before: an acquire and a release a turn.
@@ -211,10 +211,10 @@ fn every_write_and_every_refusal_has_a_line_and_no_secret() {
     let read = json!({ "Region": "global", "Path": "app/db" });
     assert_eq!(call_once(daemon.rpc, "Variables.Read", &read).err(), "Permission denied");
     let mut stream = RpcConn::dial(daemon.rpc, 5);
-    stream.say(0, &rig::msgpack::pack(&json!({ "Method": "Event.Stream" })));
+    stream.send(0, &rig::msgpack::pack(&json!({ "Method": "Event.Stream" })));
     assert_eq!(stream.value(0)["Error"], "");
     let topics = json!({ "Topics": { "*": ["*"] }, "Region": "global", "AuthToken": wrong });
-    stream.say(0, &rig::msgpack::pack(&topics));
+    stream.send(0, &rig::msgpack::pack(&topics));
     assert_eq!(stream.value(0)["Error"]["Code"], 403);
     // Read: no line.
     call_once(daemon.rpc, "Variables.Read", &with(read, secret)).ok();

@@ -66,7 +66,7 @@ fn call(server: &Daemon, token: &str, method: &str, mut body: Value) -> rig::Rep
 }
 
 fn get(daemon: &Daemon, token: &str, path: &str) -> rig::http::Response {
-    HttpClient::dial(daemon.http).ask("GET", path, &[&format!("X-Nomad-Token: {token}")], b"")
+    HttpClient::dial(daemon.http).request("GET", path, &[&format!("X-Nomad-Token: {token}")], b"")
 }
 
 fn until_listed(server: &Daemon, token: &str, name: &str, count: usize) -> Value {
@@ -86,8 +86,8 @@ fn until_conditions(agent: &Daemon, wanted: &[&str]) {
 
 fn token_with(server: &Daemon, root: &str, name: &str, rules: &str) -> String {
     call(server, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": name, "Rules": rules }] })).ok();
-    let asked = json!({ "Tokens": [{ "Type": "client", "Policies": [name] }] });
-    text(&call(server, root, "ACL.UpsertTokens", asked).ok()["Tokens"][0]["SecretID"])
+    let request = json!({ "Tokens": [{ "Type": "client", "Policies": [name] }] });
+    text(&call(server, root, "ACL.UpsertTokens", request).ok()["Tokens"][0]["SecretID"])
 }
 
 fn bootstrap(server: &Daemon) -> String {
@@ -200,7 +200,8 @@ fn services_and_calls_to_the_node_need_their_rights() {
 
     let id = identity(&server, "id");
     let path = format!("/v1/client/stats?node_id={id}");
-    let stats = eventually("the statistics", || Some(get(&agent, &nodes, &path)).filter(|answer| answer.status == 200));
+    let stats =
+        eventually("the statistics", || Some(get(&agent, &nodes, &path)).filter(|response| response.status == 200));
     assert!(stats.json()["Memory"]["Total"].as_u64() > Some(0), "{}", stats.text());
     assert_eq!([get(&agent, &logs, &path).status, get(&server, "", &path).status], [403, 403]);
     let error = call(&server, &nodes, "NodeMeta.Read", json!({ "NodeID": id })).err();
@@ -223,9 +224,9 @@ fn an_introduction_token_must_fit_until_it_expires() {
     let server = Daemon::start(ACLS);
     let root = bootstrap(&server);
     let introduce = |name: &str, seconds: u64| {
-        let asked = json!({ "NodeName": name, "NodePool": "default", "TTL": seconds * 1_000_000_000 });
+        let request = json!({ "NodeName": name, "NodePool": "default", "TTL": seconds * 1_000_000_000 });
         let made = eventually("a key to sign with", || {
-            Some(call(&server, &root, "ACL.CreateClientIntroductionToken", asked.clone()))
+            Some(call(&server, &root, "ACL.CreateClientIntroductionToken", request.clone()))
                 .filter(|it| it.error.is_empty())
         });
         secret_file(&server, "intro", &text(&made.ok()["JWT"]))
@@ -308,9 +309,9 @@ fn clones_are_named_and_only_the_holder_publishes() {
     assert!(call_once(server.rpc, "Node.Register", &registration).err().contains("held by another machine"));
     let withdrawal = json!({ "NodeID": id, "Services": [], "HoldfastBootID": "other" });
     assert!(call(&server, &secret, "Holdfast.ServicePublish", withdrawal).err().contains("held by another machine"));
-    let question = json!({ "NodeID": id, "Claimant": other });
+    let request = json!({ "NodeID": id, "Claimant": other });
     eventually("the holder", || {
-        call(&server, &secret, "Holdfast.NodeHolder", question.clone()).error.is_empty().then_some(())
+        call(&server, &secret, "Holdfast.NodeHolder", request.clone()).error.is_empty().then_some(())
     });
     until_conditions(&agent, &["node_cloned"]);
     assert!(agent.log.until("a clone of this machine claims its node").contains("192.0.2.9"));
@@ -324,7 +325,7 @@ fn clones_are_named_and_only_the_holder_publishes() {
     let head = holder.value(2);
     holder.peer.write(&frame(WINDOW, ACK, 2, 0));
     let reply = json!({ "Error": "", "Seq": head["Seq"], "ServiceMethod": "Holdfast.NodeHolder" });
-    holder.say(2, &[msgpack::pack(&reply), msgpack::pack(&other)].concat());
+    holder.send(2, &[msgpack::pack(&reply), msgpack::pack(&other)].concat());
     assert!(agent.log.until("this machine is a clone").contains("192.0.2.9"));
     assert_eq!(agent.metric("holdfast.relay.node_registered"), 0.0);
 }

@@ -81,7 +81,7 @@ fn a_reload_adds_a_service_that_is_listed_while_its_port_is_open() {
     });
     assert_eq!(node["Attributes"]["kernel.name"], "linux");
     let stats = eventually("the statistics", || {
-        Some(get(&format!("/v1/client/stats?node_id={id}"))).filter(|answer| answer.status == 200)
+        Some(get(&format!("/v1/client/stats?node_id={id}"))).filter(|response| response.status == 200)
     });
     assert!(stats.json()["Memory"]["Total"].as_u64().unwrap() > 0);
 

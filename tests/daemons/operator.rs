@@ -30,27 +30,27 @@ fn a_good_configuration_is_good() {
         "name = \"hf1\"\nregion = \"west\"\n[limits]\nrpc_max_conns_per_client = 26\n[rpc]\nhold_timeout = \"1s\"\n";
     for config in ["", all, "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0"] {
         let setup = Setup::new(config);
-        let (status, said, errors) = check(&setup);
+        let (status, output, errors) = check(&setup);
         assert_eq!((status, errors.as_str()), (Some(0), ""), "{config}");
-        assert!(said.contains("ok"), "{said}");
+        assert!(output.contains("ok"), "{output}");
         assert!(!setup.data_dir().exists(), "a check leaves nothing behind");
     }
 }
 
 #[test]
 fn a_door_without_tls_beyond_loopback_is_warned_of() {
-    for (config, doors) in [
+    for (config, listeners) in [
         ("[listen]\nrpc = \"127.0.0.1:4647\"", &[][..]),
         ("[listen]\nrpc = \"0.0.0.0:4647\"", &["listen.rpc"]),
         ("[listen]\nrpc = \"[::]:4647\"\nhttp = \"10.0.0.1:4646\"", &["listen.rpc", "listen.http"]),
     ] {
-        let (status, said, warnings) = check(&Setup::new(config));
-        assert!(status == Some(0) && said.contains("ok"), "{said}");
-        let (told, warned): (Vec<_>, Vec<_>) = warnings.lines().partition(|line| line.contains("advertise.rpc"));
+        let (status, output, warnings) = check(&Setup::new(config));
+        assert!(status == Some(0) && output.contains("ok"), "{output}");
+        let (notices, warned): (Vec<_>, Vec<_>) = warnings.lines().partition(|line| line.contains("advertise.rpc"));
         let listens_on_all = config.contains("rpc = \"0.0.0.0") || config.contains("rpc = \"[::]");
-        assert_eq!((told.len(), warned.len()), (usize::from(listens_on_all), doors.len()), "{warnings}");
-        for (line, door) in warned.iter().zip(doors) {
-            assert!(line.contains(&format!(": warning: {door} = ")) && line.contains("without tls."), "{line}");
+        assert_eq!((notices.len(), warned.len()), (usize::from(listens_on_all), listeners.len()), "{warnings}");
+        for (line, listener) in warned.iter().zip(listeners) {
+            assert!(line.contains(&format!(": warning: {listener} = ")) && line.contains("without tls."), "{line}");
         }
     }
     let (status, _, errors) = check(&Setup::new("[cluster]\nsecret_file = \"/nowhere/secret\""));
@@ -86,8 +86,8 @@ fn a_bad_configuration_is_told_by_file_line_and_key() {
     ];
     for (config, line, key, words) in cases {
         let setup = Setup::new(config);
-        let (status, said, errors) = check(&setup);
-        assert_eq!((status, said.as_str()), (Some(1), ""), "{config}");
+        let (status, text, errors) = check(&setup);
+        assert_eq!((status, text.as_str()), (Some(1), ""), "{config}");
         let begin = format!("{}:{line}: {key}: ", setup.config_file().display());
         assert!(errors.starts_with(&begin) && errors.contains(words), "{errors}");
         // Started with it, it ends with the same words and status.
@@ -113,15 +113,15 @@ fn a_bad_configuration_is_told_by_file_line_and_key() {
 #[test]
 fn usage_errors_end_with_status_1_and_questions_with_0() {
     for args in [&[][..], &["--bogus"], &["-c"], &["-c", "/nowhere/holdfastd.toml"], &["--dev", "--rpc", "nowhere"]] {
-        let (status, said, errors) = run(args);
-        assert_eq!((status, said.as_str()), (Some(1), ""), "{args:?}");
+        let (status, output, errors) = run(args);
+        assert_eq!((status, output.as_str()), (Some(1), ""), "{args:?}");
         assert!(!errors.is_empty(), "{args:?}");
     }
     for (args, words) in [(["--version"], env!("CARGO_PKG_VERSION")), (["--help"], "--config"), (["-V"], "holdfastd ")]
     {
-        let (status, said, errors) = run(&args);
+        let (status, output, errors) = run(&args);
         assert_eq!((status, errors.as_str()), (Some(0), ""), "{args:?}");
-        assert!(said.contains(words), "{said}");
+        assert!(output.contains(words), "{output}");
     }
 }
 
@@ -131,9 +131,9 @@ fn what_keeps_it_from_starting_ends_it_with_status_2() {
     let running = Daemon::start("");
     let ends = |setup: &Setup, words: &str| {
         let output = setup.command().output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(words), "{said}");
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{text}");
+        assert!(text.contains(words), "{text}");
     };
     // An address that is taken, named with its key.
     ends(&Setup::new("").rpc(&running.rpc.to_string()), &format!("listen.rpc = \"{}\"", running.rpc));
@@ -166,24 +166,24 @@ fn the_trial_server_needs_no_file() {
 /// A node with a connection of its own, which never answers.
 fn silent_node(daemon: &Daemon) -> RpcConn {
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     let node = json!({
         "ID": id, "SecretID": "5ec7e700-0001-0002-0003-00000000abcd", "Datacenter": "dc1", "Name": "silent",
         "Status": "initializing", "Attributes": { "nomad.version": "2.0.5" },
     });
-    talk.call(stream, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
-    talk
+    conn.call(stream, "Node.Register", &json!({ "Region": "global", "Node": node })).ok();
+    conn
 }
 
 // R1.4, R1.37, R1.98, R6.24
 #[test]
 fn a_stop_in_order_answers_what_waits() {
     let mut daemon = Daemon::start("");
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let (query, idle) = (talk.open(), talk.open());
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let (query, idle) = (conn.open(), conn.open());
     let body = json!({ "Region": "global", "MinQueryIndex": 1u64 << 40, "MaxQueryTime": 200_000_000_000u64 });
-    talk.request(query, "Node.List", &body);
+    conn.request(query, "Node.List", &body);
     let mut plain = RpcConn::dial(daemon.rpc, 1);
     plain.request(0, "Node.List", &body);
     let mut events = RpcConn::dial(daemon.rpc, 5);
@@ -192,13 +192,13 @@ fn a_stop_in_order_answers_what_waits() {
     assert_eq!(events.value(0), json!({ "Error": "" }));
     daemon.until_metric("holdfast.parked", 2.0);
     daemon.signal(Signal::TERM);
-    assert_eq!(talk.reply(query).ok()["KnownLeader"], true);
-    talk.until_closed();
-    assert_eq!(talk.heard.go_aways, [0]);
+    assert_eq!(conn.reply(query).ok()["KnownLeader"], true);
+    conn.until_closed();
+    assert_eq!(conn.received.go_aways, [0]);
     plain.reply(0).ok();
     plain.until_closed();
     events.until_closed();
-    assert!(!talk.heard.items(idle).contains(&Item::Rst));
+    assert!(!conn.received.items(idle).contains(&Item::Rst));
     assert_eq!(daemon.exit().code(), Some(0));
     daemon.log.until_end();
     assert_eq!(daemon.log.count("closing server RPC connection"), 1);
@@ -290,11 +290,11 @@ fn metrics_are_dumped_at_a_signal() {
 fn a_peer_that_vanishes_mid_reply_ends_nothing() {
     let daemon = Daemon::start("");
     for _ in 0..50 {
-        let mut talk = RpcConn::dial(daemon.rpc, 1);
+        let mut conn = RpcConn::dial(daemon.rpc, 1);
         for _ in 0..20 {
-            talk.request(0, "Status.Members", &json!({}));
+            conn.request(0, "Status.Members", &json!({}));
         }
-        talk.peer.abort();
+        conn.peer.abort();
     }
     call_once(daemon.rpc, "Status.Ping", &json!({})).ok();
 }
@@ -387,10 +387,10 @@ fn a_log_that_nobody_reads_holds_up_nobody() {
     let (rpc, http) = (port(" rpc="), port(" http="));
     // Each dump is a line a metric.
     let pid = rustix::process::Pid::from_child(&child);
-    let mut talk = RpcConn::dial(rpc, 1);
+    let mut conn = RpcConn::dial(rpc, 1);
     for _ in 0..400 {
         rustix::process::kill_process(pid, Signal::USR1).unwrap();
-        talk.call(0, "Status.Ping", &json!({})).ok();
+        conn.call(0, "Status.Ping", &json!({})).ok();
     }
     // Facts of the process are as old as ten seconds.
     let lost = || {
@@ -417,14 +417,15 @@ fn stream_once(daemon: &Daemon, method: &str, more: &[u8], messages: usize) -> (
     peer.write(&msgpack::pack(&json!({ "Method": method })));
     peer.write(&msgpack::pack(&json!({ "Region": "global" })));
     peer.write(more);
-    let said = peer.read_to_end();
+    let output = peer.read_to_end();
     let (mut values, mut at) = (Vec::new(), 0);
     for _ in 0..messages {
-        let (value, len) = msgpack::unpack(&said[at..]).unwrap_or_else(|| panic!("{} bytes: {values:?}", said.len()));
+        let (value, len) =
+            msgpack::unpack(&output[at..]).unwrap_or_else(|| panic!("{} bytes: {values:?}", output.len()));
         values.push(value);
         at += len;
     }
-    (values, said[at..].to_vec())
+    (values, output[at..].to_vec())
 }
 
 fn save(daemon: &Daemon) -> Vec<u8> {
@@ -465,11 +466,11 @@ fn node_ids(daemon: &Daemon) -> usize {
 #[test]
 fn a_saved_snapshot_comes_back_and_stays() {
     let daemon = Daemon::start("");
-    let talk = silent_node(&daemon);
+    let conn = silent_node(&daemon);
     set_algorithm(&daemon, "spread");
     let archive = save(&daemon);
     assert_eq!(daemon.metric("holdfast.snapshot.saved"), 1.0);
-    drop(talk);
+    drop(conn);
     set_algorithm(&daemon, "binpack");
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
     call_once(daemon.rpc, "Node.Deregister", &json!({ "Region": "global", "NodeID": id })).ok();
@@ -522,8 +523,8 @@ fn keys_are_rotated_and_deleted_ones_are_laid_aside() {
     let daemon = Daemon::start("");
     let keys = |daemon: &Daemon| -> Vec<(String, String)> {
         let reply = call_once(daemon.rpc, "Keyring.List", &json!({ "Region": "global" })).ok();
-        let said = |key: &serde_json::Value, name: &str| key[name].as_str().unwrap().to_owned();
-        reply["Keys"].as_array().unwrap().iter().map(|key| (said(key, "KeyID"), said(key, "State"))).collect()
+        let output = |key: &serde_json::Value, name: &str| key[name].as_str().unwrap().to_owned();
+        reply["Keys"].as_array().unwrap().iter().map(|key| (output(key, "KeyID"), output(key, "State"))).collect()
     };
     let folder = daemon.setup.data_dir().join("keyring");
     let first = eventually("a key", || keys(&daemon).pop()).0;

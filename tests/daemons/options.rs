@@ -55,8 +55,8 @@ fn a_placeholder_is_named_by_the_test_the_doctor_and_the_log() {
     daemon.log.until(warning);
     let mut doctor = rig::cli::program();
     doctor.arg("doctor").current_dir(daemon.setup.folder());
-    let told = Ran::of(with_set(doctor, &keys).output().unwrap());
-    assert!(told.out.contains(warning), "{told:?}");
+    let report = Ran::of(with_set(doctor, &keys).output().unwrap());
+    assert!(report.out.contains(warning), "{report:?}");
 }
 
 #[test]
@@ -66,8 +66,8 @@ fn a_wrong_assignment_is_refused_without_its_secret() {
         &["--set", "cluster.postgres.url", "postgres://u:hunter2@db/x"],
         &["--sett=cluster.postgres.url=postgres://u:hunter2@db/x"],
     ] {
-        let said = Ran::of(program().arg("-t").args(line).output().unwrap()).failed(1);
-        assert!(!said.contains("hunter2"), "{said}");
+        let output = Ran::of(program().arg("-t").args(line).output().unwrap()).failed(1);
+        assert!(!output.contains("hunter2"), "{output}");
     }
 }
 

@@ -47,8 +47,8 @@ impl Pair {
 
     fn check(&self) {
         let config = self.servers[0].setup.config_file();
-        let said = self.servers[0].holdfast(&["operator", "check", "-c", config.to_str().unwrap()]).ok();
-        assert!(said.contains("The log is intact"), "{said}");
+        let output = self.servers[0].holdfast(&["operator", "check", "-c", config.to_str().unwrap()]).ok();
+        assert!(output.contains("The log is intact"), "{output}");
     }
 }
 
@@ -57,7 +57,7 @@ impl Pair {
 fn write(server: &Daemon, path: &str) {
     let body = format!("{{\"Items\":{{\"from\":\"{path}\"}}}}");
     eventually("a write", || {
-        let reply = HttpClient::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
+        let reply = HttpClient::dial(server.http).request("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
         (reply.status == 200).then_some(())
     });
 }
@@ -142,7 +142,7 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let line = outsider.log.until("health condition began: name=refused");
     assert!(line.contains("secret"), "{line}");
     let body = br#"{"Items":{"by":"outsider"}}"#;
-    let refused = HttpClient::dial(outsider.http).ask("PUT", "/v1/var/outsider", &[], body);
+    let refused = HttpClient::dial(outsider.http).request("PUT", "/v1/var/outsider", &[], body);
     assert_eq!((refused.status, pair.servers[0].http("GET /v1/var/outsider").status), (500, 404), "{}", refused.text());
     // Neither a client nor a relay may learn the way to the other cluster from it.
     let names_leader = |server: &Daemon| {

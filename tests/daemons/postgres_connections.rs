@@ -18,7 +18,7 @@ fn setup(url: &str) -> Setup {
 
 /// Tries once to write a variable, and returns the status.
 fn put(server: SocketAddr, path: &str) -> u16 {
-    HttpClient::dial(server).ask("PUT", &format!("/v1/var/{path}"), &[], br#"{"Items":{"a":"b"}}"#).status
+    HttpClient::dial(server).request("PUT", &format!("/v1/var/{path}"), &[], br#"{"Items":{"a":"b"}}"#).status
 }
 
 #[track_caller]
@@ -226,8 +226,8 @@ fn pooler(database: &Postgres, shares: bool) -> String {
         if let empty @ None = &mut *session.lock().unwrap() {
             let mut backend = TcpStream::connect(("127.0.0.1", port))?;
             backend.write_all(&request)?;
-            let greeting = answers(&mut backend)?;
-            *empty = Some((backend, greeting));
+            let handshake = answers(&mut backend)?;
+            *empty = Some((backend, handshake));
         }
         client.write_all(&session.lock().unwrap().as_ref().unwrap().1)?;
         loop {

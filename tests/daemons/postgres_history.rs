@@ -68,7 +68,7 @@ fn kill(server: &mut Daemon) {
 
 fn put(server: &Daemon, path: &str, value: &str) -> u16 {
     let body = json!({ "Items": { "value": value } }).to_string();
-    HttpClient::dial(server.http).ask("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes()).status
+    HttpClient::dial(server.http).request("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes()).status
 }
 
 #[track_caller]
@@ -182,8 +182,8 @@ fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
     let read = |server: &Daemon, target: &str| {
-        let answer = HttpClient::dial(server.http).get(target);
-        (answer.header("x-nomad-index").unwrap().parse::<u64>().unwrap(), answer.text())
+        let response = HttpClient::dial(server.http).get(target);
+        (response.header("x-nomad-index").unwrap().parse::<u64>().unwrap(), response.text())
     };
     write(&server, "kept");
     let kept = read(&server, "/v1/var/kept").0;
@@ -319,8 +319,8 @@ fn a_restarted_follower_answers_no_stale_read_before_it_has_the_log() {
         let sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
         database.await_sql(&format!("SELECT count(*) {sleeper}"), "1");
         let second = second.setup.clone().without_leader().start();
-        let mut web = HttpClient::dial(second.http);
-        let read = scope.spawn(move || web.get("/v1/var/there?stale").status);
+        let mut client = HttpClient::dial(second.http);
+        let read = scope.spawn(move || client.get("/v1/var/there?stale").status);
         quiet_for(Duration::from_millis(300));
         let readiness = (second.http("GET /readyz").status, second.log.count("serving requests"));
         database.sql(&format!("SELECT pg_cancel_backend(pid) {sleeper}"));
@@ -378,7 +378,7 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
     for server in lost {
         let target = format!("/v1/operator/raft/peer?id={}", server["ID"].as_str().unwrap());
         eventually("a removal", || {
-            (HttpClient::dial(heir.http).ask("DELETE", &target, &[], &[]).status == 200).then_some(())
+            (HttpClient::dial(heir.http).request("DELETE", &target, &[], &[]).status == 200).then_some(())
         });
     }
     eventually("a rotation", || (heir.holdfast(&["operator", "secret", "rotate"]).status == Some(0)).then_some(()));

@@ -45,15 +45,15 @@ fn passed_on(address: SocketAddr, client: &str) -> Peer {
     peer
 }
 
-fn ping(talk: &mut RpcConn) {
-    talk.call(0, "Status.Ping", &json!({})).ok();
+fn ping(conn: &mut RpcConn) {
+    conn.call(0, "Status.Ping", &json!({})).ok();
 }
 
 /// So many connections for a client that all answer.
 fn open(daemon: &Daemon, client: &str, count: usize) -> Vec<RpcConn> {
-    let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(passed_on(daemon.rpc, client), 1)).collect();
-    talks.iter_mut().for_each(ping);
-    talks
+    let mut conns: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(passed_on(daemon.rpc, client), 1)).collect();
+    conns.iter_mut().for_each(ping);
+    conns
 }
 
 /// Whether a connection is closed without a byte.
@@ -64,28 +64,28 @@ fn is_rejected(mut peer: Peer) -> bool {
 #[test]
 fn clients_of_one_balancer_have_places_of_their_own() {
     let daemon = behind_balancer("");
-    let mut talks = open(&daemon, "192.0.2.7:1000", 26);
+    let mut conns = open(&daemon, "192.0.2.7:1000", 26);
     assert!(is_rejected(passed_on(daemon.rpc, "192.0.2.7:1001")));
     let line = daemon.log.until(TOO_MANY_RPC);
     let wanted = "remote_addr=192.0.2.7:1001 limit=26 option=limits.rpc_max_conns_per_client key=\"address 192.0.2.7\"";
     assert!(line.contains(" ERROR ") && line.contains(wanted), "{line}");
     // An IPv4-mapped address is the same client; another client has as many again.
     assert!(is_rejected(passed_on(daemon.rpc, "[::ffff:192.0.2.7]:1002")));
-    talks.extend(open(&daemon, "192.0.2.8:1000", 26));
-    talks.extend(open(&daemon, "[2001:db8::7]:1000", 26));
+    conns.extend(open(&daemon, "192.0.2.8:1000", 26));
+    conns.extend(open(&daemon, "[2001:db8::7]:1000", 26));
     assert_eq!(daemon.metric("holdfast.rpc.accept_conn"), 78.0);
     assert_eq!(daemon.metric("holdfast.rpc.reject_conn"), 2.0);
     // Those whose header has not come take no place of a client's.
     let silent: Vec<Peer> = (0..60).map(|_| from_balancer(daemon.rpc)).collect();
-    talks.extend(open(&daemon, "192.0.2.9:1000", 26));
-    talks.iter_mut().for_each(ping);
+    conns.extend(open(&daemon, "192.0.2.9:1000", 26));
+    conns.iter_mut().for_each(ping);
     drop(silent);
     // A place that is given back is free.
-    drop(talks.remove(0));
+    drop(conns.remove(0));
     eventually("a free place", || {
-        let mut talk = RpcConn::over(passed_on(daemon.rpc, "192.0.2.7:1003"), 1);
-        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut conn = RpcConn::over(passed_on(daemon.rpc, "192.0.2.7:1003"), 1);
+        let _ = conn.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        conn.pump(default_deadline(), |received| received.values(0).len() == 2).then_some(())
     });
 }
 
@@ -96,7 +96,7 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
     let daemon = behind_balancer(&format!("[audit]\nfile = {audit:?}\n"));
     let mut held: Vec<HttpClient> =
         (0..26).map(|_| HttpClient::over(passed_on(daemon.http, "192.0.2.7:1000"))).collect();
-    assert!(held.iter_mut().all(|web| web.get("/v1/status/leader").status == 200));
+    assert!(held.iter_mut().all(|client| client.get("/v1/status/leader").status == 200));
     let mut crowded = passed_on(daemon.http, "192.0.2.7:1001");
     let _ = crowded.try_write(b"GET /v1/regions HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let refused = String::from_utf8(crowded.read_to_end()).unwrap();
@@ -106,14 +106,14 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
         "remote_addr=192.0.2.7:1001 limit=26 option=limits.http_max_conns_per_client key=\"address 192.0.2.7\"";
     assert!(line.contains(" WARN ") && line.contains(wanted), "{line}");
 
-    let mut web = HttpClient::over(passed_on(daemon.http, "192.0.2.8:2000"));
+    let mut client = HttpClient::over(passed_on(daemon.http, "192.0.2.8:2000"));
     let body = json!({ "Namespace": "default", "Path": "a", "Items": { "k": "v" } }).to_string();
-    assert_eq!(web.ask("PUT", "/v1/var/a", &[], body.as_bytes()).status, 200);
+    assert_eq!(client.request("PUT", "/v1/var/a", &[], body.as_bytes()).status, 200);
     let line = eventually("an audit line", || {
         fs::read_to_string(&audit).ok()?.lines().find(|line| line.contains("Variables.Apply")).map(str::to_owned)
     });
     assert!(line.contains("\"192.0.2.8:2000\""), "{line}");
-    let listed = web.get("/v1/holdfast/connections").text();
+    let listed = client.get("/v1/holdfast/connections").text();
     assert!(listed.contains("192.0.2.8:2000") && !listed.contains("127.0.0.9"), "{listed}");
     // What is wrong on the connection is told of the client.
     let _rpc = passed_on(daemon.rpc, "192.0.2.8:3000").try_write(&[0xff]);
@@ -126,10 +126,10 @@ fn a_header_is_read_however_it_comes_and_local_keeps_the_address() {
     let mut peer = from_balancer(daemon.rpc);
     let call = [&header("192.0.2.7:1000")[..], &[1], &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
     peer.drip(&call);
-    assert!(RpcConn::after(peer, 1).pump(default_deadline(), |heard| heard.values(0).len() == 2));
+    assert!(RpcConn::after(peer, 1).pump(default_deadline(), |received| received.values(0).len() == 2));
     let mut peer = from_balancer(daemon.http);
     peer.drip(&[&header("192.0.2.7:1000")[..], b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"].concat());
-    assert_eq!(HttpClient::over(peer).answer().status, 200);
+    assert_eq!(HttpClient::over(peer).response().status, 200);
     // The balancer's own looks are its own.
     let mut peer = from_balancer(daemon.http);
     peer.write(b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
@@ -250,40 +250,40 @@ impl Secure {
     }
 
     fn open(&self, config: &Arc<ClientConfig>, count: usize) -> Vec<RpcConn> {
-        let mut talks: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(self.rpc(config), 1)).collect();
-        talks.iter_mut().for_each(ping);
-        talks
+        let mut conns: Vec<RpcConn> = (0..count).map(|_| RpcConn::over(self.rpc(config), 1)).collect();
+        conns.iter_mut().for_each(ping);
+        conns
     }
 }
 
 /// Opens an event stream; false when the connection is closed without an ack.
-fn event_stream(talk: &mut RpcConn) -> bool {
-    let _ = talk.peer.try_write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
-    talk.pump(default_deadline(), |heard| !heard.values(0).is_empty())
+fn event_stream(conn: &mut RpcConn) -> bool {
+    let _ = conn.peer.try_write(&msgpack::pack(&json!({ "Method": "Event.Stream" })));
+    conn.pump(default_deadline(), |received| !received.values(0).is_empty())
 }
 
 #[test]
 fn certificates_of_their_own_are_places_of_their_own() {
     let secure = Secure::start("");
     let (one, two) = (secure.named("web-1", 100), secure.named("web-2", 101));
-    let mut talks = secure.open(&one, 26);
+    let mut conns = secure.open(&one, 26);
     assert!(is_rejected(secure.rpc(&one)));
     let line = secure.daemon.log.until(TOO_MANY_RPC);
     let wanted = "limit=26 option=limits.rpc_max_conns_per_client key=\"certificate web-1 at 127.0.0.1\"";
     assert!(line.contains(wanted), "{line}");
-    talks.extend(secure.open(&two, 26));
+    conns.extend(secure.open(&two, 26));
     // Another certificate with the same name shares the places of the first.
     assert!(is_rejected(secure.rpc(&secure.named("web-1", 102))));
     // Nor do they take places of those without: of a handshake that is under way.
     let waiting: Vec<Peer> = (0..26).map(|_| Peer::dial(secure.daemon.rpc)).collect();
     assert!(is_rejected(Peer::dial(secure.daemon.rpc)));
     assert!(secure.daemon.log.until("key=\"address 127.0.0.1\"").contains("limit=26 "));
-    talks.iter_mut().for_each(ping);
+    conns.iter_mut().for_each(ping);
     drop(waiting);
 
     // The same on the HTTP port, and there the refusal is within TLS.
     let mut held: Vec<HttpClient> = (0..26).map(|_| HttpClient::over(secure.http(&one))).collect();
-    assert!(held.iter_mut().all(|web| web.get("/v1/status/leader").status == 200));
+    assert!(held.iter_mut().all(|client| client.get("/v1/status/leader").status == 200));
     assert_eq!(HttpClient::over(secure.http(&one)).get("/v1/status/leader").status, 200);
     let refused = HttpClient::over(secure.http(&one)).get("/v1/regions");
     assert_eq!(refused.status, 429);
@@ -292,11 +292,11 @@ fn certificates_of_their_own_are_places_of_their_own() {
     assert!(line.contains("option=limits.http_max_conns_per_client key=\"certificate web-1 at 127.0.0.1\""), "{line}");
     assert_eq!(HttpClient::over(secure.http(&two)).get("/v1/status/leader").status, 200);
     // A place that is given back is free.
-    drop(talks.remove(0));
+    drop(conns.remove(0));
     eventually("a free place", || {
-        let mut talk = RpcConn::over(secure.rpc(&one), 1);
-        let _ = talk.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
-        talk.pump(default_deadline(), |heard| heard.values(0).len() == 2).then_some(())
+        let mut conn = RpcConn::over(secure.rpc(&one), 1);
+        let _ = conn.peer.try_write(&rig::rpc::call_bytes(1, "Status.Ping", &json!({})));
+        conn.pump(default_deadline(), |received| received.values(0).len() == 2).then_some(())
     });
 }
 
@@ -305,9 +305,9 @@ fn streaming_places_are_of_a_certificate_too() {
     let secure = Secure::start("");
     let (one, two) = (secure.named("web-1", 100), secure.named("web-2", 101));
     let streams = |config: &Arc<ClientConfig>| -> Vec<RpcConn> {
-        let mut talks: Vec<RpcConn> = (0..6).map(|_| RpcConn::over(secure.rpc(config), 5)).collect();
-        assert!(talks.iter_mut().all(event_stream));
-        talks
+        let mut conns: Vec<RpcConn> = (0..6).map(|_| RpcConn::over(secure.rpc(config), 5)).collect();
+        assert!(conns.iter_mut().all(event_stream));
+        conns
     };
     let _held = (streams(&one), streams(&two));
     assert!(!event_stream(&mut RpcConn::over(secure.rpc(&one), 5)));
@@ -321,12 +321,12 @@ fn a_header_comes_before_tls_and_a_certificate_counts_at_the_client_s_address() 
     let secure = Secure::start("[listen]\nproxy_protocol_from = [\"127.0.0.9\"]\n");
     let one = secure.named("web-1", 100);
     let rpc = |client: &str| passed_on(secure.daemon.rpc, client).secure(&one, SERVER).unwrap();
-    let mut talks: Vec<RpcConn> = (0..26).map(|_| RpcConn::over(rpc("192.0.2.7:1000"), 1)).collect();
-    talks.iter_mut().for_each(ping);
+    let mut conns: Vec<RpcConn> = (0..26).map(|_| RpcConn::over(rpc("192.0.2.7:1000"), 1)).collect();
+    conns.iter_mut().for_each(ping);
     assert!(is_rejected(rpc("192.0.2.7:1000")));
     assert!(secure.daemon.log.until(TOO_MANY_RPC).contains("key=\"certificate web-1 at 192.0.2.7\""));
     ping(&mut RpcConn::over(rpc("192.0.2.8:1000"), 1));
-    let web = passed_on(secure.daemon.http, "192.0.2.7:2000").shake_hands(&one, SERVER).unwrap();
-    let listed = HttpClient::over(web).get("/v1/holdfast/connections").text();
+    let http_client = passed_on(secure.daemon.http, "192.0.2.7:2000").shake_hands(&one, SERVER).unwrap();
+    let listed = HttpClient::over(http_client).get("/v1/holdfast/connections").text();
     assert!(listed.contains("192.0.2.7:2000") && listed.contains("web-1"), "{listed}");
 }

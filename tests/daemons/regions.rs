@@ -42,8 +42,8 @@ fn calls_for_another_region_are_forwarded_or_refused() {
                 assert!(error.contains("No path to region") && error.contains("east"), "{error}");
             }
         }
-        let answer = process.http("PUT /v1/agent/reload?region=west");
-        let (status, text) = (answer.status, answer.text());
+        let response = process.http("PUT /v1/agent/reload?region=west");
+        let (status, text) = (response.status, response.text());
         assert!(status == 400 && text.contains("connect to a server of the other region"), "{status} {text}");
         for method in ["AgentSelf", "Drain", "ForceLeave", "Health", "Join", "Relay", "RelayMove", "Reload"] {
             let error = call_once(process.rpc, &format!("Holdfast.{method}"), &json!({ "Region": "west" })).err();

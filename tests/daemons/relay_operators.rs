@@ -37,8 +37,8 @@ fn bootstrap(server: &Daemon) -> String {
 fn token_with(server: &Daemon, root: &str, block: &str, level: &str) -> (String, String) {
     let rules = format!("{block} {{\n  policy = \"{level}\"\n}}\n");
     call(server, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": block, "Rules": rules }] })).ok();
-    let asked = json!({ "Tokens": [{ "Type": "client", "Policies": [block] }] });
-    let token = call(server, root, "ACL.UpsertTokens", asked).ok()["Tokens"][0].clone();
+    let request = json!({ "Tokens": [{ "Type": "client", "Policies": [block] }] });
+    let token = call(server, root, "ACL.UpsertTokens", request).ok()["Tokens"][0].clone();
     (text(&token["SecretID"]), text(&token["AccessorID"]))
 }
 
@@ -59,16 +59,21 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
         call(&server, "", "Variables.Apply", json!({ "Op": "set", "Var": var })).ok();
     }
     for query in ["", "?stale", "?consistent"] {
-        let answer = relay.http(&format!("GET /v1/vars{query}"));
-        let (status, body) = (answer.status, answer.text());
+        let response = relay.http(&format!("GET /v1/vars{query}"));
+        let (status, body) = (response.status, response.text());
         assert!(status == 500 && body.contains("rpc.max_message") && body.contains("per_page"), "{status} {body}");
-        assert_eq!(answer.header("retry-after"), None);
+        assert_eq!(response.header("retry-after"), None);
     }
     assert_eq!(relay.http("GET /v1/vars?per_page=100").status, 200);
 
     let body = json!({ "Items": { "k": "v".repeat(65_500) } }).to_string();
-    let answer = HttpClient::dial(relay.http).ask("PUT", "/v1/var/large", &[], body.as_bytes());
-    assert!(answer.status == 413 && answer.text().contains("rpc.max_message"), "{} {}", answer.status, answer.text());
+    let response = HttpClient::dial(relay.http).request("PUT", "/v1/var/large", &[], body.as_bytes());
+    assert!(
+        response.status == 413 && response.text().contains("rpc.max_message"),
+        "{} {}",
+        response.status,
+        response.text()
+    );
     assert_eq!(relay.http("GET /v1/var/large").status, 404);
 }
 
@@ -105,13 +110,13 @@ fn the_servers_judge_the_token_of_a_command() {
         }
 
         let header = format!("X-Nomad-Token: {writer}");
-        assert_eq!(HttpClient::dial(relay.http).ask("PUT", "/v1/agent/reload", &[], b"").status, 403);
-        assert_eq!(HttpClient::dial(relay.http).ask("PUT", "/v1/agent/reload", &[&header], b"").status, 200);
+        assert_eq!(HttpClient::dial(relay.http).request("PUT", "/v1/agent/reload", &[], b"").status, 403);
+        assert_eq!(HttpClient::dial(relay.http).request("PUT", "/v1/agent/reload", &[&header], b"").status, 200);
         relay.log.until("configuration reloaded");
         assert_eq!(server.log.count("reloading"), 0);
         assert_eq!(HttpClient::dial(relay.http).get("/v1/agent/self").status, 403);
         let config =
-            HttpClient::dial(relay.http).ask("GET", "/v1/agent/self", &[&header], b"").json()["config"].clone();
+            HttpClient::dial(relay.http).request("GET", "/v1/agent/self", &[&header], b"").json()["config"].clone();
         assert_eq!((&config["NodeName"], &config["ACL"]["Enabled"]), (&json!("r1"), &json!(true)));
 
         relay.holdfast_as(&writer, &["operator", "drain"]).ok();
@@ -177,9 +182,9 @@ fn a_wrong_region_is_reported() {
 fn hosts_and_origins_are_judged_as_at_the_servers() {
     let status = |daemon: &Daemon, host: &str, origin: &str| {
         let head = format!("Host: {host}\r\nOrigin: {origin}\r\nContent-Length: 0\r\nConnection: close");
-        let mut web = HttpClient::dial(daemon.http);
-        web.peer.write(format!("PUT /v1/status/leader HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
-        web.answer().status
+        let mut client = HttpClient::dial(daemon.http);
+        client.peer.write(format!("PUT /v1/status/leader HTTP/1.1\r\n{head}\r\n\r\n").as_bytes());
+        client.response().status
     };
     let open = "listen.http_origins = [\"https://tools.example.org\"]\n";
     for (of_server, of_relay, expected) in [(ACLS, "", [403; 3]), (open, "acl.enabled = true", [403, 403, 405])] {

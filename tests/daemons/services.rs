@@ -34,14 +34,14 @@ fn publish(at: &Daemon, instances: &[(u16, bool)]) -> u64 {
 }
 
 fn get(at: &Daemon, target: &str) -> Value {
-    let answer = HttpClient::dial(at.http).get(target);
-    assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-    answer.json()
+    let response = HttpClient::dial(at.http).get(target);
+    assert_eq!(response.status, 200, "{target}: {}", response.text());
+    response.json()
 }
 
 fn put(at: &Daemon, target: &str, body: &[u8]) {
-    let answer = HttpClient::dial(at.http).ask("PUT", target, &[], body);
-    assert_eq!(answer.status, 200, "{target}: {}", answer.text());
+    let response = HttpClient::dial(at.http).request("PUT", target, &[], body);
+    assert_eq!(response.status, 200, "{target}: {}", response.text());
 }
 
 fn ports(instances: &Value) -> Vec<u64> {
@@ -100,7 +100,7 @@ fn consumers_follow_the_instances_of_a_node_through_a_relay() {
     await_watcher(&server);
     let node = format!("/v1/node/{}", nodes::id(1));
     put(&relay, &format!("{node}/drain"), br#"{"DrainSpec":{"Deadline":0}}"#);
-    assert_eq!(watcher.answer().json(), json!([]));
+    assert_eq!(watcher.response().json(), json!([]));
     eventually("the end of the drain", || get(&server, &node)["DrainStrategy"].is_null().then_some(()));
     assert_eq!(get(&relay, "/v1/holdfast/service-instances")[0]["Status"], "draining");
     put(&relay, &format!("{node}/eligibility"), br#"{"Eligibility":"eligible"}"#);
@@ -117,8 +117,8 @@ fn consumers_follow_the_instances_of_a_node_through_a_relay() {
         ("DELETE", "/v1/service/web/", 400, "missing service id"),
         ("GET", "/v1/service/a/b/c", 400, "invalid URI"),
     ] {
-        let answer = HttpClient::dial(relay.http).ask(method, target, &[], b"");
-        assert!(answer.status == status && answer.text().ends_with(text), "{method} {target}: {}", answer.text());
+        let response = HttpClient::dial(relay.http).request(method, target, &[], b"");
+        assert!(response.status == status && response.text().ends_with(text), "{method} {target}: {}", response.text());
     }
     assert!(publish(&relay, &[(80, true), (81, false)]) > 0);
     assert_eq!(get(&relay, "/v1/service/web")[0]["ID"], web[0]["ID"]);
@@ -159,7 +159,7 @@ fn a_stream_goes_on_after_a_restore() {
     await_watcher(&server);
 
     put(&server, "/v1/operator/snapshot", &archive);
-    assert_eq!(ports(&watcher.answer().json()), [80]);
+    assert_eq!(ports(&watcher.response().json()), [80]);
     publish(&server, &[(82, true)]);
     for stream in &mut streams {
         assert!(await_event(stream, "ServiceRegistration", 82), "a gap tells the client to read again");

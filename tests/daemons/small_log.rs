@@ -143,7 +143,7 @@ pub fn run_if_child() {
     loop {
         for notice in notices.recv().unwrap() {
             match notice {
-                Notice::Leadership(leadership) if leadership.ready => first = tell(&root, &mut out),
+                Notice::Leadership(leadership) if leadership.ready => first = print_state(&root, &mut out),
                 Notice::Resolved { id, resolution: Resolution::Applied { index, .. } } => {
                     writeln!(out, "ack {} {} {index}", id.0 % NODES, id.0).unwrap();
                     out.flush().unwrap();
@@ -167,7 +167,7 @@ pub fn run_if_child() {
 }
 
 /// Says what there is; gives the first mark to write next.
-fn tell(root: &ArcSwap<holdfast::state::State>, out: &mut impl Write) -> u64 {
+fn print_state(root: &ArcSwap<holdfast::state::State>, out: &mut impl Write) -> u64 {
     let state = root.load();
     let mut newest = 0;
     for number in 0..NODES {

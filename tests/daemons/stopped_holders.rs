@@ -53,68 +53,68 @@ struct Round {
     deadline: i64,
 }
 
-fn shown(talk: &mut RpcConn, stream: u32, path: &str) -> Value {
+fn shown(conn: &mut RpcConn, stream: u32, path: &str) -> Value {
     let query = json!({ "Region": "global", "Namespace": "default", "Path": path });
-    talk.call(stream, "Holdfast.LockRead", &query).ok()["Lock"].clone()
+    conn.call(stream, "Holdfast.LockRead", &query).ok()["Lock"].clone()
 }
 
 /// The first holder takes the lock, renews it at most twice, and is not heard of again until it is overtaken.
-fn stop_a_holder(talk: &mut RpcConn, nth: usize) -> Round {
-    let (path, stream) = (format!("rounds/{nth}"), talk.open());
+fn stop_a_holder(conn: &mut RpcConn, nth: usize) -> Round {
+    let (path, stream) = (format!("rounds/{nth}"), conn.open());
     let mut since = Instant::now();
-    let reply = talk.call(stream, "Variables.Apply", &acquire(&path, &id(nth, 1), TTL, Duration::ZERO)).ok();
+    let reply = conn.call(stream, "Variables.Apply", &acquire(&path, &id(nth, 1), TTL, Duration::ZERO)).ok();
     assert_eq!(reply["Result"], "ok", "{path}");
     for _ in 0..nth % 3 {
         since = Instant::now();
         let renew = json!({ "Region": "global", "Namespace": "default", "Path": path, "LockID": id(nth, 1) });
-        talk.call(stream, "Variables.RenewLock", &renew).ok();
+        conn.call(stream, "Variables.RenewLock", &renew).ok();
     }
-    let lock = shown(talk, stream, &path);
+    let lock = shown(conn, stream, &path);
     assert_eq!((&lock["Held"], &lock["Fence"]), (&json!(true), &reply["Fence"]));
     Round { path, stream, fence: reply["Fence"].clone(), since, deadline: lock["Deadline"].as_i64().unwrap() }
 }
 
 /// The first holder goes on as if nothing had happened.
-fn is_overtaken(talk: &mut RpcConn, nth: usize, round: &Round, taken: &Value) {
+fn is_overtaken(conn: &mut RpcConn, nth: usize, round: &Round, taken: &Value) {
     let (path, stream) = (&round.path, round.stream);
     // Whom it guards: another variable, which both write with their fence.
     let data = format!("data/{nth}");
-    let second = talk.call(stream, "Variables.Apply", &fenced_write(&data, &taken["Fence"], "second")).ok();
+    let second = conn.call(stream, "Variables.Apply", &fenced_write(&data, &taken["Fence"], "second")).ok();
     assert_eq!(second["Result"], "ok");
-    let first = talk.call(stream, "Variables.Apply", &fenced_write(&data, &round.fence, "first")).ok();
+    let first = conn.call(stream, "Variables.Apply", &fenced_write(&data, &round.fence, "first")).ok();
     assert_eq!((&first["Result"], &first["Conflict"]["Items"]["by"]), (&json!("conflict"), &json!("second")), "{path}");
     let renew = json!({ "Region": "global", "Namespace": "default", "Path": path, "LockID": id(nth, 1) });
-    let renewed = talk.call(stream, "Variables.RenewLock", &renew).err();
+    let renewed = conn.call(stream, "Variables.RenewLock", &renew).err();
     assert_eq!(renewed, "RPC Error:: 409,attempting to modify locked variable", "{path}");
     for op in ["lock-release", "set"] {
         let items = if op == "set" { json!({ "k": "first" }) } else { Value::Null };
         let var = json!({ "Namespace": "default", "Path": path, "Lock": { "ID": id(nth, 1) }, "Items": items });
         let body = json!({ "Region": "global", "Op": op, "Var": var });
-        assert_eq!(talk.call(stream, "Variables.Apply", &body).ok()["Result"], "conflict", "{path}: {op}");
+        assert_eq!(conn.call(stream, "Variables.Apply", &body).ok()["Result"], "conflict", "{path}: {op}");
     }
     // Nor did any of that harm the second holder.
-    let lock = shown(talk, stream, path);
+    let lock = shown(conn, stream, path);
     assert_eq!((&lock["Held"], &lock["Fence"]), (&json!(true), &taken["Fence"]), "{path}");
     let read = json!({ "Region": "global", "Namespace": "default", "Path": data });
-    assert_eq!(talk.call(stream, "Variables.Read", &read).ok()["Data"]["Items"]["by"], "second", "{path}");
+    assert_eq!(conn.call(stream, "Variables.Read", &read).ok()["Data"]["Items"]["by"], "second", "{path}");
 }
 
 /// Many rounds at once on one connection.
 fn play(address: SocketAddr, from: usize, to: usize) {
-    let mut talk = RpcConn::dial(address, 6);
+    let mut conn = RpcConn::dial(address, 6);
     let mut rounds: BTreeMap<u32, (usize, Round)> = BTreeMap::new();
     for nth in from..to {
-        let round = stop_a_holder(&mut talk, nth);
+        let round = stop_a_holder(&mut conn, nth);
         // The next one waits on a stream of its own.
-        let waits = talk.open();
-        talk.request(waits, "Variables.Apply", &acquire(&round.path, &id(nth, 2), LONG_TTL, Duration::from_secs(40)));
+        let waits = conn.open();
+        conn.request(waits, "Variables.Apply", &acquire(&round.path, &id(nth, 2), LONG_TTL, Duration::from_secs(40)));
         rounds.insert(waits, (nth, round));
     }
     // When each answer came: read as it comes, for whoever is too early must be seen.
     let mut came: BTreeMap<u32, Instant> = BTreeMap::new();
-    let all = talk.pump(default_deadline(), |heard| {
+    let all = conn.pump(default_deadline(), |received| {
         for waits in rounds.keys() {
-            if !heard.items(*waits).is_empty() {
+            if !received.items(*waits).is_empty() {
                 came.entry(*waits).or_insert_with(Instant::now);
             }
         }
@@ -122,17 +122,17 @@ fn play(address: SocketAddr, from: usize, to: usize) {
     });
     assert!(all, "{} of {} got their turn", came.len(), rounds.len());
     for (waits, (nth, round)) in &rounds {
-        let taken = talk.reply(*waits).ok();
+        let taken = conn.reply(*waits).ok();
         assert_eq!(taken["Result"], "ok", "{}", round.path);
         // Nobody else holds it within the first one's TTL and delay: by this clock, and by the log's.
         let after = came[waits].duration_since(round.since);
         assert!(after >= TTL + DELAY, "{} passed on after {after:?}", round.path);
         assert!(taken["Fence"].as_u64() > round.fence.as_u64(), "{}: {taken}", round.path);
-        let lock = shown(&mut talk, round.stream, &round.path);
+        let lock = shown(&mut conn, round.stream, &round.path);
         let ended = round.deadline + i64::try_from(DELAY.as_nanos()).unwrap();
         assert_eq!((&lock["Held"], &lock["Fence"]), (&json!(true), &taken["Fence"]), "{}", round.path);
         assert!(lock["Since"].as_i64().unwrap() >= ended, "{}: {lock} before {ended}", round.path);
-        is_overtaken(&mut talk, *nth, round, &taken);
+        is_overtaken(&mut conn, *nth, round, &taken);
     }
 }
 

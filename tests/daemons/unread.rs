@@ -21,45 +21,45 @@ fn register_large(daemon: &Daemon) -> Value {
 }
 
 /// A session with so many replies that nobody reads: each has filled the window of its stream.
-fn unread(peer: Peer, count: usize, ask: &Value) -> RpcConn {
-    let mut talk = RpcConn::over(peer, 6);
-    talk.grants = false;
-    let streams: Vec<u32> = (0..count).map(|_| talk.open()).collect();
+fn unread(peer: Peer, count: usize, request: &Value) -> RpcConn {
+    let mut conn = RpcConn::over(peer, 6);
+    conn.grants = false;
+    let streams: Vec<u32> = (0..count).map(|_| conn.open()).collect();
     for stream in &streams {
-        talk.request(*stream, "Node.GetNode", ask);
+        conn.request(*stream, "Node.GetNode", request);
     }
-    talk.pump(default_deadline(), |heard| {
-        let full = |stream: &u32| heard.streams.get(stream).is_some_and(|stream| stream.bytes.len() == 256 * 1024);
+    conn.pump(default_deadline(), |received| {
+        let full = |stream: &u32| received.streams.get(stream).is_some_and(|stream| stream.bytes.len() == 256 * 1024);
         // Those that found no room wait.
         streams.iter().take(count.min(50)).all(full)
     });
-    talk
+    conn
 }
 
 // R1.34, R1.41: one stream's unread reply never holds up another stream.
 #[test]
 fn unread_replies_hold_up_no_other_stream() {
     let daemon = Daemon::start("");
-    let ask = register_large(&daemon);
+    let request = register_large(&daemon);
     for count in [20, 64] {
-        let mut talk = unread(Peer::dial(daemon.rpc), count, &ask);
-        let other = talk.open();
+        let mut conn = unread(Peer::dial(daemon.rpc), count, &request);
+        let other = conn.open();
         for _ in 0..10 {
-            talk.call(other, "Status.Ping", &json!({})).ok();
+            conn.call(other, "Status.Ping", &json!({})).ok();
         }
         // Also one whose own reply is large, and is read.
-        let seen = talk.heard.values(other).len();
-        talk.request(other, "Node.GetNode", &ask);
+        let seen = conn.received.values(other).len();
+        conn.request(other, "Node.GetNode", &request);
         let (mut granted, deadline) = (0, default_deadline());
-        while talk.heard.values(other).len() < seen + 2 {
-            let before = talk.heard.streams[&other].bytes.len();
+        while conn.received.values(other).len() < seen + 2 {
+            let before = conn.received.streams[&other].bytes.len();
             assert!(
-                talk.pump(deadline, |heard| heard.streams[&other].bytes.len() > before),
+                conn.pump(deadline, |received| received.streams[&other].bytes.len() > before),
                 "{count}: {before} bytes, then nothing"
             );
-            let due = talk.heard.streams[&other].bytes.len() - granted;
+            let due = conn.received.streams[&other].bytes.len() - granted;
             granted += due;
-            talk.peer.write(&frame(WINDOW, 0, other, u32::try_from(due).unwrap()));
+            conn.peer.write(&frame(WINDOW, 0, other, u32::try_from(due).unwrap()));
         }
     }
 }
@@ -68,16 +68,16 @@ fn unread_replies_hold_up_no_other_stream() {
 #[test]
 fn a_client_has_a_cap_for_all_its_unread_replies() {
     let daemon = Daemon::start("");
-    let ask = register_large(&daemon);
+    let request = register_large(&daemon);
     let before = daemon.resident();
     let elsewhere: IpAddr = Ipv4Addr::new(127, 0, 0, 2).into();
-    let mut other = unread(Peer::dial_from(elsewhere, daemon.rpc).unwrap(), 20, &ask);
+    let mut other = unread(Peer::dial_from(elsewhere, daemon.rpc).unwrap(), 20, &request);
     let mut reader = RpcConn::dial(daemon.rpc, 6);
     let stream = reader.open();
     let mut sessions: Vec<RpcConn> = Vec::new();
     for _ in 0..12 {
-        sessions.push(unread(Peer::dial(daemon.rpc), 64, &ask));
-        reader.call(stream, "Node.GetNode", &ask).ok();
+        sessions.push(unread(Peer::dial(daemon.rpc), 64, &request));
+        reader.call(stream, "Node.GetNode", &request).ok();
         let grown = daemon.resident().saturating_sub(before);
         assert!(grown < MOST, "{} MiB with {} connections", grown / MIB, sessions.len());
     }

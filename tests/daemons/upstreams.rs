@@ -20,9 +20,9 @@ fn beside_west(more: &str) -> (Daemon, TcpListener, RpcConn) {
     let address = west.local_addr().unwrap();
     let daemon = Daemon::start(&format!("{more}\n[regions]\nwest = [\"{address}\"]\n"));
     let mut upstream = dialled(&west);
-    let (head, _) = asked(&mut upstream, 1);
+    let (head, _) = next_request(&mut upstream, 1);
     assert_eq!(head["ServiceMethod"], "Status.Peers");
-    answer(&mut upstream, 1, &head, "", &json!([address.to_string()]));
+    respond(&mut upstream, 1, &head, "", &json!([address.to_string()]));
     daemon.until_metric("holdfast.pool.idle", 1.0);
     (daemon, west, upstream)
 }
@@ -44,14 +44,14 @@ fn greeted(socket: TcpStream) -> RpcConn {
         }
     }
     assert_eq!(held.remove(0), 6);
-    let mut talk = RpcConn::after(peer, 6);
-    talk.heard.feed(&held);
-    talk
+    let mut conn = RpcConn::after(peer, 6);
+    conn.received.feed(&held);
+    conn
 }
 
 /// The next call on a stream. Before the first one comes the stream's kind, a byte that is a number too.
 #[track_caller]
-fn asked(upstream: &mut RpcConn, stream: u32) -> (Value, Value) {
+fn next_request(upstream: &mut RpcConn, stream: u32) -> (Value, Value) {
     let mut head = upstream.value(stream);
     if head == 1 {
         upstream.peer.write(&frame(WINDOW, ACK, stream, 0));
@@ -61,19 +61,19 @@ fn asked(upstream: &mut RpcConn, stream: u32) -> (Value, Value) {
 }
 
 /// The calls of a method on a connection so far: their streams, heads and bodies.
-fn calls(heard: &Received, method: &str) -> Vec<(u32, Value, Value)> {
+fn calls(received: &Received, method: &str) -> Vec<(u32, Value, Value)> {
     let mut found = Vec::new();
-    for stream in heard.streams.keys() {
-        for two in heard.values(*stream).windows(2).filter(|two| two[0]["ServiceMethod"] == method) {
+    for stream in received.streams.keys() {
+        for two in received.values(*stream).windows(2).filter(|two| two[0]["ServiceMethod"] == method) {
             found.push((*stream, two[0].clone(), two[1].clone()));
         }
     }
     found
 }
 
-fn answer(upstream: &mut RpcConn, stream: u32, head: &Value, error: &str, body: &Value) {
+fn respond(upstream: &mut RpcConn, stream: u32, head: &Value, error: &str, body: &Value) {
     let head = json!({ "Error": error, "Seq": head["Seq"], "ServiceMethod": head["ServiceMethod"] });
-    upstream.say(stream, &[msgpack::pack(&head), msgpack::pack(body)].concat());
+    upstream.send(stream, &[msgpack::pack(&head), msgpack::pack(body)].concat());
 }
 
 fn read(mark: u64) -> Value {
@@ -88,19 +88,19 @@ fn two_calls_are_one_connection_one_stream_and_one_kind() {
     let stream = caller.open();
     for mark in [1, 2] {
         caller.request(stream, "Node.List", &read(mark));
-        let (head, body) = asked(&mut upstream, 1);
+        let (head, body) = next_request(&mut upstream, 1);
         assert_eq!(head["ServiceMethod"], "Node.List");
         assert_eq!((&body["Mark"], &body["Forwarded"], &body["Region"]), (&json!(mark), &json!(true), &json!("west")));
-        answer(&mut upstream, 1, &head, "", &json!({ "Nodes": [], "Mark": mark, "Index": 5 }));
+        respond(&mut upstream, 1, &head, "", &json!({ "Nodes": [], "Mark": mark, "Index": 5 }));
         let reply = caller.reply(stream);
         assert_eq!((reply.seq, reply.ok()["Mark"].as_u64()), (mark, Some(mark)));
     }
-    let kinds = upstream.heard.values(1).into_iter().filter(|value| **value == 1).count();
-    assert_eq!((upstream.heard.streams.len(), kinds, daemon.metric("holdfast.pool.dial")), (1, 1, 1.0));
+    let kinds = upstream.received.values(1).into_iter().filter(|value| **value == 1).count();
+    assert_eq!((upstream.received.streams.len(), kinds, daemon.metric("holdfast.pool.dial")), (1, 1, 1.0));
     // R1.77: an error of over there has one prefix for this hop.
     caller.request(stream, "Node.List", &read(3));
-    let (head, _) = asked(&mut upstream, 1);
-    answer(&mut upstream, 1, &head, "no such thing", &json!({}));
+    let (head, _) = next_request(&mut upstream, 1);
+    respond(&mut upstream, 1, &head, "no such thing", &json!({}));
     assert_eq!(caller.reply(stream).err(), "rpc error: no such thing");
 }
 
@@ -109,34 +109,34 @@ fn two_calls_are_one_connection_one_stream_and_one_kind() {
 fn many_calls_at_once_share_one_connection_and_are_not_mixed_up() {
     let (daemon, _west, mut upstream) = beside_west("");
     let mut callers: Vec<RpcConn> = (0..50).map(|_| RpcConn::dial(daemon.rpc, 6)).collect();
-    let mut asked_of: Vec<(usize, u32, u64)> = Vec::new();
+    let mut requests_to: Vec<(usize, u32, u64)> = Vec::new();
     for (at, caller) in callers.iter_mut().enumerate() {
         for nth in 0..4 {
             let (stream, mark) = (caller.open(), (at * 4 + nth) as u64);
             caller.request(stream, "Node.List", &read(mark));
-            asked_of.push((at, stream, mark));
+            requests_to.push((at, stream, mark));
         }
     }
     // The first stream was asked something before.
-    let is_whole = |(stream, said): (&u32, &Stream)| said.items.len() == if *stream == 1 { 5 } else { 3 };
-    let whole = |heard: &Received| heard.streams.iter().filter(|one| is_whole(*one)).count();
-    upstream.until("all calls", |heard| whole(heard) == 200);
+    let is_whole = |(stream, state): (&u32, &Stream)| state.items.len() == if *stream == 1 { 5 } else { 3 };
+    let whole = |received: &Received| received.streams.iter().filter(|one| is_whole(*one)).count();
+    upstream.until("all calls", |received| whole(received) == 200);
     assert_eq!(daemon.metric("holdfast.pool.dial"), 1.0);
-    let streams: Vec<u32> = upstream.heard.streams.keys().copied().collect();
+    let streams: Vec<u32> = upstream.received.streams.keys().copied().collect();
     // The last comes first.
     for stream in streams.into_iter().rev() {
-        let (head, body) = asked(&mut upstream, stream);
-        answer(&mut upstream, stream, &head, "", &json!({ "Nodes": [], "Mark": body["Mark"] }));
+        let (head, body) = next_request(&mut upstream, stream);
+        respond(&mut upstream, stream, &head, "", &json!({ "Nodes": [], "Mark": body["Mark"] }));
     }
-    for (at, stream, mark) in asked_of {
+    for (at, stream, mark) in requests_to {
         let reply = callers[at].reply(stream);
         assert_eq!(reply.seq, 1 + mark % 4, "the caller's own number");
         assert_eq!(reply.ok()["Mark"], mark);
     }
     daemon.until_metric("holdfast.forwarded", 0.0);
     // At most 64 streams are kept for later calls; the others were ended.
-    upstream.until("the end of most streams", |heard| {
-        heard.streams.values().filter(|said| said.items.contains(&Item::Fin)).count() == 200 - 64
+    upstream.until("the end of most streams", |received| {
+        received.streams.values().filter(|state| state.items.contains(&Item::Fin)).count() == 200 - 64
     });
 }
 
@@ -153,7 +153,7 @@ fn a_write_whose_answer_is_lost_is_sent_once_and_of_unknown_outcome() {
         write["Region"] = "west".into();
         caller.request(stream, "Node.Register", &write);
         let mut upstream = held.take().unwrap_or_else(|| dialled(&west));
-        let (head, _) = asked(&mut upstream, 1);
+        let (head, _) = next_request(&mut upstream, 1);
         assert_eq!(head["ServiceMethod"], "Node.Register");
         match how {
             "eof" => drop(upstream),
@@ -163,7 +163,7 @@ fn a_write_whose_answer_is_lost_is_sent_once_and_of_unknown_outcome() {
                 let text = caller.reply(stream).err();
                 assert!(text.contains("outcome unknown"), "{how}: {text}");
                 upstream.listen(Duration::from_millis(300));
-                assert_eq!(calls(&upstream.heard, "Node.Register").len(), 1, "it was sent again");
+                assert_eq!(calls(&upstream.received, "Node.Register").len(), 1, "it was sent again");
                 continue;
             }
         }
@@ -188,7 +188,7 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
     caller.request(stream, "Node.List", &read(1));
     let mut upstreams: Vec<(usize, RpcConn)> = Vec::new();
     // The connection on which the call is, and on which listener it came.
-    let mut until_asked = |gone: Option<usize>| {
+    let mut until_requested = |gone: Option<usize>| {
         eventually("the call", || {
             for (at, one) in west.iter().enumerate() {
                 if let Ok((socket, _)) = one.accept() {
@@ -196,20 +196,20 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
                     upstreams.push((at, greeted(socket)));
                 }
             }
-            upstreams.iter_mut().for_each(|(_, talk)| talk.listen(Duration::ZERO));
+            upstreams.iter_mut().for_each(|(_, conn)| conn.listen(Duration::ZERO));
             let has_it =
-                |(at, talk): &(usize, RpcConn)| Some(*at) != gone && !calls(&talk.heard, "Node.List").is_empty();
+                |(at, conn): &(usize, RpcConn)| Some(*at) != gone && !calls(&conn.received, "Node.List").is_empty();
             let found = upstreams.iter().position(has_it)?;
             Some(upstreams.remove(found))
         })
     };
-    let (lost, first) = until_asked(None);
+    let (lost, first) = until_requested(None);
     first.peer.abort();
-    let (_, mut second) = until_asked(Some(lost));
-    let (at, head, body) = calls(&second.heard, "Node.List").remove(0);
+    let (_, mut second) = until_requested(Some(lost));
+    let (at, head, body) = calls(&second.received, "Node.List").remove(0);
     assert_eq!(body["Mark"], 1);
     second.peer.write(&frame(WINDOW, ACK, at, 0));
-    answer(&mut second, at, &head, "", &json!({ "Nodes": [], "Mark": 1 }));
+    respond(&mut second, at, &head, "", &json!({ "Nodes": [], "Mark": 1 }));
     assert_eq!(caller.reply(stream).ok()["Mark"], 1);
     assert_eq!(daemon.metric("holdfast.pool.retry"), 1.0);
 }
@@ -221,9 +221,9 @@ fn an_idle_connection_is_judged_by_what_it_brought() {
     let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
     let serve = |upstream: &mut RpcConn, at: u32, mark: u64| {
-        let (head, body) = asked(upstream, at);
+        let (head, body) = next_request(upstream, at);
         assert_eq!(body["Mark"], mark);
-        answer(upstream, at, &head, "", &json!({ "Nodes": [], "Mark": mark }));
+        respond(upstream, at, &head, "", &json!({ "Nodes": [], "Mark": mark }));
     };
     caller.request(stream, "Node.List", &read(1));
     serve(&mut upstream, 1, 1);
@@ -259,11 +259,11 @@ fn an_idle_connection_is_given_back_with_a_farewell() {
     let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
     caller.request(stream, "Node.List", &read(1));
-    let (head, _) = asked(&mut upstream, 1);
-    answer(&mut upstream, 1, &head, "", &json!({ "Nodes": [] }));
+    let (head, _) = next_request(&mut upstream, 1);
+    respond(&mut upstream, 1, &head, "", &json!({ "Nodes": [] }));
     caller.reply(stream).ok();
     upstream.until_closed();
-    assert_eq!(upstream.heard.go_aways, [0]);
+    assert_eq!(upstream.received.go_aways, [0]);
     // Nothing was asked of a server that nobody can reach: its own region goes on.
     call_once(daemon.rpc, "Node.List", &json!({ "Region": "global" })).ok();
 }

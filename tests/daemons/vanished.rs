@@ -56,9 +56,9 @@ impl Elsewhere {
     /// Runs a line, and waits until it has.
     fn run(&mut self, line: &str) {
         writeln!(self.input, "{line}\necho done $?").unwrap();
-        let mut answer = String::new();
-        self.output.read_line(&mut answer).unwrap();
-        assert_eq!(answer, "done 0\n", "{line}");
+        let mut response = String::new();
+        self.output.read_line(&mut response).unwrap();
+        assert_eq!(response, "done 0\n", "{line}");
     }
 
     /// Opens a connection that says this, and reads nothing by itself.

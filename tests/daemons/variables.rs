@@ -39,21 +39,25 @@ fn with_keys() -> Daemon {
 /// Writes until the next write has this index: the sessions check against the indexes that they recorded. The last
 /// one changes the table, so that what is not there has that index too.
 fn until_next_is(daemon: &Daemon, index: u64) {
-    let ask = |op: &str| write(daemon, op, "before", &if op == "set" { json!({ "k": "v" }) } else { Value::Null });
-    let mut last = ask("delete")["Index"].as_u64().unwrap();
+    let request = |op: &str| write(daemon, op, "before", &if op == "set" { json!({ "k": "v" }) } else { Value::Null });
+    let mut last = request("delete")["Index"].as_u64().unwrap();
     while last + 3 < index {
-        last = ask("delete")["Index"].as_u64().unwrap();
+        last = request("delete")["Index"].as_u64().unwrap();
     }
-    assert_eq!((ask("set")["Index"].as_u64(), ask("delete")["Index"].as_u64()), (Some(index - 2), Some(index - 1)));
+    assert_eq!(
+        (request("set")["Index"].as_u64(), request("delete")["Index"].as_u64()),
+        (Some(index - 2), Some(index - 1))
+    );
 }
 
 /// The id of the lock that was recorded as the first holder's.
 const RECORDED_LOCK: &str = "2d26c390-2fe3-cb55-738c-2de8d010b171";
 
 /// The first holder goes on with the id that it was given here.
-fn with_own_lock(heard: &Received, bytes: &[u8]) -> Vec<u8> {
+fn with_own_lock(received: &Received, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let taken = heard.values(1).into_iter().find_map(|value| value["Output"]["Lock"]["ID"].as_str().map(str::to_owned));
+    let taken =
+        received.values(1).into_iter().find_map(|value| value["Output"]["Lock"]["ID"].as_str().map(str::to_owned));
     let Some(id) = taken else { return bytes };
     assert_eq!(id.len(), RECORDED_LOCK.len());
     for at in 0..bytes.len().saturating_sub(id.len() - 1) {
@@ -122,23 +126,23 @@ fn sessions_about_variables_in_single_bytes() {
 fn large_variables_are_written_and_read() {
     let daemon = with_keys();
     let recorded = Recorded::load("large_body").messages(1);
-    let mut talk = RpcConn::dial(daemon.rpc, 6);
-    let stream = talk.open();
+    let mut conn = RpcConn::dial(daemon.rpc, 6);
+    let stream = conn.open();
     let calls = recorded.iter().filter(|message| message["ServiceMethod"] == "Variables.Apply").count() / 2;
     let blob = "0".repeat(60_000);
     for nth in 1..calls {
         let var = json!({ "Namespace": "default", "Path": "golden/big", "Items": { "blob": blob } });
         let body = json!({ "Region": "global", "Op": "set", "Var": var });
-        let reply = talk.call(stream, "Variables.Apply", &body).ok();
+        let reply = conn.call(stream, "Variables.Apply", &body).ok();
         for part in ["Input", "Output"] {
             assert_eq!(reply[part]["Items"]["blob"], blob.as_str(), "call {nth}: {part}");
         }
     }
     let read = json!({ "Region": "global", "Path": "golden/big" });
-    let data = talk.call(stream, "Variables.Read", &read).ok()["Data"].clone();
+    let data = conn.call(stream, "Variables.Read", &read).ok()["Data"].clone();
     assert_eq!(data["Items"]["blob"], blob.as_str());
     let body = recorded.iter().find(|message| message["Op"] == "delete").unwrap();
-    let reply = talk.call(stream, "Variables.Apply", body).ok();
+    let reply = conn.call(stream, "Variables.Apply", body).ok();
     let wanted = recorded.last().unwrap();
     for key in ["Op", "Input", "Result", "Error", "Conflict", "Output"] {
         assert_eq!(reply[key], wanted[key], "{key}");

@@ -175,21 +175,21 @@ fn play_quick(daemon: &Daemon, name: &str, cut: Cut) {
     let mut replay = Replay::new(&session, cut);
     replay.texts = TEXTS;
     let violation = name.starts_with("viol_dup_syn") || name.starts_with("viol_yamux");
-    let heard = match name {
+    let received = match name {
         "status_members" | "status_members__v112" => Replay { own: MEMBERS, ..replay }.play(daemon.rpc),
         "streaming_monitor" | "streaming_monitor_plain" => {
             let session = session.first_messages(2);
             let replay = Replay { session: &session, meanwhile: &unknown_byte, own: &["Data", "Payload"], ..replay };
-            let heard = Replay { more: true, ..replay }.play(daemon.rpc);
+            let received = Replay { more: true, ..replay }.play(daemon.rpc);
             let plain = name.ends_with("plain");
-            let payload = heard.values(0)[1]["Payload"].as_str().unwrap().to_owned();
+            let payload = received.values(0)[1]["Payload"].as_str().unwrap().to_owned();
             assert_eq!(payload.contains("unrecognized RPC byte"), plain, "{payload}");
             assert_eq!(payload.contains("\"FileEvent\":\"log\""), !plain, "{payload}");
-            heard
+            received
         }
         _ => replay.play(daemon.rpc),
     };
-    assert_eq!(heard.go_aways, if violation { vec![1] } else { vec![] }, "{name}: GoAway (R1.42)");
+    assert_eq!(received.go_aways, if violation { vec![1] } else { vec![] }, "{name}: GoAway (R1.42)");
 }
 
 fn quick(cut: Cut) {
@@ -323,11 +323,11 @@ fn session(daemon: &Daemon, first: u8) -> RpcConn {
 fn the_backlog_takes_256_streams_and_resets_the_rest() {
     let daemon = Daemon::start("");
     for first in [3, 6] {
-        let mut talk = session(&daemon, first);
+        let mut conn = session(&daemon, first);
         let syns: Vec<u8> = (0..260).flat_map(|n| frame(WINDOW, SYN, 2 * n + 1, 0)).collect();
-        talk.peer.write(&syns);
-        talk.ping(7);
-        let reset: Vec<u32> = talk.heard.streams.keys().copied().filter(|id| talk.heard.reset(*id)).collect();
+        conn.peer.write(&syns);
+        conn.ping(7);
+        let reset: Vec<u32> = conn.received.streams.keys().copied().filter(|id| conn.received.reset(*id)).collect();
         assert_eq!(reset, [513, 515, 517, 519], "first byte {first}");
     }
 }
@@ -336,46 +336,46 @@ fn the_backlog_takes_256_streams_and_resets_the_rest() {
 #[test]
 fn a_method_of_the_older_line_is_unknown() {
     let daemon = Daemon::start("");
-    let mut talk = session(&daemon, 6);
-    let stream = talk.open();
-    let reply = talk.call(stream, "Status.Version", &json!({ "Region": "global" }));
+    let mut conn = session(&daemon, 6);
+    let stream = conn.open();
+    let reply = conn.call(stream, "Status.Version", &json!({ "Region": "global" }));
     assert_eq!(reply.err(), "rpc: can't find method Status.Version");
-    assert_eq!(talk.item(stream), Item::Fin);
+    assert_eq!(conn.item(stream), Item::Fin);
 }
 
 // R1.40
 #[test]
 fn a_silent_stream_blocks_no_other_and_one_that_ends_first_is_dropped_alone() {
     let daemon = Daemon::start("[rpc]\nhandshake_timeout = \"700ms\"");
-    let mut talk = session(&daemon, 6);
-    let silent = talk.fresh_stream();
-    talk.peer.write(&frame(WINDOW, SYN, silent, 0));
+    let mut conn = session(&daemon, 6);
+    let silent = conn.fresh_stream();
+    conn.peer.write(&frame(WINDOW, SYN, silent, 0));
     for (flags, name) in [(FIN, "FIN"), (rig::received::RST, "RST")] {
-        let gone = talk.fresh_stream();
-        talk.peer.write(&frame(WINDOW, SYN, gone, 0));
-        talk.peer.write(&frame(WINDOW, flags, gone, 0));
-        let calls = talk.open();
-        talk.call(calls, "Status.Ping", &json!({})).ok();
-        assert!(!talk.heard.ended, "after {name}");
+        let gone = conn.fresh_stream();
+        conn.peer.write(&frame(WINDOW, SYN, gone, 0));
+        conn.peer.write(&frame(WINDOW, flags, gone, 0));
+        let calls = conn.open();
+        conn.call(calls, "Status.Ping", &json!({})).ok();
+        assert!(!conn.received.ended, "after {name}");
     }
-    talk.until("reset of the silent stream", |heard| heard.reset(silent));
-    let calls = talk.open();
-    talk.call(calls, "Status.Ping", &json!({})).ok();
+    conn.until("reset of the silent stream", |received| received.reset(silent));
+    let calls = conn.open();
+    conn.call(calls, "Status.Ping", &json!({})).ok();
 }
 
 // R1.42
 #[test]
 fn a_second_fin_is_ignored() {
     let daemon = Daemon::start("");
-    let mut talk = session(&daemon, 6);
-    let stream = talk.open();
+    let mut conn = session(&daemon, 6);
+    let stream = conn.open();
     let body = json!({ "Region": "global", "MinQueryIndex": 1u64 << 40, "MaxQueryTime": 300_000_000 });
-    talk.request(stream, "Node.List", &body);
-    talk.fin(stream);
-    talk.fin(stream);
-    talk.reply(stream).ok();
-    assert_eq!(talk.item(stream), Item::Fin);
-    talk.ping(1);
+    conn.request(stream, "Node.List", &body);
+    conn.fin(stream);
+    conn.fin(stream);
+    conn.reply(stream).ok();
+    assert_eq!(conn.item(stream), Item::Fin);
+    conn.ping(1);
 }
 
 // R1.42, R1.41
@@ -394,19 +394,19 @@ fn violations_end_the_session_with_a_word() {
     ];
     for (what, bytes) in &cases {
         for cut in [Cut::Whole, Cut::Bytes] {
-            let mut talk = session(&daemon, 6);
+            let mut conn = session(&daemon, 6);
             match cut {
-                Cut::Whole => drop(talk.peer.try_write(bytes)),
-                Cut::Bytes => talk.peer.drip(bytes),
+                Cut::Whole => drop(conn.peer.try_write(bytes)),
+                Cut::Bytes => conn.peer.drip(bytes),
             }
-            talk.until_closed();
-            assert_eq!(talk.heard.go_aways, [1], "{what} {cut:?}");
+            conn.until_closed();
+            assert_eq!(conn.received.go_aways, [1], "{what} {cut:?}");
         }
     }
     daemon.log.until_count("multiplex_v2 conn accept failed", 2 * cases.len());
     // Another session was never harmed.
-    let mut talk = session(&daemon, 6);
-    talk.peer.write(&frame(PING, SYN, 0, 9));
-    talk.until("pong", |heard| heard.pongs == [9]);
-    talk.listen(Duration::ZERO);
+    let mut conn = session(&daemon, 6);
+    conn.peer.write(&frame(PING, SYN, 0, 9));
+    conn.until("pong", |received| received.pongs == [9]);
+    conn.listen(Duration::ZERO);
 }

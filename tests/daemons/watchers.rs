@@ -21,28 +21,28 @@ fn write(daemon: &Daemon, token: &str, op: &str, path: &str) {
 
 /// A client that repeats one query with the index of its last reply.
 struct Watcher {
-    talk: RpcConn,
+    conn: RpcConn,
     method: &'static str,
     body: Value,
 }
 
 impl Watcher {
     fn new(daemon: &Daemon, token: &str, method: &'static str, body: Value) -> Watcher {
-        let mut watcher = Watcher { talk: RpcConn::dial(daemon.rpc, 1), method, body: with(token, body) };
+        let mut watcher = Watcher { conn: RpcConn::dial(daemon.rpc, 1), method, body: with(token, body) };
         watcher.body["MaxQueryTime"] = json!(LONG);
-        watcher.ask();
+        watcher.request();
         watcher.reply();
         watcher
     }
 
-    fn ask(&mut self) {
-        self.talk.request(0, self.method, &self.body);
+    fn request(&mut self) {
+        self.conn.request(0, self.method, &self.body);
     }
 
     /// Returns the next reply, whose index must be higher than the last.
     #[track_caller]
     fn reply(&mut self) -> Value {
-        let reply = self.talk.reply(0).ok();
+        let reply = self.conn.reply(0).ok();
         assert!(reply["Index"].as_u64() > self.body["MinQueryIndex"].as_u64(), "{}: {reply}", self.method);
         self.body["MinQueryIndex"] = reply["Index"].clone();
         reply
@@ -72,17 +72,17 @@ fn writes_elsewhere_do_not_answer_a_watcher_and_its_own_always_do() {
     let mut watchers = variable_watchers(&daemon);
     write(&daemon, "", "set", "busy/a");
     write(&daemon, "", "delete", "busy/a");
-    watchers.iter_mut().for_each(Watcher::ask);
+    watchers.iter_mut().for_each(Watcher::request);
     until_parked(&daemon, watchers.len());
     write(&daemon, "", "set", "quiet/new");
     watchers.iter_mut().for_each(|watcher| drop(watcher.reply()));
 
     // A deletion between two queries leaves no row to compare with.
     write(&daemon, "", "delete", "quiet/new");
-    watchers.iter_mut().for_each(Watcher::ask);
+    watchers.iter_mut().for_each(Watcher::request);
     watchers.iter_mut().for_each(|watcher| drop(watcher.reply()));
     write(&daemon, "", "set", "busy/b");
-    watchers.iter_mut().for_each(Watcher::ask);
+    watchers.iter_mut().for_each(Watcher::request);
     until_parked(&daemon, watchers.len());
 }
 
@@ -96,7 +96,7 @@ fn a_watcher_learns_that_a_restore_deleted_its_variable() {
     write(&daemon, "", "set", "quiet/new");
     let mut watchers = variable_watchers(&daemon);
     assert_eq!(daemon.holdfast(&["operator", "snapshot", "restore", file]).status, Some(0));
-    watchers.iter_mut().for_each(Watcher::ask);
+    watchers.iter_mut().for_each(Watcher::request);
     watchers.iter_mut().for_each(|watcher| drop(watcher.reply()));
 }
 
@@ -107,12 +107,12 @@ fn other_nodes_do_not_answer_a_watcher_of_a_missing_node() {
     register(1);
     let mut watcher = Watcher::new(&daemon, "", "Node.GetNode", json!({ "NodeID": nodes::id(9) }));
     register(2);
-    watcher.ask();
+    watcher.request();
     until_parked(&daemon, 1);
     register(9);
     assert_eq!(watcher.reply()["Node"]["ID"], json!(nodes::id(9)));
     call_once(daemon.rpc, "Node.Deregister", &with("", json!({ "NodeID": nodes::id(9) }))).ok();
-    watcher.ask();
+    watcher.request();
     assert_eq!(watcher.reply()["Node"], Value::Null);
 }
 
@@ -136,7 +136,7 @@ fn a_list_changes_with_the_permissions_of_its_token() {
     let mut length_after = |change: &dyn Fn()| {
         write(&daemon, root, "set", "hidden");
         policy("unrelated", "*");
-        watcher.ask();
+        watcher.request();
         until_parked(&daemon, 1);
         change();
         watcher.reply()["Data"].as_array().unwrap().len()

@@ -34,29 +34,29 @@ impl Consul {
     /// Waits until values can be written, which needs a leader with a key ring.
     #[track_caller]
     pub fn ready(self) -> Consul {
-        eventually("a first write", || (self.ask("PUT", "kv/rig", "x").status == 200).then_some(()));
+        eventually("a first write", || (self.request("PUT", "kv/rig", "x").status == 200).then_some(()));
         assert!(self.done("DELETE", "kv/rig", ""));
         self
     }
 
     /// Sends a request for a path under `/v1/`.
     #[track_caller]
-    pub fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Response {
+    pub fn request(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Response {
         let token = format!("X-Consul-Token: {}", self.token);
-        HttpClient::dial(self.address).ask(method, &format!("/v1/{path}"), &[&token], body.as_ref())
+        HttpClient::dial(self.address).request(method, &format!("/v1/{path}"), &[&token], body.as_ref())
     }
 
     #[track_caller]
     pub fn get(&self, path: &str) -> Response {
-        self.ask("GET", path, "")
+        self.request("GET", path, "")
     }
 
     /// Sends a write that must be answered with `true` or `false`.
     #[track_caller]
     pub fn done(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> bool {
-        let answer = self.ask(method, path, body);
-        assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
-        answer.json().as_bool().unwrap()
+        let response = self.request(method, path, body);
+        assert_eq!(response.status, 200, "{method} {path}: {}", response.text());
+        response.json().as_bool().unwrap()
     }
 
     /// Writes a key, which may have parameters.
@@ -68,29 +68,29 @@ impl Consul {
     /// Returns a key's entry, or null if it is missing.
     #[track_caller]
     pub fn entry(&self, key: &str) -> Value {
-        let answer = self.get(&format!("kv/{key}"));
-        assert!(matches!(answer.status, 200 | 404), "{key}: {} {}", answer.status, answer.text());
-        if answer.status == 404 { Value::Null } else { answer.json()[0].clone() }
+        let response = self.get(&format!("kv/{key}"));
+        assert!(matches!(response.status, 200 | 404), "{key}: {} {}", response.status, response.text());
+        if response.status == 404 { Value::Null } else { response.json()[0].clone() }
     }
 
     /// Creates a session and returns its ID.
     #[track_caller]
     pub fn session(&self, body: &str) -> String {
-        let answer = self.ask("PUT", "session/create", body);
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()["ID"].as_str().unwrap().to_owned()
+        let response = self.request("PUT", "session/create", body);
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()["ID"].as_str().unwrap().to_owned()
     }
 
     /// Renews a session and returns the status.
     #[track_caller]
     pub fn renew(&self, id: &str) -> u16 {
-        self.ask("PUT", &format!("session/renew/{id}"), "").status
+        self.request("PUT", &format!("session/renew/{id}"), "").status
     }
 }
 
 /// Returns the index of a read's answer.
 #[track_caller]
-pub fn index_of(answer: &Response) -> u64 {
-    assert!(answer.header("x-consul-lastcontact").is_some() && answer.header("x-consul-knownleader").is_some());
-    answer.header("x-consul-index").unwrap().parse().unwrap()
+pub fn index_of(response: &Response) -> u64 {
+    assert!(response.header("x-consul-lastcontact").is_some() && response.header("x-consul-knownleader").is_some());
+    response.header("x-consul-index").unwrap().parse().unwrap()
 }

@@ -246,11 +246,11 @@ impl Daemon {
     pub fn signal(&self, signal: Signal) {
         rustix::process::kill_process(self.pid(), signal).unwrap();
         if signal == Signal::STOP {
-            eventually("every thread stands still", || self.stands_still().then_some(()));
+            eventually("every thread stands still", || self.is_stopped().then_some(()));
         }
     }
 
-    fn stands_still(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
         let state = |task: PathBuf| fs::read_to_string(task.join("stat")).unwrap_or_default();
         // The name in parentheses may have anything in it.
@@ -345,9 +345,9 @@ impl Daemon {
     }
 
     pub fn metrics(&self) -> Metrics {
-        let answer = self.http("GET /v1/metrics");
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        Metrics(answer.json())
+        let response = self.http("GET /v1/metrics");
+        assert_eq!(response.status, 200, "{}", response.text());
+        Metrics(response.json())
     }
 
     /// A counter's or gauge's value.

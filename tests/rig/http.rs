@@ -75,7 +75,7 @@ impl Response {
     }
 
     /// The body, unpacked when it is packed.
-    pub fn unpacked(&self) -> Vec<u8> {
+    pub fn decompressed(&self) -> Vec<u8> {
         if self.header("content-encoding") != Some("gzip") {
             return self.body.clone();
         }
@@ -107,11 +107,11 @@ pub fn try_once(
     body: &[u8],
     timeout: Duration,
 ) -> Result<Response, RequestError> {
-    let mut web = HttpClient::try_dial(to, timeout)?;
-    web.deadline = Some(Instant::now() + timeout);
-    let answer = web.try_ask(method, target, &[&["Connection: close"], headers].concat(), body)?;
-    assert_eq!(web.try_rest()?, b"", "bytes follow the response");
-    Ok(answer)
+    let mut client = HttpClient::try_dial(to, timeout)?;
+    client.deadline = Some(Instant::now() + timeout);
+    let response = client.try_request(method, target, &[&["Connection: close"], headers].concat(), body)?;
+    assert_eq!(client.try_rest()?, b"", "bytes follow the response");
+    Ok(response)
 }
 
 impl HttpClient {
@@ -133,16 +133,16 @@ impl HttpClient {
     /// A GET and its answer.
     #[track_caller]
     pub fn get(&mut self, target: &str) -> Response {
-        self.ask("GET", target, &[], b"")
+        self.request("GET", target, &[], b"")
     }
 
     /// A request and its answer.
     #[track_caller]
-    pub fn ask(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Response {
-        self.try_ask(method, target, headers, body).unwrap()
+    pub fn request(&mut self, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Response {
+        self.try_request(method, target, headers, body).unwrap()
     }
 
-    pub fn try_ask(
+    pub fn try_request(
         &mut self,
         method: &str,
         target: &str,
@@ -152,35 +152,35 @@ impl HttpClient {
         self.peer
             .try_write(&request(method, target, headers, body))
             .map_err(|error| RequestError::NoResponse(error.to_string()))?;
-        self.try_answer_to(method)
+        self.try_response_to(method)
     }
 
     #[track_caller]
-    pub fn answer(&mut self) -> Response {
-        self.answer_to("GET")
+    pub fn response(&mut self) -> Response {
+        self.response_to("GET")
     }
 
     /// The next answer, whole.
     #[track_caller]
-    pub fn answer_to(&mut self, method: &str) -> Response {
-        self.try_answer_to(method).unwrap()
+    pub fn response_to(&mut self, method: &str) -> Response {
+        self.try_response_to(method).unwrap()
     }
 
-    fn try_answer_to(&mut self, method: &str) -> Result<Response, RequestError> {
-        let mut answer = self.try_head()?;
-        if method == "HEAD" || matches!(answer.status, 100 | 204 | 304) {
-            return Ok(answer);
+    fn try_response_to(&mut self, method: &str) -> Result<Response, RequestError> {
+        let mut response = self.try_head()?;
+        if method == "HEAD" || matches!(response.status, 100 | 204 | 304) {
+            return Ok(response);
         }
-        if answer.header("transfer-encoding") == Some("chunked") {
+        if response.header("transfer-encoding") == Some("chunked") {
             while let Some(chunk) = self.try_chunk()? {
-                answer.body.extend(chunk);
+                response.body.extend(chunk);
             }
-        } else if let Some(length) = answer.header("content-length") {
-            answer.body = self.take(length.parse().unwrap())?;
+        } else if let Some(length) = response.header("content-length") {
+            response.body = self.take(length.parse().unwrap())?;
         } else {
-            answer.body = self.try_rest()?;
+            response.body = self.try_rest()?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// The head of the next answer.

@@ -35,7 +35,7 @@ pub use peer::Peer;
 pub use ports::own_address;
 pub use rpc::{Reply, RpcConn};
 pub use serde_json::{Value, json};
-pub use wait::{TIMEOUT, breathe, default_deadline, eventually, quiet_for, require, throughout, until, within};
+pub use wait::{TIMEOUT, default_deadline, eventually, pause_briefly, quiet_for, require, throughout, until, within};
 
 /// A program under test: the one of this build, or that of the folder which a measurement names in `HOLDFAST_BIN`.
 pub fn built(name: &str, of_this_build: &str) -> PathBuf {

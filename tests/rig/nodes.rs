@@ -32,27 +32,27 @@ pub fn beat(id: &str) -> Value {
 /// A node's session, and its registration on it.
 #[track_caller]
 pub fn session(rpc: SocketAddr, id: &str) -> RpcConn {
-    let mut talk = RpcConn::dial(rpc, 6);
-    let stream = talk.open();
-    talk.call(stream, "Node.Register", &registration(id)).ok();
-    talk
+    let mut conn = RpcConn::dial(rpc, 6);
+    let stream = conn.open();
+    conn.call(stream, "Node.Register", &registration(id)).ok();
+    conn
 }
 
-/// What the call that [`answer`] answers is asked with.
+/// What the call that [`respond`] answers is asked with.
 pub fn read(id: &str) -> Value {
     json!({ "Region": "global", "NodeID": id })
 }
 
 /// Answers `NodeMeta.Read` on a stream that a server opened; gives what it asked.
 #[track_caller]
-pub fn answer(node: &mut RpcConn, stream: u32, text: &str) -> Value {
+pub fn respond(node: &mut RpcConn, stream: u32, text: &str) -> Value {
     assert_eq!(node.item(stream), Item::Kind(1));
     let (head, body) = (node.value(stream), node.value(stream));
     assert_eq!(head["ServiceMethod"], "NodeMeta.Read");
     node.peer.write(&frame(WINDOW, ACK, stream, 0));
     let mut bytes = msgpack::pack(&json!({ "Error": "", "Seq": head["Seq"], "ServiceMethod": "NodeMeta.Read" }));
     bytes.extend(msgpack::pack(&json!({ "Meta": { "from": text } })));
-    node.say(stream, &bytes);
+    node.send(stream, &bytes);
     // One call a stream, closed by who opened it.
     assert_eq!(node.item(stream), Item::Fin);
     node.fin(stream);
@@ -61,7 +61,7 @@ pub fn answer(node: &mut RpcConn, stream: u32, text: &str) -> Value {
 
 /// Many callers of one node.
 pub struct Callers {
-    talks: Vec<(RpcConn, u32)>,
+    conns: Vec<(RpcConn, u32)>,
     id: String,
 }
 
@@ -69,19 +69,19 @@ impl Callers {
     /// One at each of these servers.
     pub fn at(servers: impl IntoIterator<Item = SocketAddr>, id: &str) -> Callers {
         let dial = |rpc| {
-            let mut talk = RpcConn::dial(rpc, 6);
-            let stream = talk.open();
-            (talk, stream)
+            let mut conn = RpcConn::dial(rpc, 6);
+            let stream = conn.open();
+            (conn, stream)
         };
-        Callers { talks: servers.into_iter().map(dial).collect(), id: id.to_owned() }
+        Callers { conns: servers.into_iter().map(dial).collect(), id: id.to_owned() }
     }
 
     /// Each calls the node in turn, which answers on the streams from this number on.
     #[track_caller]
     pub fn all_reach(&mut self, node: &mut RpcConn, first: u32, text: &str) {
-        for ((caller, stream), even) in self.talks.iter_mut().zip((first..).step_by(2)) {
+        for ((caller, stream), even) in self.conns.iter_mut().zip((first..).step_by(2)) {
             caller.request(*stream, "NodeMeta.Read", &read(&self.id));
-            assert_eq!(answer(node, even, text)["NodeID"], *self.id);
+            assert_eq!(respond(node, even, text)["NodeID"], *self.id);
             assert_eq!(caller.reply(*stream).ok()["Meta"]["from"], text);
         }
     }
@@ -89,7 +89,7 @@ impl Callers {
     /// Each is told that nobody has it.
     #[track_caller]
     pub fn none_reaches(&mut self) {
-        for (caller, stream) in &mut self.talks {
+        for (caller, stream) in &mut self.conns {
             caller.request(*stream, "NodeMeta.Read", &read(&self.id));
             assert_eq!(caller.reply(*stream).err(), "No path to node");
         }

@@ -37,7 +37,7 @@ fn programs() -> PathBuf {
 /// Returns a data directory with the empty database `hf`. It is made once and kept beside the test program, because
 /// initdb takes several times as long as a copy.
 fn template() -> PathBuf {
-    let version = Command::new(programs().join("initdb")).arg("--version").output().map(|said| said.stdout);
+    let version = Command::new(programs().join("initdb")).arg("--version").output().map(|output| output.stdout);
     let version: String =
         version.unwrap_or_default().into_iter().map(char::from).filter(char::is_ascii_digit).collect();
     let template = std::env::current_exe().unwrap().with_file_name(format!("postgres-template-{version}"));
@@ -140,8 +140,8 @@ impl Postgres {
 
     /// Runs one of PostgreSQL's programs, which must succeed.
     fn must(&self, program: &str, args: &[&str]) {
-        let said = self.run(program, args);
-        assert!(said.status.success(), "{program}: {}", String::from_utf8_lossy(&said.stderr));
+        let output = self.run(program, args);
+        assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     fn data(&self) -> String {
@@ -158,8 +158,8 @@ impl Postgres {
             }
             false => Command::new(path),
         };
-        let said = command.args(args).current_dir("/").output();
-        said.unwrap_or_else(|error| {
+        let output = command.args(args).current_dir("/").output();
+        output.unwrap_or_else(|error| {
             panic!("{program}: {error}: these tests need PostgreSQL (Debian package postgresql)")
         })
     }
@@ -180,12 +180,12 @@ impl Postgres {
     pub fn sql(&self, sql: &str) -> String {
         let port = self.port.to_string();
         let database = if sql.starts_with("CREATE DATABASE") { "postgres" } else { "hf" };
-        let said = self.run(
+        let output = self.run(
             "psql",
             &["-h", "127.0.0.1", "-p", &port, "-U", "holdfast", "-XAtqc", sql, "-v", "ON_ERROR_STOP=1", database],
         );
-        assert!(said.status.success(), "{sql}: {}", String::from_utf8_lossy(&said.stderr));
-        String::from_utf8_lossy(&said.stdout).trim().to_owned()
+        assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
     pub fn url(&self) -> String {

@@ -156,17 +156,17 @@ impl Received {
         let frame: Vec<u8> = self.waiting.drain(..end).collect();
         match kind {
             DATA | WINDOW => {
-                let said = self.streams.entry(stream).or_default();
-                said.acked |= flags & ACK != 0;
+                let state = self.streams.entry(stream).or_default();
+                state.acked |= flags & ACK != 0;
                 if kind == WINDOW {
-                    said.granted += u64::from(length);
+                    state.granted += u64::from(length);
                 }
-                said.bytes.extend_from_slice(&frame[12..]);
-                said.understand(kinds && stream.is_multiple_of(2));
+                state.bytes.extend_from_slice(&frame[12..]);
+                state.understand(kinds && stream.is_multiple_of(2));
                 if flags & RST != 0 {
-                    said.items.push(Item::Rst);
+                    state.items.push(Item::Rst);
                 } else if flags & FIN != 0 {
-                    said.items.push(Item::Fin);
+                    state.items.push(Item::Fin);
                 }
             }
             PING if flags & SYN != 0 => self.pings.push(length),

@@ -146,32 +146,32 @@ impl<'a> Replay<'a> {
         let mut peer = Peer::dial(address);
         let mut wanted = Received::after(self.session.first_byte());
         // What the client said so far, by the same means.
-        let mut said = wanted.clone();
-        let mut heard = wanted.clone();
+        let mut sent = wanted.clone();
+        let mut received = wanted.clone();
         for (number, turn) in self.session.turns.iter().enumerate() {
             if let Turn::Client(bytes) = turn {
-                said.feed(&bytes[usize::from(said.total == 0).min(bytes.len())..]);
-                said.total += 1;
+                sent.feed(&bytes[usize::from(sent.total == 0).min(bytes.len())..]);
+                sent.total += 1;
             }
             match turn {
-                Turn::Client(bytes) if heard.ended => {
+                Turn::Client(bytes) if received.ended => {
                     panic!("{}: closed before turn {number}: {bytes:?}", self.place())
                 }
-                Turn::Client(bytes) if self.cut == Cut::Bytes => peer.drip(&(self.rewrite)(&heard, bytes)),
-                Turn::Client(bytes) => drop(peer.try_write(&(self.rewrite)(&heard, bytes))),
+                Turn::Client(bytes) if self.cut == Cut::Bytes => peer.drip(&(self.rewrite)(&received, bytes)),
+                Turn::Client(bytes) => drop(peer.try_write(&(self.rewrite)(&received, bytes))),
                 Turn::Server(bytes) => {
                     wanted.feed(bytes);
-                    self.hear(&mut peer, &mut heard, &wanted, &said, number);
+                    self.receive(&mut peer, &mut received, &wanted, &sent, number);
                 }
                 Turn::ServerEnds => {
                     wanted.ended = true;
-                    self.hear(&mut peer, &mut heard, &wanted, &said, number);
+                    self.receive(&mut peer, &mut received, &wanted, &sent, number);
                 }
                 Turn::ClientEnds => peer.finish(),
             }
         }
-        self.nothing_more(&heard, &wanted);
-        heard
+        self.nothing_more(&received, &wanted);
+        received
     }
 
     fn place(&self) -> String {
@@ -179,29 +179,29 @@ impl<'a> Replay<'a> {
     }
 
     /// Waits until all that is wanted so far was heard, and compares.
-    fn hear(&self, peer: &mut Peer, heard: &mut Received, wanted: &Received, said: &Received, turn: usize) {
+    fn receive(&self, peer: &mut Peer, received: &mut Received, wanted: &Received, sent: &Received, turn: usize) {
         let deadline = default_deadline();
-        while !covers(heard, wanted, said) {
-            assert!(!heard.ended, "{}, turn {turn}: closed\nheard  {heard:?}\nwanted {wanted:?}", self.place());
+        while !covers(received, wanted, sent) {
+            assert!(!received.ended, "{}, turn {turn}: closed\nheard  {received:?}\nwanted {wanted:?}", self.place());
             let step = Instant::now() + std::time::Duration::from_millis(50);
             match peer.read(step.min(deadline)) {
                 Read1::Bytes(bytes) => {
-                    heard.feed(&bytes);
+                    received.feed(&bytes);
                     let deaf = |item: &Item| is_gap(item) || (self.deaf_to_events && is_event(item));
-                    heard.streams.values_mut().for_each(|stream| stream.items.retain(|item| !deaf(item)));
+                    received.streams.values_mut().for_each(|stream| stream.items.retain(|item| !deaf(item)));
                 }
-                Read1::End(_) => heard.ended = true,
+                Read1::End(_) => received.ended = true,
                 Read1::Nothing => {
                     let late = Instant::now() >= deadline;
-                    assert!(!late, "{}, turn {turn}: not said\nheard  {heard:?}\nwanted {wanted:?}", self.place());
+                    assert!(!late, "{}, turn {turn}: not said\nheard  {received:?}\nwanted {wanted:?}", self.place());
                     (self.meanwhile)(turn);
                 }
             }
         }
         for (stream, wanted) in &wanted.streams {
             for (at, wanted) in wanted.items.iter().enumerate() {
-                let heard = &heard.items(*stream)[at];
-                if let Err(why) = self.same_item(wanted, heard) {
+                let received = &received.items(*stream)[at];
+                if let Err(why) = self.same_item(wanted, received) {
                     panic!("{}, stream {stream}, item {at}: {why}", self.place());
                 }
             }
@@ -209,33 +209,33 @@ impl<'a> Replay<'a> {
     }
 
     /// No message beyond those wanted. Halves of streams may have been closed that the recording ended too early for.
-    fn nothing_more(&self, heard: &Received, wanted: &Received) {
-        for (stream, heard) in &heard.streams {
-            let extra = &heard.items[wanted.items(*stream).len()..];
+    fn nothing_more(&self, received: &Received, wanted: &Received) {
+        for (stream, received) in &received.streams {
+            let extra = &received.items[wanted.items(*stream).len()..];
             let allowed = |item: &Item| *item == Item::Fin || (self.more && matches!(item, Item::Value(_)));
             assert!(extra.iter().all(allowed), "{}, stream {stream}: {extra:?}", self.place());
         }
-        assert!(self.more || heard.torn() == 0, "{}: part of a message", self.place());
-        assert_eq!(heard.nonsense, None, "{}", self.place());
+        assert!(self.more || received.torn() == 0, "{}: part of a message", self.place());
+        assert_eq!(received.nonsense, None, "{}", self.place());
         // Their order is free.
         let sorted = |pongs: &[u32]| BTreeSet::from_iter(pongs.iter().copied());
-        assert_eq!(sorted(&heard.pongs), sorted(&wanted.pongs), "{}", self.place());
-        assert_eq!(heard.pongs.len(), wanted.pongs.len(), "{}", self.place());
+        assert_eq!(sorted(&received.pongs), sorted(&wanted.pongs), "{}", self.place());
+        assert_eq!(received.pongs.len(), wanted.pongs.len(), "{}", self.place());
     }
 
-    fn same_item(&self, wanted: &Item, heard: &Item) -> Result<(), String> {
-        match (wanted, heard) {
-            (Item::Value(wanted), Item::Value(heard)) => self.same(wanted, heard, ""),
-            (wanted, heard) if wanted == heard => Ok(()),
+    fn same_item(&self, wanted: &Item, received: &Item) -> Result<(), String> {
+        match (wanted, received) {
+            (Item::Value(wanted), Item::Value(received)) => self.same(wanted, received, ""),
+            (wanted, received) if wanted == received => Ok(()),
             _ => Err("another kind of thing".to_owned()),
         }
     }
 
     /// Compares by meaning: keys and values, but for those that are the server's own.
-    fn same(&self, wanted: &Value, heard: &Value, at: &str) -> Result<(), String> {
+    fn same(&self, wanted: &Value, received: &Value, at: &str) -> Result<(), String> {
         let brief = |value: &Value| value.to_string().chars().take(600).collect::<String>();
-        let wrong = |why: &str| Err(format!("{at}: {why}: wanted {}, heard {}", brief(wanted), brief(heard)));
-        match (wanted, heard) {
+        let wrong = |why: &str| Err(format!("{at}: {why}: wanted {}, heard {}", brief(wanted), brief(received)));
+        match (wanted, received) {
             (Value::Object(w), Value::Object(h)) if !w.contains_key("$raw_hex") => {
                 let missing: Vec<&String> = w.keys().filter(|key| !h.contains_key(*key)).collect();
                 let added = |key: &&String| !w.contains_key(*key) && !EXTENSIONS.contains(&key.as_str());
@@ -270,17 +270,17 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn same_text(&self, wanted: &str, heard: &str, at: &str) -> Result<(), String> {
+    fn same_text(&self, wanted: &str, received: &str, at: &str) -> Result<(), String> {
         let expected = self.texts.iter().find(|(recorded, _)| *recorded == wanted).map_or(wanted, |(_, ours)| ours);
         // An event's data is JSON.
-        if let (Ok(w @ Value::Object(_)), Ok(h)) = (serde_json::from_str(expected), serde_json::from_str(heard)) {
+        if let (Ok(w @ Value::Object(_)), Ok(h)) = (serde_json::from_str(expected), serde_json::from_str(received)) {
             return self.same(&w, &h, at);
         }
         let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
-        if expected == heard || (is_address(expected) && is_address(heard)) {
+        if expected == received || (is_address(expected) && is_address(received)) {
             return Ok(());
         }
-        Err(format!("{at}: wanted {expected:?}, heard {heard:?}"))
+        Err(format!("{at}: wanted {expected:?}, heard {received:?}"))
     }
 
     fn is_own(&self, key: &str) -> bool {
@@ -306,8 +306,8 @@ impl<'a> Replay<'a> {
 }
 
 /// A value that is the server's own: of the same kind, and as near to nothing as the recorded one.
-fn own_value(wanted: &Value, heard: &Value) -> Result<(), &'static str> {
-    match (wanted, heard) {
+fn own_value(wanted: &Value, received: &Value) -> Result<(), &'static str> {
+    match (wanted, received) {
         (Value::Number(w), Value::Number(h)) => {
             let (w, h) = (w.as_f64().unwrap(), h.as_f64().unwrap());
             if h < 0.0 || (w > 0.0 && h == 0.0) { Err("nothing") } else { Ok(()) }
@@ -326,11 +326,11 @@ fn is_event(item: &Item) -> bool {
 }
 
 /// Whether all that is wanted was heard, as far as its amount goes.
-fn covers(heard: &Received, wanted: &Received, said: &Received) -> bool {
+fn covers(received: &Received, wanted: &Received, sent: &Received) -> bool {
     let streams = wanted.streams.iter().all(|(stream, wanted)| {
         // A silent stream waits for its first byte without an answer (R1.40).
-        let spoke = said.streams.get(stream).is_some_and(|said| !said.bytes.is_empty());
-        heard.items(*stream).len() >= wanted.items.len() && (heard.acked(*stream) || !wanted.acked || !spoke)
+        let spoke = sent.streams.get(stream).is_some_and(|sent| !sent.bytes.is_empty());
+        received.items(*stream).len() >= wanted.items.len() && (received.acked(*stream) || !wanted.acked || !spoke)
     });
-    streams && heard.pongs.len() >= wanted.pongs.len() && (heard.ended || !wanted.ended)
+    streams && received.pongs.len() >= wanted.pongs.len() && (received.ended || !wanted.ended)
 }

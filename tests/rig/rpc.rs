@@ -50,7 +50,7 @@ pub fn call_bytes(seq: u64, method: &str, body: &Value) -> Vec<u8> {
 /// An RPC connection.
 pub struct RpcConn {
     pub peer: Peer,
-    pub heard: Received,
+    pub received: Received,
     first: u8,
     next_stream: u32,
     next_seq: u64,
@@ -80,7 +80,7 @@ impl RpcConn {
     pub fn after(peer: Peer, first: u8) -> RpcConn {
         RpcConn {
             peer,
-            heard: Received::after(Some(first)),
+            received: Received::after(Some(first)),
             first,
             next_stream: 1,
             next_seq: 1,
@@ -123,7 +123,7 @@ impl RpcConn {
     }
 
     /// Sends bytes on a stream.
-    pub fn say(&mut self, stream: u32, bytes: &[u8]) {
+    pub fn send(&mut self, stream: u32, bytes: &[u8]) {
         if self.is_mux() {
             let mut framed = frame(DATA, 0, stream, u32::try_from(bytes.len()).unwrap());
             framed.extend_from_slice(bytes);
@@ -149,14 +149,14 @@ impl RpcConn {
     #[track_caller]
     pub fn ping(&mut self, value: u32) {
         self.peer.write(&frame(PING, SYN, 0, value));
-        self.until("an answer to a ping", |heard| heard.pongs.contains(&value));
+        self.until("an answer to a ping", |received| received.pongs.contains(&value));
     }
 
     /// Sends a call and gives its number.
     pub fn request(&mut self, stream: u32, method: &str, body: &Value) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
-        self.say(stream, &call_bytes(seq, method, body));
+        self.send(stream, &call_bytes(seq, method, body));
         seq
     }
 
@@ -210,33 +210,33 @@ impl RpcConn {
     #[track_caller]
     pub fn item_within(&mut self, stream: u32, time: Duration) -> Item {
         let at = self.taken.get(&stream).copied().unwrap_or(0);
-        let came = self.pump(Instant::now() + time, |heard| heard.items(stream).len() > at);
-        assert!(came, "stream {stream}: nothing in {time:?}, ended={}", self.heard.ended);
+        let came = self.pump(Instant::now() + time, |received| received.items(stream).len() > at);
+        assert!(came, "stream {stream}: nothing in {time:?}, ended={}", self.received.ended);
         self.taken.insert(stream, at + 1);
-        self.heard.items(stream)[at].clone()
+        self.received.items(stream)[at].clone()
     }
 
     /// Whether anything on a stream waits to be looked at.
     pub fn has_item(&self, stream: u32) -> bool {
-        self.heard.items(stream).len() > self.taken.get(&stream).copied().unwrap_or(0)
+        self.received.items(stream).len() > self.taken.get(&stream).copied().unwrap_or(0)
     }
 
     /// Reads until the condition holds; false when the deadline came first, or the end.
     pub fn pump(&mut self, deadline: Instant, mut until: impl FnMut(&Received) -> bool) -> bool {
         loop {
-            if until(&self.heard) {
+            if until(&self.received) {
                 return true;
             }
-            if self.heard.ended {
+            if self.received.ended {
                 return false;
             }
             match self.peer.read(deadline) {
                 Read1::Bytes(bytes) => {
-                    self.heard.feed(&bytes);
+                    self.received.feed(&bytes);
                     self.be_polite();
                 }
-                Read1::End(_) => self.heard.ended = true,
-                Read1::Nothing if Instant::now() >= deadline => return until(&self.heard),
+                Read1::End(_) => self.received.ended = true,
+                Read1::Nothing if Instant::now() >= deadline => return until(&self.received),
                 Read1::Nothing => {}
             }
         }
@@ -245,13 +245,13 @@ impl RpcConn {
     #[track_caller]
     pub fn until(&mut self, what: &str, until: impl FnMut(&Received) -> bool) {
         let came = self.pump(default_deadline(), until);
-        assert!(came, "no {what}; received {:?}", self.heard);
+        assert!(came, "no {what}; received {:?}", self.received);
     }
 
     /// Waits until the daemon closes.
     #[track_caller]
     pub fn until_closed(&mut self) {
-        self.until("end of the connection", |heard| heard.ended);
+        self.until("end of the connection", |received| received.ended);
     }
 
     /// Reads for a time, for what must not come.
@@ -261,14 +261,14 @@ impl RpcConn {
 
     fn be_polite(&mut self) {
         let mut bytes = Vec::new();
-        while self.pongs && self.answered_pings < self.heard.pings.len() {
-            bytes.extend(frame(PING, ACK, 0, self.heard.pings[self.answered_pings]));
+        while self.pongs && self.answered_pings < self.received.pings.len() {
+            bytes.extend(frame(PING, ACK, 0, self.received.pings[self.answered_pings]));
             self.answered_pings += 1;
         }
         if self.grants && self.is_mux() {
-            for (stream, said) in &self.heard.streams {
+            for (stream, state) in &self.received.streams {
                 let granted = self.granted.entry(*stream).or_default();
-                let due = said.bytes.len() - *granted;
+                let due = state.bytes.len() - *granted;
                 if due >= GRANT_BYTES {
                     *granted += due;
                     bytes.extend(frame(WINDOW, 0, *stream, u32::try_from(due).unwrap()));
@@ -284,6 +284,6 @@ impl RpcConn {
 /// A call on a connection of its own, with the least options of a read or write.
 #[track_caller]
 pub fn call_once(address: SocketAddr, method: &str, body: &Value) -> Reply {
-    let mut talk = RpcConn::dial(address, 1);
-    talk.call(0, method, body)
+    let mut conn = RpcConn::dial(address, 1);
+    conn.call(0, method, body)
 }

@@ -62,7 +62,7 @@ pub fn throughout(time: Duration, mut check: impl FnMut()) {
 }
 
 /// Leaves the processor to others between two rounds of a client's loop.
-pub fn breathe() {
+pub fn pause_briefly() {
     quiet_for(INTERVAL);
 }
 

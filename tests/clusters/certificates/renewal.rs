@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 use rustix::process::Signal;
 
-use super::{Host, SERVER, said};
+use super::{Host, SERVER, output_of};
 use crate::rig::cli::{Follow, Ran};
 use crate::rig::cluster::secured::{assert_figures, until_whole};
 use crate::rig::cluster::{Cluster, Server};
@@ -94,44 +94,44 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
 // R8.14
 #[test]
 fn a_reload_answers_with_its_result() {
-    let site = Host::new("", "");
-    let daemon = site.setup.start();
-    let before = site.shown(&daemon);
+    let host = Host::new("", "");
+    let daemon = host.setup.start();
+    let before = host.shown(&daemon);
     let refuse = |words: &str| {
-        let answer = daemon.http(RELOAD);
-        let (status, body) = (answer.status, answer.text());
+        let response = daemon.http(RELOAD);
+        let (status, body) = (response.status, response.text());
         assert!(status == 400 && body.contains("the old one stays in force") && body.contains(words), "{body}");
-        assert_eq!((site.shown(&daemon), daemon.metric("holdfast.config.reload_failed")), (before.clone(), 1.0));
+        assert_eq!((host.shown(&daemon), daemon.metric("holdfast.config.reload_failed")), (before.clone(), 1.0));
     };
-    let early = site.authority.issue_with(SERVER, 4, |params| {
+    let early = host.authority.issue_with(SERVER, 4, |params| {
         params.not_before = date_time_ymd(1970, 1, 2) + since_1970();
     });
     for (identity, words) in [
-        (site.authority.issue("*.global.nomad", 2), "only by a wildcard"),
-        (listening_only(&site.authority, 3), "lacks the use clientAuth"),
+        (host.authority.issue("*.global.nomad", 2), "only by a wildcard"),
+        (listening_only(&host.authority, 3), "lacks the use clientAuth"),
         (early, "is not good yet"),
     ] {
-        site.files.show(&identity);
+        host.files.show(&identity);
         refuse(words);
-        for (status, text) in [said(site.setup.command().arg("-t")), site.doctor()] {
+        for (status, text) in [output_of(host.setup.command().arg("-t")), host.doctor()] {
             assert!(status == Some(1) && text.contains(words), "{text}");
         }
     }
     // The region changes only at a restart, so its certificate must not come earlier.
-    site.files.show(&site.authority.issue("server.west.nomad", 5));
-    let _ = site.setup.clone().config(&format!("region = \"west\"\n{}", site.files.table("")));
+    host.files.show(&host.authority.issue("server.west.nomad", 5));
+    let _ = host.setup.clone().config(&format!("region = \"west\"\n{}", host.files.table("")));
     refuse("is not for server.global.nomad");
-    let _ = site.setup.clone().config("regoin = 1");
+    let _ = host.setup.clone().config("regoin = 1");
     refuse("regoin");
 
     // The certificate arrives before its key.
-    site.setup.write_config();
-    let renewed = site.authority.issue(SERVER, 6);
-    fs::write(site.at("server.pem"), renewed.certificate.pem()).unwrap();
+    host.setup.write_config();
+    let renewed = host.authority.issue(SERVER, 6);
+    fs::write(host.at("server.pem"), renewed.certificate.pem()).unwrap();
     refuse("does not match the key");
-    site.files.show(&renewed);
+    host.files.show(&renewed);
     assert_eq!(daemon.http(RELOAD).status, 200);
-    assert_ne!(site.shown(&daemon), before);
+    assert_ne!(host.shown(&daemon), before);
     assert_eq!(daemon.metric("holdfast.config.reload_failed"), 0.0);
 }
 
@@ -139,30 +139,30 @@ fn a_reload_answers_with_its_result() {
 fn the_command_names_the_changes_that_need_a_restart() {
     let daemon = Daemon::start("");
     let _ = daemon.setup.clone().config("datacenter = \"other\"");
-    let told = daemon.holdfast(&["--json", "operator", "reload"]).json();
-    assert_eq!(told, rig::json!({ "reloaded": true, "needs_restart": ["datacenter"] }));
+    let report = daemon.holdfast(&["--json", "operator", "reload"]).json();
+    assert_eq!(report, rig::json!({ "reloaded": true, "needs_restart": ["datacenter"] }));
 }
 
 #[test]
 fn a_single_server_still_starts_and_renews_with_a_certificate_that_cannot_dial() {
-    let site = Host::new("", "");
-    site.files.show(&listening_only(&site.authority, 2));
-    let daemon = site.setup.start();
-    let before = site.shown(&daemon);
-    site.files.show(&listening_only(&site.authority, 3));
+    let host = Host::new("", "");
+    host.files.show(&listening_only(&host.authority, 2));
+    let daemon = host.setup.start();
+    let before = host.shown(&daemon);
+    host.files.show(&listening_only(&host.authority, 3));
     assert_eq!(daemon.http(RELOAD).status, 200);
-    assert_ne!(site.shown(&daemon), before);
+    assert_ne!(host.shown(&daemon), before);
     assert!(!health(&daemon).contains("certificate"), "{}", health(&daemon));
 }
 
 // R8.14
 #[test]
 fn health_follows_the_certificate_in_force() {
-    let site = Host::new("", "");
-    site.files.show(&site.authority.issue("server.west.nomad", 2));
-    let daemon = site.setup.start();
+    let host = Host::new("", "");
+    host.files.show(&host.authority.issue("server.west.nomad", 2));
+    let daemon = host.setup.start();
     daemon.log.until("health condition began: name=certificate_refused");
-    site.files.show(&site.authority.issue_with(SERVER, 3, |params| {
+    host.files.show(&host.authority.issue_with(SERVER, 3, |params| {
         params.not_after = date_time_ymd(1970, 1, 1) + since_1970() + Duration::from_secs(4);
     }));
     assert_eq!(daemon.http(RELOAD).status, 200);
@@ -170,33 +170,33 @@ fn health_follows_the_certificate_in_force() {
     daemon.log.until("health condition began: name=certificate_expired severity=unavailable");
     assert_ne!(daemon.http("GET /v1/agent/health").status, 200);
 
-    site.files.show(&site.authority.issue(SERVER, 4));
+    host.files.show(&host.authority.issue(SERVER, 4));
     assert_eq!(daemon.http(RELOAD).status, 200);
     eventually("good health", || (daemon.http("GET /v1/agent/health").status == 200).then_some(()));
 }
 
 #[test]
 fn a_relay_keeps_its_certificate_through_a_reload_and_an_upgrade_with_a_bad_one() {
-    let site = Host::new("", "");
-    let server = site.setup.start();
+    let host = Host::new("", "");
+    let server = host.setup.start();
     let setup = Setup::new("");
-    let files = Files::write(setup.folder(), &site.authority, &listening_only(&site.authority, 2));
-    let dials = site.authority.issue("client.global.nomad", 3);
+    let files = Files::write(setup.folder(), &host.authority, &listening_only(&host.authority, 2));
+    let dials = host.authority.issue("client.global.nomad", 3);
     let (cert_file, key_file) = (files.folder.join("dial.pem"), files.folder.join("dial-key.pem"));
     fs::write(&cert_file, dials.certificate.pem()).unwrap();
     fs::write(&key_file, dials.key.serialize_pem()).unwrap();
     let relay = format!("servers = [\"{}\"]\ncert_file = {cert_file:?}\nkey_file = {key_file:?}", server.rpc);
     let relay = setup.config(&format!("role = \"relay\"\n[cluster]\n[relay]\n{relay}\n{}", files.table(""))).start();
     assert_eq!(relay.http(RELOAD).status, 200);
-    let before = site.shown(&relay);
+    let before = host.shown(&relay);
 
-    files.show(&site.authority.issue_for(SERVER, 4, 0));
-    let answer = relay.http(RELOAD);
-    let (status, body) = (answer.status, answer.text());
+    files.show(&host.authority.issue_for(SERVER, 4, 0));
+    let response = relay.http(RELOAD);
+    let (status, body) = (response.status, response.text());
     assert!(status == 400 && body.contains("has expired"), "{status}: {body}");
     relay.signal(Signal::USR2);
     relay.log.until("the new process did not become ready, this one continues");
-    assert_eq!(site.shown(&relay), before);
+    assert_eq!(host.shown(&relay), before);
 }
 
 /// Returns the members' health by name, according to the metrics of the leader.
@@ -252,7 +252,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     run(&folder, trust_both);
     run(&folder, "holdfast tls cert --cli --name stolen --dir new");
     run(&folder, "holdfast tls crl --dir new --out new/crl.pem --revoke new/stolen.pem; cp old/crl.pem crl.pem");
-    let (status, text) = cluster.servers[0].ask("PUT", "/v1/agent/reload", "");
+    let (status, text) = cluster.servers[0].request("PUT", "/v1/agent/reload", "");
     assert!(status == 400 && text.contains("no list of CA 2"), "{status}: {text}");
     run(&folder, trust_both.lines().last().unwrap());
     let bench = cluster.start_bench(&cluster.health_option());
@@ -283,20 +283,20 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
 // R8.13
 #[test]
 fn a_reload_with_the_same_files_keeps_an_expired_peer_until_it_is_revoked() {
-    let site = Host::new("", "");
-    site.files.revocations(&site.authority.revoke(&[]));
-    let crl = format!("crl_file = {:?}", site.at("crl.pem"));
-    let daemon = site.setup.clone().config(&site.files.table(&crl)).start();
+    let host = Host::new("", "");
+    host.files.revocations(&host.authority.revoke(&[]));
+    let crl = format!("crl_file = {:?}", host.at("crl.pem"));
+    let daemon = host.setup.clone().config(&host.files.table(&crl)).start();
     let ends = since_1970() + Duration::from_secs(5);
-    let brief = site.authority.issue_with(SERVER, 7, |params| params.not_after = date_time_ymd(1970, 1, 1) + ends);
-    let peer = rig::Peer::dial(daemon.rpc).secure(&site.authority.client(Some(&brief)), SERVER).unwrap();
-    let mut talk = rig::RpcConn::over(peer, 1);
-    talk.call(0, "Status.Ping", &rig::json!({})).ok();
+    let brief = host.authority.issue_with(SERVER, 7, |params| params.not_after = date_time_ymd(1970, 1, 1) + ends);
+    let peer = rig::Peer::dial(daemon.rpc).secure(&host.authority.client(Some(&brief)), SERVER).unwrap();
+    let mut conn = rig::RpcConn::over(peer, 1);
+    conn.call(0, "Status.Ping", &rig::json!({})).ok();
     eventually("the expiry", || (since_1970() > ends + Duration::from_secs(1)).then_some(()));
     assert_eq!(daemon.http(RELOAD).status, 200);
-    talk.call(0, "Status.Ping", &rig::json!({})).ok();
+    conn.call(0, "Status.Ping", &rig::json!({})).ok();
 
-    site.files.revocations(&site.authority.revoke(&[7]));
+    host.files.revocations(&host.authority.revoke(&[7]));
     assert_eq!(daemon.http(RELOAD).status, 200);
-    talk.until_closed();
+    conn.until_closed();
 }

@@ -41,8 +41,8 @@ fn items_that_cannot_be_passed_safely_start_nothing() {
     for (path, part) in [("loader", "--allow BASH_ENV"), ("nul", "NUL")] {
         let ran = daemon.holdfast(&["var", "exec", path, "--", "echo", "ran"]);
         assert_eq!(ran.out, "");
-        let said = ran.failed(1);
-        assert!(said.contains(part) && !said.contains("s3cret"), "{said}");
+        let output = ran.failed(1);
+        assert!(output.contains(part) && !output.contains("s3cret"), "{output}");
     }
     for (option, text, name) in [("--prefix", "APP_", "APP_BASH_ENV"), ("--allow", "BASH_ENV", "BASH_ENV")] {
         assert_eq!(daemon.holdfast(&["var", "exec", option, text, "loader", "--", "printenv", name]).ok(), "s3cret\n");

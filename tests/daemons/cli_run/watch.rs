@@ -72,8 +72,8 @@ fn mistakes_end_the_watch_at_its_start() {
         ("k", "no/file", "app", 2, "No such file"),
         ("k", "link", "app", 2, "regular file"),
     ] {
-        let said = daemon.holdfast(&["var", "watch", "--item", item, "--out", &at(file), path]).failed(status);
-        assert!(said.contains(part), "{said}");
+        let output = daemon.holdfast(&["var", "watch", "--item", item, "--out", &at(file), path]).failed(status);
+        assert!(output.contains(part), "{output}");
     }
     assert!(!fs::exists(at("file")).unwrap() && !fs::exists(at("target")).unwrap());
 }

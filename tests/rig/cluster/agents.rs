@@ -31,7 +31,8 @@ const STACK_BYTES: usize = 256 << 10;
 fn captured(method: &str) -> Vec<Value> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/client_boot_v205.json");
     let whole: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
-    let messages = whole["streams"].as_array().unwrap().iter().flat_map(|said| said["messages"].as_array().unwrap());
+    let messages =
+        whole["streams"].as_array().unwrap().iter().flat_map(|stream| stream["messages"].as_array().unwrap());
     let messages: Vec<&Value> = messages.filter(|message| message["dir"] == "c2s").collect();
     let is_call = |two: &&[&Value]| two[0]["decoded"]["ServiceMethod"] == method;
     messages.windows(2).filter(is_call).map(|two| two[1]["decoded"].clone()).collect()
@@ -145,7 +146,7 @@ struct Agent {
 
 /// One connection of an agent: its query for allocations on the first stream, the rest on the second.
 struct Session {
-    talk: RpcConn,
+    conn: RpcConn,
     /// Answers that were taken, by stream.
     taken: BTreeMap<u32, usize>,
 }
@@ -154,38 +155,38 @@ impl Session {
     fn dial(to: SocketAddr) -> Option<Session> {
         let mut peer = Peer::dial_from(IpAddr::V4(Ipv4Addr::LOCALHOST), to).ok()?;
         peer.try_write(&[6]).ok()?;
-        Some(Session { talk: RpcConn::after(peer, 6), taken: BTreeMap::new() })
+        Some(Session { conn: RpcConn::after(peer, 6), taken: BTreeMap::new() })
     }
 
     /// `None` when the connection is gone.
     fn open(&mut self) -> Option<u32> {
-        let stream = self.talk.fresh_stream();
+        let stream = self.conn.fresh_stream();
         let bytes = [frame(WINDOW, SYN, stream, 0), frame(DATA, 0, stream, 1), vec![1]].concat();
-        self.talk.peer.try_write(&bytes).ok()?;
+        self.conn.peer.try_write(&bytes).ok()?;
         Some(stream)
     }
 
-    fn ask(&mut self, stream: u32, method: &str, body: &Value) -> Option<()> {
+    fn request(&mut self, stream: u32, method: &str, body: &Value) -> Option<()> {
         let call = call_bytes(1, method, body);
         let header = frame(DATA, 0, stream, u32::try_from(call.len()).unwrap());
-        self.talk.peer.try_write(&[header, call].concat()).ok()
+        self.conn.peer.try_write(&[header, call].concat()).ok()
     }
 
     /// The next answer on a stream, if it comes until then: its body, or the text of an error.
-    fn answer(&mut self, stream: u32, until: Instant) -> Option<Result<Value, String>> {
+    fn reply(&mut self, stream: u32, until: Instant) -> Option<Result<Value, String>> {
         let at = self.taken.get(&stream).copied().unwrap_or(0);
-        if !self.talk.pump(until, |heard| heard.items(stream).len() >= at + 2) {
+        if !self.conn.pump(until, |received| received.items(stream).len() >= at + 2) {
             return None;
         }
         self.taken.insert(stream, at + 2);
-        let [Item::Value(head), Item::Value(body)] = &self.talk.heard.items(stream)[at..at + 2] else { return None };
+        let [Item::Value(head), Item::Value(body)] = &self.conn.received.items(stream)[at..at + 2] else { return None };
         let error = head["Error"].as_str().unwrap_or("no error's text");
         Some(if error.is_empty() { Ok(body.clone()) } else { Err(error.to_owned()) })
     }
 
     fn call(&mut self, stream: u32, method: &str, body: &Value) -> Option<Result<Value, String>> {
-        self.ask(stream, method, body)?;
-        self.answer(stream, Instant::now() + REPLY_TIMEOUT)
+        self.request(stream, method, body)?;
+        self.reply(stream, Instant::now() + REPLY_TIMEOUT)
     }
 }
 
@@ -197,7 +198,7 @@ impl Agent {
         while self.goes_on() {
             let server = self.shared.servers[home % self.shared.servers.len()];
             if let Some(session) = Session::dial(server) {
-                self.talk_to(session);
+                self.run_session(session);
             }
             if self.goes_on() {
                 self.shared.moves.fetch_add(1, Ordering::Relaxed);
@@ -247,7 +248,7 @@ impl Agent {
     }
 
     /// All that is said on one connection, until it is gone.
-    fn talk_to(&mut self, mut session: Session) -> Option<()> {
+    fn run_session(&mut self, mut session: Session) -> Option<()> {
         let first = session.open()?;
         session.call(first, "Status.Ping", &json!({}))?.ok()?;
         if self.settles.is_none() {
@@ -259,12 +260,12 @@ impl Agent {
         let mut allocations = self.surely(&mut session, first, "Node.GetClientAllocs", &query)?;
         query["AllowStale"] = true.into();
         let second = session.open()?;
-        let mut is_asked = false;
+        let mut is_pending = false;
         while self.goes_on() {
-            if !is_asked {
+            if !is_pending {
                 query["MinQueryIndex"] = allocations["Index"].clone();
-                session.ask(first, "Node.GetClientAllocs", &query)?;
-                is_asked = true;
+                session.request(first, "Node.GetClientAllocs", &query)?;
+                is_pending = true;
             }
             let ttl = self.beat(&mut session, second)?;
             let next = Instant::now() + ttl;
@@ -276,11 +277,11 @@ impl Agent {
                     break;
                 }
                 let until = next.min(Instant::now() + LOOK);
-                match session.answer(first, until) {
-                    Some(Ok(answer)) => (allocations, is_asked) = (answer, false),
+                match session.reply(first, until) {
+                    Some(Ok(reply)) => (allocations, is_pending) = (reply, false),
                     // It is asked again with the next heartbeat.
-                    Some(Err(_)) => is_asked = false,
-                    None if session.talk.heard.ended => return None,
+                    Some(Err(_)) => is_pending = false,
+                    None if session.conn.received.ended => return None,
                     None => {}
                 }
             }
@@ -291,7 +292,7 @@ impl Agent {
     /// A heartbeat; gives the time until the next.
     fn beat(&mut self, session: &mut Session, stream: u32) -> Option<Duration> {
         let beat = self.of_mine(&self.shared.beat);
-        let answer = self.surely(session, stream, "Node.UpdateStatus", &beat)?;
+        let reply = self.surely(session, stream, "Node.UpdateStatus", &beat)?;
         self.shared.beats.fetch_add(1, Ordering::Relaxed);
         if !self.is_known {
             self.is_known = true;
@@ -299,7 +300,7 @@ impl Agent {
             let at = u64::try_from(self.shared.begun.elapsed().as_millis()).unwrap();
             self.shared.ready_at.fetch_max(at, Ordering::Relaxed);
         }
-        let ttl = Duration::from_nanos(answer["HeartbeatTTL"].as_u64().unwrap_or(0));
+        let ttl = Duration::from_nanos(reply["HeartbeatTTL"].as_u64().unwrap_or(0));
         Some(ttl.max(Duration::from_millis(200)))
     }
 }

@@ -34,7 +34,7 @@ impl Server {
     #[track_caller]
     pub fn status_with_token(&self, secret: &str) -> u16 {
         until("a decision on a token", || {
-            let (status, body) = self.ask_with_token(secret, "GET", "/v1/vars?prefix=calendar/", "");
+            let (status, body) = self.request_with_token(secret, "GET", "/v1/vars?prefix=calendar/", "");
             require([200, 403].contains(&status), (status, body)).map(|()| status)
         })
     }

@@ -16,7 +16,7 @@ pub struct Caller {
 
 impl Caller {
     /// A request and its answer. Panics if the server breaks the invariant in [`super::health`].
-    pub fn ask(
+    pub fn request(
         &mut self,
         to: SocketAddr,
         method: &str,
@@ -41,18 +41,18 @@ impl Caller {
         time: Duration,
     ) -> Result<Response, RequestError> {
         let deadline = Instant::now() + time;
-        let kept = self.held.take().filter(|(at, web)| *at == to && web.peer.is_idle());
-        let mut web = kept.map_or_else(|| HttpClient::try_dial(to, time), |(_, web)| Ok(web))?;
-        web.deadline = Some(deadline);
-        let answer = web.try_ask(method, target, &[], body)?;
-        if answer.header("connection").is_none_or(|text| !text.eq_ignore_ascii_case("close")) {
-            self.held = Some((to, web));
+        let kept = self.held.take().filter(|(at, client)| *at == to && client.peer.is_idle());
+        let mut client = kept.map_or_else(|| HttpClient::try_dial(to, time), |(_, client)| Ok(client))?;
+        client.deadline = Some(deadline);
+        let response = client.try_request(method, target, &[], body)?;
+        if response.header("connection").is_none_or(|text| !text.eq_ignore_ascii_case("close")) {
+            self.held = Some((to, client));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     pub fn get(&mut self, to: SocketAddr, target: &str) -> Result<Response, RequestError> {
-        self.ask(to, "GET", target, b"", Duration::from_secs(10))
+        self.request(to, "GET", target, b"", Duration::from_secs(10))
     }
 
     /// What a variable holds under the key `n`, and its modify index; `None` where there is no such variable.
@@ -62,8 +62,8 @@ impl Caller {
         path: &str,
         query: &str,
     ) -> Result<(Option<(u64, u64)>, Response), RequestError> {
-        let answer = self.ask(to, "GET", &format!("/v1/var/{path}{query}"), b"", Duration::from_secs(15))?;
-        Ok((number_of(&answer), answer))
+        let response = self.request(to, "GET", &format!("/v1/var/{path}{query}"), b"", Duration::from_secs(15))?;
+        Ok((number_of(&response), response))
     }
 
     /// Writes a number into a variable.
@@ -75,13 +75,13 @@ impl Caller {
         query: &str,
     ) -> Result<Response, RequestError> {
         let body = serde_json::json!({ "Path": path, "Items": { "n": number.to_string() } }).to_string();
-        self.ask(to, "PUT", &format!("/v1/var/{path}{query}"), body.as_bytes(), Duration::from_secs(15))
+        self.request(to, "PUT", &format!("/v1/var/{path}{query}"), body.as_bytes(), Duration::from_secs(15))
     }
 }
 
 /// The number in a variable that was read or written, and its modify index.
-pub fn number_of(answer: &Response) -> Option<(u64, u64)> {
-    let var = if answer.status == 200 { answer.json_or_null() } else { Value::Null };
+pub fn number_of(response: &Response) -> Option<(u64, u64)> {
+    let var = if response.status == 200 { response.json_or_null() } else { Value::Null };
     let number = var["Items"]["n"].as_str().and_then(|text| text.parse().ok());
     number.map(|number| (number, var["ModifyIndex"].as_u64().unwrap_or(0)))
 }

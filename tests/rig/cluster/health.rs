@@ -87,11 +87,11 @@ impl WatchedCall {
             calls.in_flight.swap_remove(at);
         }
         let error = match outcome {
-            Ok(answer) if answer.status < 429 => {
+            Ok(response) if response.status < 429 => {
                 (calls.succeeded_at, calls.outage) = (Some(now), None);
                 return;
             }
-            Ok(answer) if FAILURES.iter().any(|part| answer.text().contains(part)) => answer.text(),
+            Ok(response) if FAILURES.iter().any(|part| response.text().contains(part)) => response.text(),
             Err(RequestError::TimedOut(_)) => "no answer".to_owned(),
             _ => return,
         };
@@ -114,12 +114,12 @@ fn poll() {
         };
         let suspects: Vec<_> = calls().iter().filter(|(_, calls)| is_suspect(calls)).map(|(key, _)| *key).collect();
         for key in suspects {
-            let asked = Instant::now();
-            let answer = Caller::default().ask(key.0, "GET", "/v1/holdfast/health", b"", POLL_LIMIT);
+            let sent_at = Instant::now();
+            let response = Caller::default().request(key.0, "GET", "/v1/holdfast/health", b"", POLL_LIMIT);
             let mut all = calls();
             let calls = all.entry(key).or_default();
-            match answer.is_ok_and(|answer| answer.json_or_null()["Status"] == "ok") {
-                true => calls.well_at = Some(asked),
+            match response.is_ok_and(|response| response.json_or_null()["Status"] == "ok") {
+                true => calls.well_at = Some(sent_at),
                 false => calls.unwell_at = Some(Instant::now()),
             }
         }

@@ -1,6 +1,6 @@
-//! What clients asked and heard, and a judge of it. Each variable has one writer, which writes 1, 2, 3 and so on and
-//! leaves the variable for good once it does not know what became of a write: so every read has a least and a greatest
-//! number that it may show.
+//! The calls of a load, and a checker for them. Each variable has one writer, which writes 1, 2, 3 and so on, and
+//! abandons the variable after a write of unknown outcome. So every read has a least and a greatest number that it may
+//! show.
 //!
 //! Pure: it is handed times, as nanoseconds of one clock.
 
@@ -91,7 +91,7 @@ const DEADLINE_SLACK_NANOS: u64 = 1_000_000_000;
 
 impl History {
     /// Looks at each variable by itself.
-    pub fn judge(&self) -> Verdict {
+    pub fn check(&self) -> Verdict {
         let mut verdict = Verdict::default();
         let mut by_path: BTreeMap<&str, (Vec<&Write>, Vec<&Read>)> = BTreeMap::new();
         for write in &self.writes {
@@ -103,17 +103,17 @@ impl History {
         for (writes, reads) in by_path.values_mut() {
             writes.sort_by_key(|write| write.number);
             reads.sort_by_key(|read| read.end);
-            judge_writes(writes, &mut verdict);
-            judge_reads(writes, reads, &mut verdict);
-            judge_order(reads, &mut verdict);
-            judge_indexes(writes, reads, &mut verdict);
-            judge_last(writes, reads, &mut verdict);
+            check_writes(writes, &mut verdict);
+            check_reads(writes, reads, &mut verdict);
+            check_order(reads, &mut verdict);
+            check_indexes(writes, reads, &mut verdict);
+            check_last(writes, reads, &mut verdict);
         }
         verdict
     }
 }
 
-fn judge_writes(writes: &[&Write], verdict: &mut Verdict) {
+fn check_writes(writes: &[&Write], verdict: &mut Verdict) {
     let mut last = 0;
     for write in writes {
         match write.outcome {
@@ -134,7 +134,7 @@ fn acknowledged_before(writes: &[&Write], time: u64) -> u64 {
     writes[..begun].iter().rev().find(is_done).map_or(0, |write| write.number)
 }
 
-fn judge_reads(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
+fn check_reads(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
     for read in reads {
         let floor = acknowledged_before(writes, read.begin);
         if read.number < floor {
@@ -159,7 +159,7 @@ fn judge_reads(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
 
 /// What one read has shown, no read that began after its end may have forgotten; and a query that waited for more than
 /// an index never answers with less.
-fn judge_order(reads: &[&Read], verdict: &mut Verdict) {
+fn check_order(reads: &[&Read], verdict: &mut Verdict) {
     let mut begun: Vec<&Read> = reads.to_vec();
     begun.sort_by_key(|read| read.begin);
     let (mut ended, mut greatest) = (reads.iter().peekable(), 0);
@@ -177,7 +177,7 @@ fn judge_order(reads: &[&Read], verdict: &mut Verdict) {
 }
 
 /// One write leaves one index, the one that was acknowledged.
-fn judge_indexes(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
+fn check_indexes(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
     let mut indexes: BTreeMap<u64, u64> = BTreeMap::new();
     for write in writes {
         if let Outcome::Done(index) = write.outcome {
@@ -192,7 +192,7 @@ fn judge_indexes(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
     }
 }
 
-fn judge_last(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
+fn check_last(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
     let acknowledged = acknowledged_before(writes, u64::MAX);
     let last = reads.iter().max_by_key(|read| read.begin);
     let over = writes.iter().map(|write| write.end).max().unwrap_or(0);

@@ -11,7 +11,7 @@ use super::caller::{Caller, number_of};
 use super::history::{History, Outcome, Read, Write};
 use super::servers::{Addresses, Cluster};
 use crate::rig::http::{RequestError, Response};
-use crate::rig::{breathe, eventually};
+use crate::rig::{eventually, pause_briefly};
 
 /// Who works against which servers.
 #[derive(Clone)]
@@ -203,16 +203,16 @@ impl Client {
     }
 
     /// Asks, at another server where nobody listens at the first. `None`: the answer never came.
-    fn ask(
+    fn request(
         &mut self,
-        mut ask: impl FnMut(&mut Caller, SocketAddr) -> Result<Response, RequestError>,
+        mut request: impl FnMut(&mut Caller, SocketAddr) -> Result<Response, RequestError>,
     ) -> Result<Option<Response>, String> {
         let deadline = Instant::now() + CALL_TIME_MAX;
         loop {
-            let trouble = match self.server() {
+            let failure = match self.server() {
                 None => "no server".to_owned(),
-                Some(server) => match ask(&mut self.caller, server) {
-                    Ok(answer) => return Ok(Some(answer)),
+                Some(server) => match request(&mut self.caller, server) {
+                    Ok(response) => return Ok(Some(response)),
                     Err(RequestError::TimedOut(_)) => return Err("no answer in time".to_owned()),
                     Err(RequestError::NoResponse(_)) => {
                         self.shared.unanswered.fetch_add(1, Ordering::Relaxed);
@@ -225,9 +225,9 @@ impl Client {
             self.home += 1;
             self.shared.moved.fetch_add(1, Ordering::Relaxed);
             if Instant::now() > deadline {
-                return Err(trouble);
+                return Err(failure);
             }
-            breathe();
+            pause_briefly();
         }
     }
 
@@ -238,10 +238,10 @@ impl Client {
             number += 1;
             let query = if writer % 2 == 1 { format!("?cas={index}") } else { String::new() };
             let begin = self.now();
-            let asked = self.ask(|caller, server| caller.write_var(server, &path, number, &query));
+            let result = self.request(|caller, server| caller.write_var(server, &path, number, &query));
             let end = self.now();
-            let outcome = match asked {
-                Ok(Some(answer)) => self.outcome_of(&answer, number),
+            let outcome = match result {
+                Ok(Some(response)) => self.outcome_of(&response, number),
                 Ok(None) => Outcome::Unknown,
                 Err(what) => {
                     self.fail(format!("write {path} {number}: {what}"));
@@ -263,14 +263,14 @@ impl Client {
         }
     }
 
-    fn outcome_of(&self, answer: &Response, number: u64) -> Outcome {
-        match number_of(answer) {
+    fn outcome_of(&self, response: &Response, number: u64) -> Outcome {
+        match number_of(response) {
             Some((written, index)) if written == number => return Outcome::Done(index),
             Some((written, _)) => self.fail(format!("wrote {number}, answered {written}")),
             None => {}
         }
-        let text = answer.text();
-        match answer.status {
+        let text = response.text();
+        match response.status {
             409 => Outcome::Conflict,
             // The second is what the leader itself says when it loses the lead with the write under way.
             _ if text.contains("outcome unknown") || text.contains("leadership lost") => Outcome::Unknown,
@@ -289,7 +289,7 @@ impl Client {
             let path = self.path(turn);
             self.read_once(&path, None);
             // Readers leave the machine to the writers.
-            breathe();
+            pause_briefly();
         }
     }
 
@@ -320,30 +320,30 @@ impl Client {
             Some(index) => format!("/v1/var/{path}?index={index}&wait=1500ms"),
         };
         let begin = self.now();
-        let asked = self.ask(|caller, server| caller.ask(server, "GET", &target, b"", CALL_TIME_MAX));
+        let result = self.request(|caller, server| caller.request(server, "GET", &target, b"", CALL_TIME_MAX));
         let end = self.now();
-        let answer = match asked {
-            Ok(answer) => answer?,
+        let response = match result {
+            Ok(response) => response?,
             Err(what) => {
                 self.fail(format!("read {target}: {what}"));
                 return None;
             }
         };
-        if !matches!(answer.status, 200 | 404) {
-            self.fail(format!("read {target}: {} {}", answer.status, answer.text()));
+        if !matches!(response.status, 200 | 404) {
+            self.fail(format!("read {target}: {} {}", response.status, response.text()));
             return None;
         }
-        let (number, modify_index) = number_of(&answer).unwrap_or((0, 0));
-        let read = Read { path: path.to_owned(), number, modify_index, index: answer.index(), begin, end, waited };
+        let (number, modify_index) = number_of(&response).unwrap_or((0, 0));
+        let read = Read { path: path.to_owned(), number, modify_index, index: response.index(), begin, end, waited };
         self.shared.history.lock().unwrap().reads.push(read);
-        Some(answer.index())
+        Some(response.index())
     }
 }
 
 impl Report {
     /// One line of a table.
     pub fn line(&self, what: &str) -> String {
-        let verdict = self.history.judge();
+        let verdict = self.history.check();
         format!(
             "{what:<16} done {:>6}  failed {:>3}  unknown {:>3}  gap {:>6} ms  slowest {:>6} ms  lost {}  doubled {}  stale {}  at deadline {}",
             self.done,
@@ -361,7 +361,7 @@ impl Report {
     /// No call failed, no gap is longer, and the notes hold no contradiction.
     #[track_caller]
     pub fn assert_sound(&self, gap_max: Duration) {
-        self.history.judge().assert_clean();
+        self.history.check().assert_clean();
         assert!(
             self.failures.is_empty(),
             "{} failed: {:#?}",

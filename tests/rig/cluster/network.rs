@@ -271,14 +271,14 @@ impl LinkProxy {
     /// Listens at `address`, and forwards connections to the server at `to`.
     pub fn open(net: Arc<Net>, server: usize, address: SocketAddr, to: SocketAddr) -> LinkProxy {
         let listener = TcpListener::bind(address).unwrap();
-        let door = LinkProxy(listener.try_clone().unwrap());
+        let proxy = LinkProxy(listener.try_clone().unwrap());
         thread::spawn(move || {
             while let Ok((dialled, _)) = listener.accept() {
                 let net = net.clone();
                 thread::spawn(move || net.carry(dialled, server, to));
             }
         });
-        door
+        proxy
     }
 }
 

@@ -96,7 +96,7 @@ pub struct Server {
     pub join: Option<Vec<SocketAddr>>,
     pub is_paused: bool,
     /// The proxy at `ports.rpc`, unless the server is down or listens there itself.
-    pub(super) door: Option<LinkProxy>,
+    pub(super) proxy: Option<LinkProxy>,
     pub(super) clock: Option<FakeClock>,
     /// The secret of the management token, if there is one.
     pub(super) token: String,
@@ -112,7 +112,7 @@ impl Server {
             own_tables: String::new(),
             join: None,
             is_paused: false,
-            door: None,
+            proxy: None,
             clock: None,
             token: String::new(),
         }
@@ -187,21 +187,21 @@ impl Server {
     }
 
     /// Makes an HTTP request with the management token. Returns the status and the body, or 0 and the I/O error.
-    pub fn ask(&self, method: &str, target: &str, body: &str) -> (u16, String) {
-        self.ask_with_token(&self.token, method, target, body)
+    pub fn request(&self, method: &str, target: &str, body: &str) -> (u16, String) {
+        self.request_with_token(&self.token, method, target, body)
     }
 
-    pub fn ask_with_token(&self, token: &str, method: &str, target: &str, body: &str) -> (u16, String) {
+    pub fn request_with_token(&self, token: &str, method: &str, target: &str, body: &str) -> (u16, String) {
         let token = format!("X-Nomad-Token: {token}");
         match http::try_once(self.ports.http, method, target, &[&token], body.as_bytes(), HTTP_TIMEOUT) {
-            Ok(answer) => (answer.status, answer.text()),
+            Ok(response) => (response.status, response.text()),
             Err(error) => (0, format!("{error:?}")),
         }
     }
 
     /// Makes an HTTP request that must have status 200, and returns its JSON body.
     pub fn json(&self, method: &str, target: &str, body: &str) -> Result<Value, String> {
-        match self.ask(method, target, body) {
+        match self.request(method, target, body) {
             (200, text) => Ok(serde_json::from_str(&text).unwrap_or(Value::Null)),
             (status, text) => Err(format!("{} answered {method} {target} with {status}: {text}", self.name)),
         }

@@ -153,7 +153,7 @@ impl Cluster {
         self.net.runs(server.daemon().child.id(), at);
         server.until_listening();
         if !self.shape.direct {
-            server.door = Some(LinkProxy::open(self.net.clone(), at, server.ports.rpc, server.daemon().rpc));
+            server.proxy = Some(LinkProxy::open(self.net.clone(), at, server.ports.rpc, server.daemon().rpc));
         }
         self.addresses.lock().unwrap()[at] = Some(server.ports.http);
     }
@@ -182,7 +182,7 @@ impl Cluster {
 
     /// Ends it as a loss of power would. Who dials it is refused from then on.
     pub fn kill(&mut self, at: usize) {
-        self.servers[at].door = None;
+        self.servers[at].proxy = None;
         self.addresses.lock().unwrap()[at] = None;
         self.servers[at].daemon.take().unwrap().kill();
     }
@@ -193,7 +193,7 @@ impl Cluster {
         let mut daemon = self.servers[at].daemon.take().unwrap();
         daemon.signal(Signal::TERM);
         eventually("the end of listening", || TcpStream::connect(daemon.rpc).is_err().then_some(()));
-        self.servers[at].door = None;
+        self.servers[at].proxy = None;
         let status = daemon.exit().code();
         self.addresses.lock().unwrap()[at] = None;
         status
@@ -211,14 +211,14 @@ impl Cluster {
 
     /// It is reached at another address from its next start on.
     pub fn moves(&mut self, at: usize) {
-        self.servers[at].door = None;
+        self.servers[at].proxy = None;
         self.servers[at].ports = Ports::unused();
     }
 
     /// Whom a server takes for the leader.
     pub fn leader_by(&self, at: usize) -> Option<usize> {
-        let answer = Caller::default().get(self.http(at), "/v1/status/leader").ok()?;
-        let address = answer.json_or_null().as_str()?.parse::<SocketAddr>().ok()?;
+        let response = Caller::default().get(self.http(at), "/v1/status/leader").ok()?;
+        let address = response.json_or_null().as_str()?.parse::<SocketAddr>().ok()?;
         (0..self.servers.len()).find(|server| self.address(*server) == address)
     }
 
@@ -242,7 +242,7 @@ impl Cluster {
     pub fn until_ready(&self) {
         self.until_leader();
         for at in self.running() {
-            let ready = || Caller::default().get(self.http(at), "/readyz").is_ok_and(|answer| answer.status == 200);
+            let ready = || Caller::default().get(self.http(at), "/readyz").is_ok_and(|response| response.status == 200);
             eventually("readiness", || ready().then_some(()));
             eventually("a write", || self.put(at, "rig/first", 1).ok());
         }
@@ -250,8 +250,8 @@ impl Cluster {
 
     /// Writes a number through one server; gives the variable's index.
     pub fn put(&self, at: usize, path: &str, number: u64) -> Result<u64, String> {
-        let answer = Caller::default().write_var(self.http(at), path, number, "").map_err(|e| format!("{e:?}"))?;
-        number_of(&answer).map(|(_, index)| index).ok_or_else(|| format!("{}: {}", answer.status, answer.text()))
+        let response = Caller::default().write_var(self.http(at), path, number, "").map_err(|e| format!("{e:?}"))?;
+        number_of(&response).map(|(_, index)| index).ok_or_else(|| format!("{}: {}", response.status, response.text()))
     }
 
     /// Reads it through one server, `query` as in `?stale`.
@@ -259,8 +259,8 @@ impl Cluster {
         let read = Caller::default().read_var(self.http(at), path, query).map_err(|e| format!("{e:?}"))?;
         match read {
             (Some((number, _)), _) => Ok(Some(number)),
-            (None, answer) if answer.status == 404 => Ok(None),
-            (None, answer) => Err(format!("{}: {}", answer.status, answer.text())),
+            (None, response) if response.status == 404 => Ok(None),
+            (None, response) => Err(format!("{}: {}", response.status, response.text())),
         }
     }
 
@@ -279,24 +279,24 @@ impl Cluster {
     }
 
     /// The entry of one server in another's list.
-    pub fn peer(&self, asked: usize, at: usize) -> Option<Value> {
+    pub fn peer(&self, via: usize, at: usize) -> Option<Value> {
         let address = self.address(at).to_string();
-        self.peers(asked).into_iter().find(|peer| peer["address"] == address.as_str())
+        self.peers(via).into_iter().find(|peer| peer["address"] == address.as_str())
     }
 
     /// Waits until so many voters are listed, and no one else.
     #[track_caller]
-    pub fn until_voters(&self, asked: usize, count: usize) {
+    pub fn until_voters(&self, via: usize, count: usize) {
         eventually("voters", || {
-            let peers = self.peers(asked);
+            let peers = self.peers(via);
             (peers.len() == count && peers.iter().all(|peer| peer["voter"] == true)).then_some(())
         });
     }
 
     /// Raft's id of a server.
     #[track_caller]
-    pub fn id_of(&self, asked: usize, at: usize) -> String {
-        eventually("a listed server", || Some(self.peer(asked, at)?["id"].as_str()?.to_owned()))
+    pub fn id_of(&self, via: usize, at: usize) -> String {
+        eventually("a listed server", || Some(self.peer(via, at)?["id"].as_str()?.to_owned()))
     }
 
     /// Changes autopilot's configuration; only what is named.
@@ -308,8 +308,8 @@ impl Cluster {
             config[*key] = value.clone();
         }
         let body = config.to_string();
-        let answer = caller.ask(self.http(at), "PUT", path, body.as_bytes(), Duration::from_secs(10)).unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = caller.request(self.http(at), "PUT", path, body.as_bytes(), Duration::from_secs(10)).unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
 }
 

@@ -115,8 +115,8 @@ impl Plain {
     }
 
     /// A call with arguments and a reply of our own types.
-    pub fn ask<Q: Msg, R: Msg>(&mut self, method: &str, question: &Q) -> io::Result<Result<R, String>> {
-        let body = self.call(method, &question.to_bytes())?;
+    pub fn request<Q: Msg, R: Msg>(&mut self, method: &str, arguments: &Q) -> io::Result<Result<R, String>> {
+        let body = self.call(method, &arguments.to_bytes())?;
         Ok(body.map(|body| R::from_bytes(&body).unwrap()))
     }
 

@@ -2,6 +2,9 @@
 //! abandons the variable after a write of unknown outcome. So every read has a least and a greatest number that it may
 //! show.
 //!
+//! `holdfast bench check --verify` would check less here. It takes a blocking query only as evidence about indexes and
+//! wake-ups, whereas this checker holds its value to the rules for reads, and finds a stale reply at its deadline.
+//!
 //! Pure: it is handed times, as nanoseconds of one clock.
 
 use std::collections::BTreeMap;

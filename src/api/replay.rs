@@ -403,7 +403,7 @@ mod tests {
 
     // R2.24: every way to make an answer is kept whole, or made again from the request.
     #[test]
-    fn what_is_kept_is_read() {
+    fn stored_finish_steps_round_trip() {
         let text = || Arc::<str>::from("some-id");
         for finish in [
             Finish::Nothing,

@@ -202,7 +202,7 @@ mod tests {
     use crate::wire::msgpack::Msg;
 
     #[test]
-    fn a_server_shows_what_was_said_to_it_alone() {
+    fn opening_a_server_session_requires_that_servers_own_key() {
         let mut world = World::new();
         world.ctx.cluster_id = "known to many".into();
         let pass = |byte: u8| SessionKey(vec![byte; 32]);

@@ -11,7 +11,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_known_values_come_out() {
+    fn crc_matches_known_vectors() {
         let rising: Vec<u8> = (0..32).collect();
         for (bytes, crc) in [
             (&b"123456789"[..], 0xe306_9283),
@@ -26,7 +26,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_changes_it(
+        fn changed_byte_changes_the_crc(
             bytes in proptest::collection::vec(any::<u8>(), 1..100), at: prop::sample::Index, flip in 1u8..,
         ) {
             let mut other = bytes.clone();

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_editors_save_is_read_and_what_is_no_text_is_found() {
+    fn editor_encodings_are_decoded_and_invalid_text_is_located() {
         let text = "a = \"gr\u{fc}n\"\r\nb = \"\u{1f40e}\"\n";
         let le: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let be: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();

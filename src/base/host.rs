@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_at_its_own_host_and_port() {
+    fn origin_matches_only_its_own_host_and_port() {
         for (origin, host, is_at) in [
             ("http://a:4646", "a:4646", true),
             ("http://A:4646", "a.:4646", true),

@@ -120,7 +120,7 @@ mod tests {
 
     // R8.12
     #[test]
-    fn an_address_is_within_or_not() {
+    fn network_contains_only_addresses_in_its_range() {
         for (network, inside, outside) in [
             ("10.0.0.1", &["10.0.0.1", "::ffff:10.0.0.1"][..], &["10.0.0.2", "::10.0.0.1"][..]),
             ("10.0.0.1/32", &["10.0.0.1"], &["10.0.0.0"]),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_text_is_said() {
+    fn invalid_network_text_gives_the_cause() {
         for text in ["", "/", "/8", "10.0.0", "10.0.0.1:80", "[::1]", "balancer", "10.0.0.0/8/8x", "fe80::1%eth0"] {
             assert!(Network::parse(text).is_err(), "{text}");
         }

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold() {
+    fn random_values_stay_within_bounds() {
         let mut rng = Rng::from_seed(1);
         assert_eq!(rng.below(0), 0);
         assert!((0..1000).all(|_| rng.below(10) < 10));

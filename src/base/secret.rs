@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_line_is_told_without_its_secrets() {
+    fn command_line_secrets_are_redacted_from_errors() {
         let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEA\n-----END PRIVATE KEY-----";
         let token = "5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9";
         let with_option = format!("--timeout={token}");

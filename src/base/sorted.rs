@@ -91,7 +91,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn it_does_what_a_tree_does() {
+    fn sorted_map_behaves_like_a_btree_map() {
         let mut rng = crate::base::rng::Rng::from_seed(3);
         let (mut map, mut model) = (SortedMap::default(), BTreeMap::new());
         for step in 0..20_000u64 {

@@ -417,7 +417,7 @@ mod tests {
 
     // R8.3: a leader whose calendar is ahead ends no lock that it found.
     #[test]
-    fn whoever_goes_on_from_anothers_time_does_not_leap() {
+    fn steady_time_continues_from_inherited_time_without_a_jump() {
         let (now, wall) = (Instant::ZERO + Duration::from_secs(5), WallTime::from_unix_nanos(9_000));
         assert_eq!(SteadyTime::default().read(now, wall, 1_000, false), 1_000);
         assert_eq!(SteadyTime::default().read(now, wall, 1_000, true), 9_000);

@@ -65,7 +65,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn due_ones_come_out_in_order_and_once() {
+    fn due_timers_pop_once_and_in_order() {
         let at = |s| Instant::ZERO + Duration::from_secs(s);
         let mut timers = Timers::default();
         timers.set(at(3), 'c');

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_shrinks_with_its_contents() {
+    fn map_capacity_shrinks_after_removals() {
         let mut all = UnorderedMap::default();
         (0..10_000).for_each(|n| all.insert(n, n));
         assert!((10..10_000).all(|n| all.remove(&n) == Some(n)));

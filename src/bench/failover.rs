@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_tells_lost_from_doubled() {
+    fn chain_distinguishes_lost_from_duplicated_writes() {
         let chain = || Chain { last: at(5, 50), next: 7, unknown: BTreeSet::from([6]) };
         for (there, verdict) in [
             (at(5, 50), Verdict::Unchanged),
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_is_told_from_failed() {
+    fn unknown_outcomes_are_distinguished_from_failures() {
         use client::Error;
         for (error, unknown) in [
             (Error::answered("No cluster leader"), false),

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_registers_once_and_heartbeats_go_round() {
+    fn nodes_register_once_and_heartbeat_round_robin() {
         let nodes = generate(2);
         let mut registrations = Registrations::new(&nodes, "global");
         let mut body = Vec::new();

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_count_exactly_and_ticks_step_in_when_one_ended() {
+    fn cpu_time_sums_threads_and_uses_ticks_if_one_exited() {
         let ms = Duration::from_millis;
         let start = ServerClock { ticks: ms(10), threads: vec![(1, ms(11)), (2, ms(5))] };
         let more = ServerClock { ticks: ms(30), threads: vec![(1, ms(21)), (2, ms(6)), (3, ms(4))] };

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generator_at_its_limit_is_said() {
+    fn report_warns_of_a_saturated_generator() {
         let mut out = Vec::new();
         report(Duration::from_millis(1990)).print(&mut out, false).unwrap();
         assert!(String::from_utf8(out).unwrap().contains("the generator itself was the bottleneck"));

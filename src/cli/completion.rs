@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_known_where_they_are_asked_for() {
+    fn arguments_map_to_their_completion_sources() {
         fn walk(command: &clap::Command, path: &str, found: &mut Vec<(String, Names)>) {
             for arg in command.get_arguments() {
                 found.extend(names_of(path, arg.get_id().as_str()).map(|names| (path.to_owned(), names)));

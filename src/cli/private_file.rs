@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_whole_and_private_or_not_there() {
+    fn private_file_is_written_atomically_with_mode_0600() {
         let folder = tempfile::tempdir().unwrap();
         let name = folder.path().join("secret.txt");
         fs::write(&name, "old, and longer than the new one").unwrap();

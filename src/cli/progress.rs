@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_shows_what_is_known_of_a_step() {
+    fn progress_line_shows_the_known_amounts_and_elapsed_time() {
         let line =
             |done: u64, total| Step { name: "Step", unit: Unit::Bytes, done, total }.line(Duration::from_millis(7_500));
         assert_eq!(line(0, None), "Step (7 s)");

@@ -248,7 +248,7 @@ mod tests {
     use crate::wire::msgpack::Bytes;
 
     #[test]
-    fn a_server_that_is_not_stable_has_no_time_since() {
+    fn unstable_server_has_no_stable_since_time() {
         assert_eq!(since(&ServerHealth { stable_since: go_zero_time(), ..ServerHealth::default() }), None);
     }
 
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_told_in_words() {
+    fn last_contact_and_status_are_formatted_as_text() {
         for (nanos, text) in [(0, "0s"), (20_000_000, "20ms"), (i64::MAX, "never"), (-1, "never")] {
             assert_eq!(last_contact_text(nanos), text);
         }

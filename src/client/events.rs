@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_events_gaps_or_signs_of_life() {
+    fn documents_parse_as_events_gaps_or_heartbeats() {
         assert_eq!(read(b"{}").unwrap(), None);
         let gap = br#"{"Index":7,"Events":[],"Gap":{"From":3,"To":7}}"#;
         assert_eq!(read(gap).unwrap(), Some(Heard::Gap { from: 3, to: 7 }));
@@ -207,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_document_gives_a_verdict(document in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn reading_arbitrary_documents_never_panics(document in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = read(&document);
         }
     }

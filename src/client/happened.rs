@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_topic_has_its_type_and_what_is_unknown_stays_whole() {
+    fn known_topics_are_typed_and_unknown_ones_are_preserved() {
         let of = |topic: &str, payload: Value| json!({"Topic": topic, "Type": "T", "Payload": payload});
         let strange = of("Job", json!({"Job": {}}));
         let events = vec![

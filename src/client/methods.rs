@@ -9,7 +9,7 @@ mod tests {
     use crate::wire::methods::METHODS;
 
     #[test]
-    fn client_and_server_know_the_same() {
+    fn client_and_server_method_tables_agree() {
         for name in api::method_names() {
             let method = api::method(name).unwrap_or_else(|_| panic!("{name}"));
             assert_eq!(is_read(name), method.access != Access::Write, "{name}");

@@ -140,7 +140,7 @@ mod tests {
 
     // R2.25: the lowest number that may be asked for again is told with each write.
     #[test]
-    fn what_is_answered_is_acknowledged_in_order() {
+    fn answered_writes_are_acknowledged_in_order() {
         let mut sequences = SequenceTracker::new();
         assert_eq!((sequences.begin(false), sequences.current()), (None, None));
         sequences.open(9, SessionKey(vec![1]));
@@ -158,7 +158,7 @@ mod tests {
 
     // R2.28: a session that is over stamps nothing more, and can be asked about.
     #[test]
-    fn a_session_that_is_over_is_left_behind() {
+    fn ended_session_stamps_nothing_but_keeps_its_key() {
         let mut sequences = SequenceTracker::new();
         sequences.open(9, SessionKey(vec![1]));
         let (id, sequence) = sequences.begin(false).unwrap();

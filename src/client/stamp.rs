@@ -25,7 +25,7 @@ mod tests {
 
     // R2.23: what is put in lies beside all that was there, and is read back.
     #[test]
-    fn a_stamp_lies_beside_the_other_fields_once() {
+    fn stamping_is_idempotent_and_keeps_other_fields() {
         let write = WriteRequest { region: "global".to_owned(), auth_token: "t".to_owned(), ..WriteRequest::default() };
         let stamp = WriteStamp { id: 7, key: SessionKey(vec![1; 16]), sequence: 2, acknowledged_below: 1 };
         let once = stamped(&write.to_bytes(), &stamp).unwrap();
@@ -43,7 +43,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_body_gives_a_verdict(body in prop::collection::vec(any::<u8>(), 0..60), index: u64) {
+        fn adding_a_min_index_keeps_arbitrary_bodies_valid(body in prop::collection::vec(any::<u8>(), 0..60), index: u64) {
             if let Some(out) = with_min_index(&body, index) {
                 prop_assert!(Decoder::new(&out).raw().is_ok());
                 prop_assert_eq!(with_min_index(&out, index), Some(out.clone()));

@@ -402,7 +402,7 @@ mod tests {
 
     // R6.25: the nearest known key is named.
     #[test]
-    fn the_nearest_name_is_the_one_meant() {
+    fn misspelled_key_suggests_the_nearest_name() {
         for (unknown, known) in [
             ("rpc.hold_timout", "rpc.hold_timeout"),
             ("hold_timeout", "rpc.hold_timeout"),

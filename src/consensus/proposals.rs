@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn both_caps_hold() {
+    fn waiting_proposals_are_capped_by_count_and_bytes() {
         let proposals = waiting();
         assert_eq!(proposals.refuse(1, 0, 0), None);
         assert!(proposals.refuse(1, 1, 1).is_some_and(|why| why.contains("limit 3")));

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn json_and_cells_escape_what_is_not_an_ascii_control() {
+    fn json_and_cells_escape_unicode_control_characters() {
         let (text, mut out) = ("a\u{9b}2J\u{202e}\u{e9}\n", Vec::new());
         assert_eq!(clean(text), "a\\u{9b}2J\\u{202e}\u{e9}\\n");
         json(&mut out, &Value::from(text)).unwrap();

@@ -327,7 +327,7 @@ mod tests {
 
     // Else those who wait for the next one are sent away, and each of them gives up the one that came meanwhile.
     #[test]
-    fn the_end_of_a_forgotten_connection_says_nothing_of_the_next_dial() {
+    fn close_of_a_forgotten_connection_does_not_fail_the_next_dial() {
         let (mut pool, a) = pool();
         assert_eq!(pool.wait(at(0), &a, 1), Wait::Dial);
         pool.ready(at(0), &a, ConnId(1));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_connections_are_given_back_and_used_ones_stay() {
+    fn idle_connections_are_closed_and_used_ones_stay() {
         // R1.77, R3.14
         let (mut pool, a) = pool();
         pool.wait(at(0), &a, 1);
@@ -372,7 +372,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whoever_waits_comes_out_once(steps in prop::collection::vec((0u8..6, 0u64..4), 0..80)) {
+        fn each_dial_waiter_is_released_exactly_once(steps in prop::collection::vec((0u8..6, 0u64..4), 0..80)) {
             let (mut pool, a) = pool();
             let (mut inside, mut dialling, mut who, mut conn) = (Vec::new(), false, 0, 0);
             for (at_step, (step, n)) in steps.into_iter().enumerate() {

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_what_is_to_come_misses_nothing_though_nothing_came() {
+    fn stream_from_now_resumes_at_its_start_if_no_event_arrived() {
         let mut carriage = carriage(-1);
         assert_eq!(carriage.take(&beginning(12), 1000).unwrap(), [heartbeat_message()]);
         assert_eq!(index_asked(&carriage.go_on()), 13);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_nomad_are_told_once_too() {
+    fn nomad_events_are_delivered_once_across_a_resume() {
         let entry = |index: u64| {
             let event = format!("{{\"Events\":[{{\"Index\":{index},\"Payload\":{{\"Index\":1}}}}],\"Index\":{index}}}");
             wrap(event.into_bytes())
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_the_end() {
+    fn stream_cannot_move_after_an_error() {
         let error = Some(StreamError { message: "Permission denied".to_owned(), code: Some(403) });
         let message = EventStreamWrapper { error, event: None }.to_bytes();
         let mut carriage = carriage(0);

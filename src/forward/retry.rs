@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_surely_changed_nothing_is_tried_again() {
+    fn calls_are_retried_only_when_it_is_safe() {
         // R1.67, R2.20, R3.9, R3.10
         use ForwardFailure::*;
         use RetryDecision::*;
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hop_puts_its_words_before_an_error_but_not_before_a_code() {
+    fn hop_prefixes_errors_except_coded_ones() {
         // R1.77
         assert_eq!(told("missing node ID"), "rpc error: missing node ID");
         assert_eq!(told(&told("missing node ID")), "rpc error: rpc error: missing node ID");

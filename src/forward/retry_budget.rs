@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_leaves_it_what_is_left_of_its_time() {
+    fn error_does_not_reset_the_retry_budget() {
         let mut tries = RetryBudget::new(at(0));
         assert_eq!(tries.wait(at(1)), at(1));
         assert!(tries.goes_on(at(5), HOLD, &stay(1)));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_lost_gives_it_its_time_anew_three_times() {
+    fn lost_server_resets_the_retry_budget_up_to_three_times() {
         let lost = FailedAttempt { was_lost: true, ..stay(6) };
         let mut tries = RetryBudget::new(at(0));
         tries.wait(at(0));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_by_its_own_wish_does_not_count() {
+    fn requested_blocking_time_does_not_use_the_retry_budget() {
         for (lasted, goes_on) in [(0, false), (2, true), (5, false), (7, true)] {
             let mut tries = RetryBudget::new(at(0));
             tries.wait(at(0));

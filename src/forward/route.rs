@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_go_where_the_peers_send_them() {
+    fn requests_are_routed_as_in_nomad() {
         // R1.63, R1.64, R1.65, R1.66, R1.67, R1.68, R1.99
         use Access::*;
         const NOBODY: RouteStatus =
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_barred_passes_everything_on() {
+    fn barred_server_forwards_every_call() {
         let known = RouteStatus { elsewhere: true, is_barred: true, ..RouteStatus::default() };
         for access in [Access::Read, Access::AnyServer, Access::Write, Access::LocalRegion] {
             for consistent in [false, true] {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_passed_on_is_not_passed_on_again() {
+    fn forwarded_call_is_not_forwarded_again_within_its_region() {
         // R1.73
         let there = RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
         let hop = RouteFields { forwarded: true, hop: true, ..fields("global", false) };
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consistent_read_is_served_by_whoever_was_asked() {
+    fn consistent_read_is_served_locally_after_catching_up() {
         for known in [
             RouteStatus::default(),
             RouteStatus { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false },
@@ -249,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn the_error_after_the_hold_tells_the_two_cases_apart() {
+    fn hold_timeout_error_distinguishes_no_leader_from_not_ready() {
         // R1.72
         assert_eq!(after_hold(NOBODY), "No cluster leader");
         assert_eq!(after_hold(UNREADY), "Not ready to serve consistent reads");
     }
 
     #[test]
-    fn who_has_seen_more_than_this_server_holds_waits_for_it() {
+    fn read_with_a_newer_seen_index_waits_for_catch_up() {
         // R2.30
         let known = RouteStatus { applied: 7, ..RouteStatus::default() };
         for (seen, expected) in [(7, Decision::Here), (8, Decision::HereOnceCaughtUp)] {

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_configured_and_what_is_told_are_one_table() {
+    fn configured_and_learned_servers_share_one_table() {
         // R1.64
         let mut regions = Servers::new("global", &rows(&[("west", &["w1:1"]), ("global", &["g:1"])]));
         assert_eq!(regions.names(), ["global", "west"]);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_tell_is_bounded() {
+    fn learned_servers_and_regions_are_bounded() {
         let mut regions = Servers::new("global", &[]);
         for at in 0..1000 {
             regions.learn(&rows(&[("west", &[&format!("w{at}:1")]), (&format!("r{at}"), &["a:1"])]));

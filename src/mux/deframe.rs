@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cuts_make_no_difference(a in 0usize..=41, b in 0usize..=41) {
+        fn deframing_is_independent_of_input_splits(a in 0usize..=41, b in 0usize..=41) {
             // R1.42
             let frames = frames();
             let (a, b) = (a.min(b), a.max(b));

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_never() {
+    fn zero_disables_the_keepalive_interval_or_timeout() {
         let mut keepalive = Keepalive::new(at(0), Duration::ZERO);
         assert_eq!(
             (keepalive.poll_timeout(), keepalive.handle_timeout(NEVER, TIMEOUT)),

@@ -108,7 +108,7 @@ mod tests {
 
     // R3.1, R3.4, R3.5, R3.7
     #[test]
-    fn bytes_of_a_layer_are_no_sign_of_death() {
+    fn tls_and_yamux_control_bytes_do_not_mark_a_connection_dead() {
         let tls = |closed, data| CheckResult::Bytes(IdleBytes::Tls { closed, data });
         let session = |over, gone_away, data| CheckResult::Bytes(IdleBytes::Session { over, gone_away, data });
         for (look, expected) in [

@@ -104,7 +104,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn each_id_is_good_once() {
+    fn peer_stream_id_can_be_claimed_once() {
         // R1.42
         let mut ids = PeerIds::new(1);
         for (id, result) in [
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn tracked_id_gaps_are_bounded() {
         let mut ids = PeerIds::new(1);
         for step in 0..1000 {
             assert_eq!(ids.claim(step * 4 + 3, 8), Ok(()));
@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(wanted in proptest::collection::vec(0u32..64, 0..200)) {
+        fn peer_ids_behave_like_a_set(wanted in proptest::collection::vec(0u32..64, 0..200)) {
             // R1.42
             let mut ids = PeerIds::new(1);
             let mut used = std::collections::BTreeSet::new();

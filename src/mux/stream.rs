@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_finds_what_is_open_and_shrinks() {
+    fn stream_table_finds_open_streams_and_shrinks() {
         let mut streams = Streams::default();
         for id in (1..=2001).rev() {
             streams.insert(Stream::new(id, id, OpenState::Taken));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_comes_with_half_of_the_window_and_only_for_what_was_read() {
+    fn credit_is_granted_after_half_the_window_is_read() {
         // R1.41; the numbers are those of the vector yamux_window.
         let whole = 262_144;
         let mut window = RecvWindow::new(whole);

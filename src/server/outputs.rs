@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_writes_few_lines_and_says_how_many_it_left_out() {
+    fn log_flood_is_limited_and_suppressed_lines_are_counted() {
         let mut limiter = LogLimiter::default();
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
         let written = (0..1000).filter(|_| limiter.admit(at(0), Cause::UnknownByte).is_some()).count();

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_on_a_cut_way_comes_in_order_once_it_is_mended() {
+    fn bytes_sent_during_a_partition_arrive_in_order_after_it_heals() {
         for seed in 0..20 {
             let mut cx = SimContext::new(Options { seed, ..Options::cluster(seed) });
             let (from, to) = (Party::Site(0), Party::Site(1));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_direction_is_cut_and_the_system_gives_up_in_the_end() {
+    fn one_way_partition_eventually_fails_the_connection() {
         let mut cx = SimContext::new(Options::cluster(1));
         let (from, to) = (Party::Site(0), Party::Site(1));
         let id = cx.dial(from, 1, LinkFailure::default());

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_secret_leads_to_its_ids() {
+    fn secret_index_maps_each_secret_to_its_ids() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut index = SecretIndex::default();
         assert_eq!(index.pairs(), 0);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_equal_secrets_are_the_same() {
+    fn secret_comparison_matches_only_equal_strings() {
         for (a, b, same) in [("", "", true), ("ab", "ab", true), ("ab", "ac", false), ("ab", "abc", false)] {
             assert_eq!(same_secret(a, b), same, "{a} {b}");
         }

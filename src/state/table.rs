@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_keeps_what_it_saw() {
+    fn table_clone_is_unaffected_by_later_writes() {
         let mut table = Table::default();
         table.put(Index(1), "a".into(), Arc::new(1));
         let before = table.clone();

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_handler_says_is_a_refusal_but_for_a_few_texts() {
+    fn handler_errors_classify_as_refused_except_known_texts() {
         assert_eq!(Class::of_handler("No cluster leader"), Class::Refused);
         assert_eq!(Class::of_handler("session expired"), Class::SessionExpired);
         assert_eq!(Class::of_handler("outcome unknown: its answer is lost"), Class::OutcomeUnknown);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn every_class_has_a_word_and_is_found_by_it() {
+    fn class_names_round_trip() {
         for class in Class::ALL {
             assert_eq!(Class::from_word(class.word()), Some(class));
         }
@@ -292,7 +292,7 @@ mod tests {
 
     // R2.1, R2.5, R2.6, R3.10
     #[test]
-    fn only_what_may_be_made_again_is() {
+    fn retry_is_allowed_only_for_safe_classes() {
         for (class, plain_write, repeatable) in [
             (Class::NotSent, true, true),
             (Class::Broken, false, true),

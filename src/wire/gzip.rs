@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_packed_is_there_again() {
+    fn compressed_bodies_round_trip() {
         let mut packer = Compressor::default();
         let json = r#"{"ID":"aaaa","Name":"node"},"#.repeat(10_000).into_bytes();
         for body in [&b""[..], b"[]", &[7; STORED_MAX_BYTES], &[7; STORED_MAX_BYTES + 1], &json, b"again"] {
@@ -118,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bodies_come_back(bodies in proptest::collection::vec(
+        fn arbitrary_bodies_round_trip(bodies in proptest::collection::vec(
             prop_oneof![proptest::collection::vec(any::<u8>(), 0..5000), proptest::collection::vec(0u8..3, 0..90_000)],
             1..4,
         )) {

@@ -216,7 +216,7 @@ mod tests {
     use crate::wire::body::query::{GenericRequest, QueryOptions, route_fields};
 
     #[test]
-    fn what_is_named_is_changed_and_the_rest_stays_as_it_came() {
+    fn patch_changes_only_the_named_fields() {
         // R1.67, R1.78
         let query = QueryOptions {
             region: "global".to_owned(),
@@ -239,7 +239,7 @@ mod tests {
 
     // R2.23, R2.30
     #[test]
-    fn a_place_in_a_session_and_what_was_seen_take_the_place_of_others() {
+    fn patch_replaces_the_stamp_and_seen_index() {
         let stamp = WriteStamp { id: 7, sequence: 3, acknowledged_below: 2, ..WriteStamp::default() };
         let patch = Patch { stamp: Some(&stamp), seen: Some(9), ..Patch::default() };
         let out = patched(b"\x82\xa1x\x01\xacHoldfastSeen\x05", &patch).unwrap();
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_of_other_forms() {
+    fn empty_bodies_are_patched_and_non_maps_are_refused() {
         let patch = Patch { region: Some("west"), auth_token: Some("t"), ..Patch::default() };
         for none in [&b""[..], b"\xc0", b"\x80"] {
             let out = patched(none, &patch).unwrap();
@@ -281,7 +281,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_that_is_read_makes_it_fail_badly(body in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn patching_arbitrary_bytes_never_panics(body in prop::collection::vec(any::<u8>(), 0..60)) {
             let patch = Patch { forwarded: true, hop: true, region: Some("r"), ..Patch::default() };
             if let Some(out) = patched(&body, &patch) {
                 let fields = route_fields(&out, 0);

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_head() {
+    fn malformed_heads_are_refused() {
         for bytes in [
             &b""[..],
             b"\xc0",

@@ -63,7 +63,7 @@ fn until_backup_of(daemon: &Daemon, folder: &Path, index: u64) -> PathBuf {
 
 // R8.16
 #[test]
-fn backups_come_at_intervals_and_as_many_as_are_kept_stay() {
+fn backups_follow_the_interval_and_retention_count() {
     let setup = Setup::new("[backup]\nevery = \"1s\"\nkeep = 2");
     let folder = folder(&setup);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).unwrap();
@@ -108,7 +108,7 @@ fn backups_come_at_intervals_and_as_many_as_are_kept_stay() {
 
 // R8.16
 #[test]
-fn a_damaged_one_is_told_and_never_counted() {
+fn damaged_backup_is_logged_and_not_counted() {
     let daemon = Daemon::start("[backup]\nevery = \"1s\"\nkeep = 3");
     let folder = folder(&daemon.setup);
     daemon.until_metric(KEPT, 3.0);
@@ -142,7 +142,7 @@ fn a_damaged_one_is_told_and_never_counted() {
 
 // R8.16
 #[test]
-fn a_folder_that_is_missing_is_told_and_harms_nothing_until_it_is_there() {
+fn missing_backup_folder_is_logged_and_retried() {
     let outside = tempfile::tempdir().unwrap();
     let mount = outside.path().join("mount");
     let dir = mount.join("holdfast");
@@ -200,7 +200,7 @@ fn a_backup_and_the_key_ring_make_a_new_server_of_the_same_state() {
 
 // R8.16
 #[test]
-fn the_leader_of_three_takes_them_and_after_it_the_next_one() {
+fn only_the_current_leader_takes_backups() {
     let mut cluster = Cluster::start(Shape::of(3).tables("[backup]\nevery = \"1s\"\nkeep = 3"));
     let folder_of = |cluster: &Cluster, at: usize| folder(&cluster.servers[at].setup);
     let first = eventually("a backup by the leader", || {

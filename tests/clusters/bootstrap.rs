@@ -12,7 +12,7 @@ use crate::rig::{self, Setup, eventually, quiet_for};
 const A_WHILE: Duration = Duration::from_secs(3);
 
 #[test]
-fn three_found_one_cluster_and_read_what_any_of_them_wrote() {
+fn three_servers_bootstrap_and_read_each_others_writes() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
     for writer in 0..3 {
@@ -38,7 +38,7 @@ fn three_found_one_cluster_and_read_what_any_of_them_wrote() {
 }
 
 #[test]
-fn two_of_three_wait_for_the_third() {
+fn bootstrap_waits_for_all_expected_servers() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("election_timeout = \"250ms\""));
     cluster.run(0);
     cluster.run(1);
@@ -55,7 +55,7 @@ fn two_of_three_wait_for_the_third() {
 
 // Two halves that do not see each other, each too small; together they are one cluster with all four in it.
 #[test]
-fn two_halves_found_nothing_and_then_one_cluster() {
+fn partitioned_halves_bootstrap_one_cluster_only_after_healing() {
     let mut cluster = Cluster::prepare(Shape { expect: 3, ..Shape::of(4).cluster("election_timeout = \"250ms\"") });
     // Three may finish the bootstrap before the fourth is linked, which then needs the cluster's secret.
     let secret_file = cluster.servers[0].setup.folder().join("given-secret");
@@ -77,7 +77,7 @@ fn two_halves_found_nothing_and_then_one_cluster() {
 }
 
 #[test]
-fn a_founding_that_halves_could_each_do_is_refused() {
+fn bootstrap_expect_that_allows_split_brain_is_refused() {
     let join = |count: usize| (1..=count).map(|n| format!("\"10.0.0.{n}:4647\"")).collect::<Vec<_>>().join(", ");
     for (expect, others, good) in
         [(3, 2, true), (3, 4, true), (3, 5, false), (2, 3, false), (1, 1, false), (1, 0, true)]
@@ -136,7 +136,7 @@ fn servers_move_to_new_addresses_with_their_data() {
 // One of them moves while the others go on, and only it is told anything new.
 // R8.19
 #[test]
-fn a_server_that_moves_tells_the_others_where_it_is() {
+fn moved_server_announces_its_new_address() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     let mover = cluster.running_but(leader)[0];
@@ -183,7 +183,7 @@ fn servers_show_each_other_certificates_and_names_are_checked() {
 
 // Also while all of them have clients.
 #[test]
-fn a_cluster_is_founded_under_the_eyes_of_clients() {
+fn cluster_bootstraps_under_client_load() {
     let mut cluster = Cluster::prepare(Shape::of(3));
     let load = Load::start(&cluster, Work { writers: 3, readers: 2, waiters: 1, servers: vec![0, 1, 2] });
     (0..3).for_each(|at| cluster.run(at));

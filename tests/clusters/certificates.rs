@@ -81,7 +81,7 @@ impl Host {
 
 // R8.15
 #[test]
-fn no_place_that_reads_a_key_says_anything_of_it() {
+fn private_keys_never_appear_in_output() {
     let host = Host::new("", "");
     let daemon = host.setup.start();
     let mut refusals = 0;
@@ -138,7 +138,7 @@ fn no_place_that_reads_a_key_says_anything_of_it() {
 }
 
 #[test]
-fn a_token_is_not_said_either() {
+fn token_file_contents_never_appear_in_output() {
     let daemon = Daemon::start("");
     let token = "5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9";
     let file = daemon.setup.folder().join("token");
@@ -171,7 +171,7 @@ fn refused(host: &Host) -> [(&'static str, Identity, &'static str); 3] {
 
 // R8.14
 #[test]
-fn a_reload_refuses_what_others_would_refuse_and_a_start_says_it() {
+fn unusable_certificate_is_refused_on_reload_and_reported_at_start() {
     let host = Host::new("", "");
     let daemon = host.setup.start();
     let before = host.shown(&daemon);

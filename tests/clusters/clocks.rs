@@ -69,12 +69,12 @@ fn jump_clocks(mut cluster: Cluster) {
 }
 
 #[test]
-fn wrong_clocks_do_no_lasting_harm() {
+fn cluster_recovers_from_clock_jumps() {
     jump_clocks(Cluster::secured());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn wrong_clocks_do_no_lasting_harm_on_postgres() {
+fn cluster_recovers_from_clock_jumps_on_postgres() {
     jump_clocks(Cluster::secured().on_postgres());
 }

@@ -46,7 +46,7 @@ fn full_disks_refuse_writes_and_recover_by_themselves() {
 // A leader whose own disk is full does not stop the others.
 // R8.17
 #[test]
-fn one_full_disk_stops_nobody_else() {
+fn one_full_disk_does_not_stop_other_servers() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
     let _mounted = SmallDisk::at(&cluster.servers[0].setup.data_dir(), "160m");
     (0..3).for_each(|at| cluster.run(at));

@@ -49,7 +49,7 @@ fn a_leader_that_is_killed_is_hidden_from_callers() {
 
 // R2.20
 #[test]
-fn a_leader_that_stops_in_order_hands_over_first() {
+fn gracefully_stopped_leader_hands_over_first() {
     let (_, report) = through_followers("graceful stop", |cluster, leader, _| {
         assert_eq!(cluster.stop(leader), Some(0));
         assert_ne!(cluster.until_leader(), leader);
@@ -80,7 +80,7 @@ fn all_three_are_restarted_one_after_another() {
 
 // R8.23 and the lease: who led and stood still must not answer as if it led.
 #[test]
-fn a_leader_that_stands_still_gives_no_old_answer_afterwards() {
+fn paused_leader_serves_no_stale_reply_after_resuming() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     // Its own clients too: they wait while it stands, and then hear the truth.
@@ -98,7 +98,7 @@ fn a_leader_that_stands_still_gives_no_old_answer_afterwards() {
 
 // Clients of the servers that go on do not notice one that stands still.
 #[test]
-fn a_leader_that_stands_still_is_replaced_meanwhile() {
+fn paused_leader_is_replaced() {
     let (_, report) = through_followers("SIGSTOP for good", |cluster, leader, load| {
         cluster.pause(leader);
         let paused = load.time();
@@ -114,7 +114,7 @@ fn a_leader_that_stands_still_is_replaced_meanwhile() {
 
 // A follower is no one's concern.
 #[test]
-fn a_follower_that_is_killed_costs_nothing() {
+fn killed_follower_does_not_disturb_clients_or_the_leader() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     let follower = cluster.running_but(leader)[0];
@@ -129,7 +129,7 @@ fn a_follower_that_is_killed_costs_nothing() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_the_death_of_all_at_once() {
+fn acknowledged_writes_survive_killing_all_servers() {
     let mut cluster = Cluster::three();
     let load = Load::start(&cluster, Work { readers: 0, waiters: 0, ..Work::through(&[0, 1, 2]) });
     load.until_more(300);
@@ -175,7 +175,7 @@ fn queries_outlive_the_leadership_in_which_they_were_asked() {
 
 // R1.83: whoever hears no leader says how long, and that it knows none.
 #[test]
-fn a_follower_that_hears_nobody_says_since_when() {
+fn isolated_follower_reports_its_last_contact() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     let (alone, other) = (cluster.running_but(leader)[0], cluster.running_but(leader)[1]);
@@ -200,7 +200,7 @@ fn a_follower_that_hears_nobody_says_since_when() {
 
 // The rig itself, with nothing between client and leader: a lone server that is killed and started again.
 #[test]
-fn a_lone_server_passes_the_same_judge() {
+fn single_server_history_is_clean_across_a_kill() {
     let mut cluster = Cluster::start(Shape::of(1));
     let load = Load::start(&cluster, Work::through(&[0]));
     load.until_more(100);
@@ -214,7 +214,7 @@ fn a_lone_server_passes_the_same_judge() {
 
 // R1.37: what waits at a leader is answered, here or by the next one, and then it ends. Nobody is waited for in vain.
 #[test]
-fn a_leader_that_stops_answers_what_waits_and_ends() {
+fn stopping_leader_answers_waiting_calls_and_exits() {
     for asks in [true, false] {
         let mut cluster = Cluster::start(Shape::of(3).direct());
         let leader = cluster.until_leader();

@@ -121,7 +121,7 @@ fn followers(cluster: &Cluster) -> (usize, usize, usize) {
 
 // R1.50, R1.67, R1.75
 #[test]
-fn streams_go_through_whichever_server_is_asked() {
+fn streaming_calls_work_through_any_server() {
     let cluster = Cluster::three();
     let (leader, one, other) = followers(&cluster);
     // An archive is the leader's, whoever is asked; and is restored by it, whoever gets it.
@@ -213,7 +213,7 @@ fn stream_to_node(caller: &mut RpcConn, node: &mut RpcConn, even: u32) -> u32 {
 
 // R1.57, R1.60, R1.61
 #[test]
-fn nodes_are_reached_at_whichever_server_they_are() {
+fn nodes_are_reachable_through_any_server() {
     let mut cluster = Cluster::three();
     let (leader, home, via) = followers(&cluster);
     let read = json!({ "Region": "global", "NodeID": NODE });
@@ -433,7 +433,7 @@ fn certified(cluster: &mut Cluster, at: usize, authority: &tls::Authority, name:
 
 // R1.16, R1.76: servers show one another certificates for their role and region.
 #[test]
-fn servers_talk_within_tls_and_refuse_who_is_none() {
+fn servers_use_tls_and_refuse_non_server_certificates() {
     let authority = tls::Authority::new();
     let mut cluster = Cluster::prepare(Shape::of(3));
     (0..3).for_each(|at| certified(&mut cluster, at, &authority, "server.global.nomad"));

@@ -98,7 +98,7 @@ fn an_old_answer_at_a_deadline_is_found() {
 }
 
 #[test]
-fn what_was_never_written_is_found() {
+fn read_of_an_unwritten_value_is_found() {
     let verdict = checked(|history| history.reads.push(read(9, 90, 9 * SECOND, 9 * SECOND + 1)));
     assert_eq!(verdict.invented.len(), 1, "{verdict:?}");
     let verdict = checked(|history| {

@@ -11,7 +11,7 @@ const GAP_MAX: Duration = Duration::from_secs(10);
 
 // The rig itself: a proxy knows who dials it.
 #[test]
-fn the_doors_know_who_dials_them() {
+fn link_proxies_identify_the_dialling_server() {
     let cluster = Cluster::three();
     let net = &cluster.net;
     for from in 0..3 {
@@ -33,7 +33,7 @@ fn under_load() -> (Cluster, Load, usize, Vec<usize>) {
 
 // R8.5: nobody can dial the leader any more, while it reaches all others.
 #[test]
-fn a_leader_that_nobody_can_dial_gives_up() {
+fn leader_without_inbound_links_is_replaced() {
     let (cluster, load, leader, others) = under_load();
     others.iter().for_each(|other| cluster.net.rule(*other, leader, Rule::Cut));
     let next = cluster.until_leader_of(&others);
@@ -69,7 +69,7 @@ fn a_leader_that_is_cut_off_serves_no_old_reads() {
 
 // What the leader says reaches nobody, what it is told does; and the other way round.
 #[test]
-fn one_way_silence_moves_the_lead_or_harms_nobody() {
+fn cluster_keeps_serving_through_a_one_way_partition_of_the_leader() {
     for leader_is_mute in [true, false] {
         let (cluster, load, leader, others) = under_load();
         for other in &others {
@@ -163,7 +163,7 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
 
 // A pair that cannot talk, both with the third: whoever leads, all goes on.
 #[test]
-fn two_that_do_not_see_each_other_work_through_the_third() {
+fn third_server_keeps_serving_when_two_are_partitioned() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
     let other = cluster.running_but(leader)[0];

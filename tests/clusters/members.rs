@@ -135,7 +135,7 @@ fn the_lead_is_handed_over_by_command() {
 }
 
 #[test]
-fn a_recovery_continues_above_the_indexes_of_lost_writes_and_tells_their_watchers() {
+fn recovery_continues_above_lost_indexes_and_wakes_their_watchers() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
     let survivor = cluster.running_but(leader)[0];
@@ -159,7 +159,7 @@ fn a_recovery_continues_above_the_indexes_of_lost_writes_and_tells_their_watcher
 
 // R8.20: two of three are gone for good.
 #[test]
-fn a_lost_quorum_is_given_up_by_command_and_the_dead_stay_out() {
+fn recover_command_replaces_a_lost_quorum_and_excludes_old_members() {
     let mut cluster = Cluster::three();
     cluster.put(0, "recover/kept", 6).unwrap();
     let survivor = cluster.until_leader();

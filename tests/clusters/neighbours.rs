@@ -217,7 +217,7 @@ fn assert_data_is_opened(previous: &Path, config: &str) {
 
 // R6.20
 #[test]
-fn the_data_of_the_version_before_is_opened() {
+fn data_directory_of_earlier_releases_opens() {
     for program in [released::latest(), released::before_calendar_correction()] {
         assert_data_is_opened(&program, "");
     }
@@ -226,7 +226,7 @@ fn the_data_of_the_version_before_is_opened() {
 // R6.20
 #[cfg(feature = "postgres")]
 #[test]
-fn the_database_of_the_version_before_is_opened() {
+fn database_of_earlier_releases_opens() {
     for program in [released::latest(), released::before_calendar_correction()] {
         let database = Postgres::start();
         assert_data_is_opened(&program, &database.tables(""));

@@ -50,7 +50,7 @@ fn the_latest_session_is_the_one_that_is_called() {
 
 // R1.62
 #[test]
-fn a_node_on_a_plain_connection_is_reached_by_nobody() {
+fn node_on_a_plain_connection_is_unreachable_from_every_server() {
     let cluster = Cluster::three();
     let mut plain = RpcConn::dial(cluster.daemon(0).rpc, 1);
     plain.call(0, "Node.Register", &registration(&id(3))).ok();
@@ -150,7 +150,7 @@ const SEEN_BY_THEN: Duration = Duration::from_secs(4);
 
 // What the agents said while it was stopped waits in its sockets when it wakes up, with all timers due.
 #[test]
-fn a_server_that_stood_still_marks_no_node_down() {
+fn stalled_server_marks_no_node_down() {
     const AGENTS: u64 = 150;
     let daemon = Daemon::start(&format!("{HASTY}[limits]\nrpc_max_conns_per_client = 0"));
     let fleet = ready_fleet(vec![daemon.rpc], AGENTS);
@@ -167,7 +167,7 @@ fn a_server_that_stood_still_marks_no_node_down() {
 
 // A host is suspended with all of them; then only a server that leads nobody, whose agents are not heard meanwhile.
 #[test]
-fn servers_of_a_cluster_that_stood_still_mark_no_node_down() {
+fn stalled_cluster_marks_no_node_down() {
     const AGENTS: u64 = 60;
     let mut cluster = Cluster::start(Shape::of(3).tables(HASTY).direct());
     let fleet = ready_fleet((0..3).map(|at| cluster.daemon(at).rpc).collect(), AGENTS);

@@ -50,7 +50,7 @@ fn answers_at_once(rpc: SocketAddr, conn: &mut RpcConn, stream: u32) {
 
 // R6.7: nothing of this waits on a thread, of which there are two.
 #[test]
-fn what_waits_holds_up_no_handler() {
+fn waiting_calls_occupy_no_handler_thread() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let west = silent.local_addr().unwrap();
     let config = format!(
@@ -89,7 +89,7 @@ fn what_waits_holds_up_no_handler() {
 
 // R6.9: the queue of the handlers. What is over it is refused by itself, and the rest is answered.
 #[test]
-fn handlers_that_have_too_much_to_do_refuse_the_rest() {
+fn calls_over_the_handler_queue_limit_are_refused() {
     let daemon = Daemon::start(&format!("[rpc]\nhandler_threads = 1\n{NO_LIMITS}"));
     let mut writer = RpcConn::dial(daemon.rpc, 6);
     let writing = writer.open();
@@ -145,7 +145,7 @@ fn handlers_that_have_too_much_to_do_refuse_the_rest() {
 
 // R6.9: links of servers that say nothing have a number and a time; a frame has a length.
 #[test]
-fn strangers_that_would_be_servers_are_few_and_brief() {
+fn unidentified_raft_links_are_limited_in_count_size_and_time() {
     let daemon = Daemon::start(NO_LIMITS);
     let mut links: Vec<Peer> = (0..160).map(|_| Peer::dial(daemon.rpc)).collect();
     links.iter_mut().for_each(|link| link.write(&[2]));
@@ -167,7 +167,7 @@ fn strangers_that_would_be_servers_are_few_and_brief() {
 
 // R1.64: news of one region costs no work for all others, and a hello does not name them all.
 #[test]
-fn servers_that_know_very_many_regions_found_a_cluster() {
+fn servers_that_know_very_many_regions_bootstrap_a_cluster() {
     let address = own_address();
     let regions: String = (0..10_000).map(|nth| format!("region-{nth} = [\"{address}\"]\n")).collect();
     let cluster = Cluster::start(Shape::of(3).tables(&format!("[regions]\n{regions}")));
@@ -262,7 +262,7 @@ fn on_small_disks() -> (Cluster, Vec<SmallDisk>) {
 
 // R8.17
 #[test]
-fn a_leader_without_room_costs_no_write_and_is_named() {
+fn leader_low_on_space_is_reported_and_fails_no_write() {
     let (cluster, disks) = on_small_disks();
     let short = cluster.until_leader();
     let others = cluster.running_but(short);

@@ -50,7 +50,7 @@ fn inject_into_each(cluster: &mut Cluster, load: &Load, fault: fn(&mut Cluster, 
 
 // R4.8 to R4.11, R4.14, R4.21, R4.22, R4.41
 #[test]
-fn nobody_behind_a_relay_notices_that_a_server_ends() {
+fn relay_hides_the_loss_of_a_server_from_clients() {
     for (what, fault) in [
         ("stopped", (|cluster, at| _ = cluster.stop(at)) as fn(&mut Cluster, usize)),
         ("killed", |cluster, at| cluster.kill(at)),
@@ -148,7 +148,7 @@ fn replaced(relay: &Daemon, process: Pid, nth: usize) -> Successor {
 
 // R4.49
 #[test]
-fn a_relay_is_replaced_and_nobody_is_refused() {
+fn relay_upgrade_refuses_no_connection() {
     let cluster = Cluster::start(Shape::of(1).direct());
     cluster.until_ready();
     let file = cluster.daemon(0).setup.folder().join("relay.sock");
@@ -221,7 +221,7 @@ fn local_programs_reach_a_relay_by_a_file_with_either_protocol() {
 
 // R4.50
 #[test]
-fn an_operator_sees_and_moves_what_a_relay_carries() {
+fn operator_lists_and_moves_a_relays_traffic() {
     let cluster = Cluster::start(Shape::of(3).direct());
     cluster.until_ready();
     let mut relay = relay_to(&cluster, "");

@@ -284,12 +284,12 @@ fn all_go_on(what: &str, fault: fn(&mut Cluster, usize), heal: fn(&mut Cluster, 
 }
 
 #[test]
-fn all_go_on_when_a_server_is_stopped() {
+fn relay_clients_continue_when_a_server_is_stopped() {
     all_go_on("stopped", |cluster, at| _ = cluster.stop(at), Cluster::run);
 }
 
 #[test]
-fn all_go_on_when_another_server_leads() {
+fn relay_clients_continue_when_the_leader_changes() {
     let depose = |cluster: &mut Cluster, at: usize| {
         let next = cluster.running_but(cluster.until_leader())[0];
         let id = cluster.id_of(at, next);
@@ -302,12 +302,12 @@ fn all_go_on_when_another_server_leads() {
 }
 
 #[test]
-fn all_go_on_when_a_server_is_killed() {
+fn relay_clients_continue_when_a_server_is_killed() {
     all_go_on("killed", Cluster::kill, Cluster::run);
 }
 
 #[test]
-fn all_go_on_when_a_server_stands_still() {
+fn relay_clients_continue_when_a_server_is_paused() {
     all_go_on("standing still", Cluster::pause, Cluster::resume);
 }
 
@@ -316,7 +316,7 @@ const RELAY: usize = 99;
 
 // R4.17
 #[test]
-fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
+fn relay_clients_continue_when_move_targets_close_stall_or_lag() {
     let cluster = Cluster::three();
     let old = cluster.until_leader();
     let mut relay = relay_setup(&cluster, "transfer_timeout = \"5s\"").spawn();

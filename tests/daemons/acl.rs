@@ -24,7 +24,7 @@ fn secret_of(token: &Value) -> String {
 }
 
 #[test]
-fn the_first_token_opens_the_rest_and_survives_a_restart() {
+fn bootstrap_token_manages_acls_and_survives_a_restart() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     assert_eq!(call(&daemon, "", "Node.List", json!({})).err(), "Permission denied");
     let root = secret_of(&bootstrap(&daemon));
@@ -183,7 +183,7 @@ fn events_show_locks_only_to_tokens_that_may_read_them() {
 }
 
 #[test]
-fn caches_are_told_not_to_store_secrets() {
+fn replies_with_secrets_have_cache_control_no_store() {
     let daemon = Daemon::start("").with_keys();
     daemon.holdfast(&["var", "put", "app/db", "password=secret"]).ok();
     let cache_control =

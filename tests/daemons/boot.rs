@@ -109,30 +109,30 @@ fn boot(name: &str, cut: Cut) {
 }
 
 #[test]
-fn the_new_agent_whole() {
+fn nomad_2_0_agent_boot_replays_unsplit() {
     boot("client_boot_v205", Cut::Whole);
 }
 
 // R1.30
 #[test]
-fn the_new_agent_in_single_bytes() {
+fn nomad_2_0_agent_boot_replays_byte_by_byte() {
     boot("client_boot_v205", Cut::Bytes);
 }
 
 #[test]
-fn the_old_agent_whole() {
+fn nomad_1_1_agent_boot_replays_unsplit() {
     boot("client_boot_v112", Cut::Whole);
 }
 
 // R1.30
 #[test]
-fn the_old_agent_in_single_bytes() {
+fn nomad_1_1_agent_boot_replays_byte_by_byte() {
     boot("client_boot_v112", Cut::Bytes);
 }
 
 // R8.21
 #[test]
-fn a_cloned_machine_is_told_who_holds_its_id() {
+fn cloned_node_is_refused_with_one_event_per_address() {
     let daemon = Daemon::start("");
     let id = "a1b2c3d4-0001-0002-0003-00000000abcd";
     let register = |conn: &mut RpcConn, secret: &str, http: &str| {

@@ -172,7 +172,7 @@ fn a_half_closed_stream_is_answered_and_a_reset_one_is_forgotten() {
 
 // R1.42: after the client's GoAway(0) its streams go on, and it may even open more; after any other the session ends.
 #[test]
-fn go_away_ends_what_it_says() {
+fn go_away_ends_the_session_only_with_an_error_code() {
     let daemon = Daemon::start("");
     let mut conn = RpcConn::dial(daemon.rpc, 6);
     let before = conn.open();
@@ -296,7 +296,7 @@ fn the_latest_connection_of_a_node_is_called() {
 
 // R1.56
 #[test]
-fn heartbeats_of_one_connection_are_one_entry() {
+fn heartbeats_on_one_connection_count_as_one_node_connection() {
     let daemon = Daemon::start("");
     let mut conn = session(daemon.rpc, A);
     let body = json!({ "Region": "global", "NodeID": A, "Status": "ready", "AuthToken": SECRET });
@@ -343,7 +343,7 @@ fn a_node_that_goes_while_called_is_an_error_of_that_call() {
 
 // R1.84, R1.85, R1.86, R1.89, R1.90
 #[test]
-fn queries_that_need_not_wait_do_not() {
+fn blocking_queries_wait_only_when_nothing_is_newer() {
     let daemon = Daemon::start("");
     let mut conn = RpcConn::dial(daemon.rpc, 6);
     let stream = conn.open();
@@ -608,7 +608,7 @@ fn metrics_are_the_same_in_both_forms() {
 
 // R1.33: what happens on other connections reaches whoever monitors the log.
 #[test]
-fn a_monitor_sees_what_the_log_says() {
+fn monitor_streams_log_lines() {
     let daemon = Daemon::start("");
     let mut monitor = RpcConn::dial(daemon.rpc, 5);
     monitor.peer.write(&msgpack::pack(&json!({ "Method": "Agent.Monitor" })));

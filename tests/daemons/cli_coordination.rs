@@ -66,7 +66,7 @@ fn variables_are_written_read_listed_and_removed() {
 }
 
 #[test]
-fn a_conflict_is_status_one_and_says_what_to_do() {
+fn conflict_exits_with_status_one_and_a_remedy() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "p", "k=1"]).ok();
     let index = index_of(&daemon, "p");
@@ -127,7 +127,7 @@ fn several_variables_are_written_all_or_not_at_all() {
 }
 
 #[test]
-fn what_is_written_to_a_file_is_its_owners_alone() {
+fn output_file_has_mode_0600() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "app/db", "password=s3cret"]).ok();
     // Also where a file that all may read stood before.
@@ -175,7 +175,7 @@ fn secret(shown: &Value) -> String {
 }
 
 #[test]
-fn tokens_policies_and_roles_say_who_may_do_what() {
+fn tokens_policies_and_roles_control_access() {
     let daemon = Daemon::start("[acl]\nenabled = true");
     let denied = daemon.holdfast(&["var", "put", "app/x", "k=v"]).failed(1);
     assert!(denied.contains("Permission denied; see --token-file, HOLDFAST_TOKEN"), "{denied}");
@@ -264,7 +264,7 @@ fn tokens_policies_and_roles_say_who_may_do_what() {
 }
 
 #[test]
-fn a_bootstrap_secret_may_be_brought() {
+fn acl_bootstrap_accepts_a_supplied_secret() {
     let daemon = Daemon::start("[acl]\nenabled = true");
     let secret = "2b778dd9-f5f1-6f29-b4b4-9a5fa948757a";
     daemon.holdfast_reads(b"no uuid", &["acl", "bootstrap", "--secret-file", "-"]).failed(1);
@@ -275,7 +275,7 @@ fn a_bootstrap_secret_may_be_brought() {
 }
 
 #[test]
-fn without_acls_their_commands_say_so() {
+fn acl_commands_report_that_acls_are_disabled() {
     let daemon = Daemon::start("");
     for line in [&["acl", "token", "list"][..], &["acl", "bootstrap"], &["acl", "policy", "list"]] {
         let output = daemon.holdfast(line).failed(1);
@@ -285,7 +285,7 @@ fn without_acls_their_commands_say_so() {
 }
 
 #[test]
-fn keys_rotate_and_the_old_ones_go() {
+fn keys_are_rotated_and_old_ones_removed() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "p", "k=before"]).ok();
     let keys = || daemon.holdfast(&["operator", "keyring", "list", "--json"]).json().as_array().unwrap().clone();
@@ -309,7 +309,7 @@ fn keys_rotate_and_the_old_ones_go() {
 }
 
 #[test]
-fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
+fn snapshot_restores_the_state_and_a_damaged_one_is_refused() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "app/x", "k=first"]).ok();
     let snapshot = daemon.setup.folder().join("save.snap");
@@ -353,7 +353,7 @@ fn a_snapshot_brings_everything_back_and_a_damaged_one_nothing() {
 }
 
 #[test]
-fn servers_say_how_they_are() {
+fn operator_commands_report_health_and_peers() {
     let daemon = Daemon::start("");
     let output = daemon.holdfast(&["operator", "health"]).ok();
     assert!(output.starts_with("Healthy: yes, failure tolerance: 0\n"), "{output}");
@@ -368,7 +368,7 @@ fn servers_say_how_they_are() {
 }
 
 #[test]
-fn the_only_server_is_a_cluster_of_one() {
+fn single_server_is_listed_as_leader_and_cannot_be_removed() {
     let daemon = Daemon::start("");
     let members = daemon.holdfast(&["server", "members", "--json"]).json();
     assert_eq!((&members[0]["leader"], &members[0]["status"]), (&json!(true), &json!("alive")));
@@ -388,7 +388,7 @@ fn the_only_server_is_a_cluster_of_one() {
 
 // R8.20
 #[test]
-fn a_stopped_server_begins_anew_when_told_twice() {
+fn recover_needs_a_stopped_server_and_confirmation() {
     let mut daemon = fresh();
     daemon.holdfast(&["var", "put", "app/x", "k=v"]).ok();
     let folder = daemon.setup.data_dir();
@@ -412,7 +412,7 @@ fn a_stopped_server_begins_anew_when_told_twice() {
 }
 
 #[test]
-fn events_come_a_line_each_until_the_server_goes() {
+fn events_print_one_per_line_until_the_server_stops() {
     let mut daemon = fresh();
     daemon.holdfast(&["var", "put", "app/x", "k=s3cret"]).ok();
     let mut one = daemon.follow(&["events", "--topic", "Variable:app/x"]);
@@ -447,7 +447,7 @@ fn events_come_a_line_each_until_the_server_goes() {
 }
 
 #[test]
-fn events_need_rights() {
+fn events_and_monitor_need_permission() {
     let daemon = Daemon::start("[acl]\nenabled = true");
     let output = daemon.holdfast(&["events"]).failed(1);
     assert!(output.contains("Permission denied"), "{output}");

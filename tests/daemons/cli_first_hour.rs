@@ -101,7 +101,7 @@ fn certificates_of_ours_secure_a_server_and_the_doctor_agrees() {
 }
 
 #[test]
-fn the_doctor_says_what_others_are_told_to_dial() {
+fn doctor_shows_the_advertised_address() {
     let setup = Setup::new("");
     let listen = "[listen]\nrpc = \"0.0.0.0:0\"\nhttp = \"127.0.0.1:0\"";
     let everywhere = format!("data_dir = {:?}\n{listen}\n", setup.data_dir());
@@ -113,7 +113,7 @@ fn the_doctor_says_what_others_are_told_to_dial() {
 }
 
 #[test]
-fn the_doctor_tells_what_is_taken_gone_or_silent() {
+fn doctor_reports_taken_ports_and_unreachable_or_silent_servers() {
     let daemon = Daemon::start("");
     let folder = daemon.setup.folder();
     // Takes connections, and says nothing.
@@ -162,7 +162,7 @@ fn the_doctor_tells_what_is_taken_gone_or_silent() {
 }
 
 #[test]
-fn what_a_caller_may_not_see_is_no_fault_of_the_thing() {
+fn doctor_does_not_fail_checks_that_its_user_cannot_run() {
     const NOBODY: u32 = 65_534;
     let setup = Setup::new("");
     let folder = setup.folder();
@@ -201,7 +201,7 @@ fn files(folder: &Path, into: &mut Vec<std::path::PathBuf>) {
 
 // R8.26
 #[test]
-fn an_archive_for_support_holds_facts_and_no_secret() {
+fn debug_archive_has_diagnostics_and_no_secret() {
     const VALUE: &str = "the-value-of-a-variable";
     const LOCK: &str = "10c40001-0000-4000-8000-000000000001";
     let daemon = Daemon::start("[acl]\nenabled = true\n");

@@ -66,7 +66,7 @@ fn group_of(pid: u32) -> Pid {
 }
 
 #[test]
-fn the_status_is_the_commands() {
+fn lock_exits_with_the_commands_status() {
     let daemon = fresh();
     for (script, status) in
         [("exit 0", 0), ("exit 7", 7), ("exit 75", 75), ("kill -KILL $$", 137), ("kill -TERM $$", 143)]
@@ -85,7 +85,7 @@ fn the_status_is_the_commands() {
 }
 
 #[test]
-fn the_command_knows_its_lock_and_its_input() {
+fn command_gets_lock_details_and_stdin() {
     let daemon = fresh();
     let script = "echo $HOLDFAST_LOCK_PATH $HOLDFAST_LOCK_NAMESPACE $HOLDFAST_LOCK_FENCE; cat";
     let line = ["var", "lock", "--namespace", "web", "p", "--", "sh", "-c", script];
@@ -144,7 +144,7 @@ fn signals_reach_the_command() {
 }
 
 #[test]
-fn what_was_ignored_stays_ignored() {
+fn ignored_signals_stay_ignored_in_the_command() {
     let daemon = fresh();
     let mut command = Command::new("sh");
     let script = format!(
@@ -161,7 +161,7 @@ fn what_was_ignored_stays_ignored() {
 }
 
 #[test]
-fn who_waits_also_waits_for_the_server() {
+fn lock_wait_retries_an_unreachable_server() {
     let setup = Setup::new("");
     let daemon = setup.start().with_keys();
     let port = daemon.rpc.to_string();
@@ -181,7 +181,7 @@ fn who_waits_also_waits_for_the_server() {
 
 // R8.28
 #[test]
-fn who_waits_gets_the_lock_in_order_and_who_does_not_is_told() {
+fn waiters_get_the_lock_in_order_and_non_waiters_are_refused() {
     let daemon = fresh();
     let mut command = daemon.cli();
     command.args(["var", "lock", "--owner", "the first", "p", "--", "sh", "-c", "echo up; cat"]).stdin(Stdio::piped());
@@ -236,7 +236,7 @@ fn a_broken_lock_ends_the_command() {
 
 // R8.2: kill -9 of the holder takes everything with it; the lock passes on by itself.
 #[test]
-fn a_killed_holder_takes_its_command_along() {
+fn killing_the_holder_kills_its_command() {
     let daemon = fresh();
     let mut first = lock(&daemon, &SHORT, "p", "sleep 1000 & echo $$; echo $!; wait");
     let grandchild: u32 = first.out.until_count("", 2).parse().unwrap();
@@ -270,7 +270,7 @@ fn a_stopped_holders_command_is_gone_before_another_holds() {
 
 // R8.1: what is stopped altogether, as a paused machine is, wakes with a lock that is another's: the fence refuses it.
 #[test]
-fn a_fence_stops_what_no_guard_can() {
+fn fence_refuses_the_write_of_a_paused_former_holder() {
     let daemon = fresh();
     let holdfast = env!("CARGO_BIN_EXE_holdfast");
     // Writes once it is told to; then says how it went.

@@ -104,7 +104,7 @@ fn an_import_can_be_repeated_and_replaces_only_with_force() {
 }
 
 #[test]
-fn a_narrow_token_is_told_which_variable_it_may_not_touch() {
+fn denial_names_the_variable_that_the_token_may_not_access() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     let request = |token: &str, target: &str, body: &Value| {
         let header = format!("X-Nomad-Token: {token}");
@@ -183,7 +183,7 @@ fn a_snapshot_of_either_format_is_exported_without_a_server() {
 }
 
 #[test]
-fn purge_removes_a_tree_only_when_told_to() {
+fn purge_removes_a_tree_only_if_recursive_and_confirmed() {
     let daemon = fresh("");
     for path in ["app/a", "app/b/c", "apple"] {
         daemon.holdfast(&["var", "put", path, "k=v"]).ok();

@@ -85,7 +85,7 @@ fn each_port_that_was_mixed_up_is_named_with_the_remedy() {
 }
 
 #[test]
-fn who_follows_events_from_another_world_is_told_so() {
+fn events_from_a_future_index_start_with_a_gap() {
     let daemon = Daemon::start("").with_keys();
     let follow = daemon.follow(&["events", "--topic", "variable", "--index", "99999"]);
     let gap: Value = serde_json::from_str(&follow.out.until("Gap")).unwrap();

@@ -90,7 +90,7 @@ fn a_server_that_comes_back_is_called_again() {
 }
 
 #[test]
-fn a_watch_tells_each_change_and_outlives_the_server() {
+fn watch_delivers_each_change_and_survives_a_server_restart() {
     let (daemon, address) = started();
     let client = client(&address);
     let vars = variables(&client);
@@ -116,7 +116,7 @@ fn a_watch_tells_each_change_and_outlives_the_server() {
 
 // R8.1, R8.2: one holder at a time; who loses it is told.
 #[test]
-fn a_lock_has_one_holder_who_hears_of_its_loss() {
+fn lock_is_exclusive_and_its_holder_learns_of_its_loss() {
     let (_daemon, address) = started();
     let client = client(&address);
     let vars = variables(&client);
@@ -152,7 +152,7 @@ fn a_lock_has_one_holder_who_hears_of_its_loss() {
 }
 
 #[test]
-fn events_go_on_where_they_broke_off() {
+fn event_stream_resumes_without_duplicates() {
     let (daemon, address) = started();
     let client = client(&address);
     let vars = variables(&client);
@@ -182,7 +182,7 @@ fn events_go_on_where_they_broke_off() {
 }
 
 #[test]
-fn whoever_holds_a_lock_writes_under_it_and_later_holders_shut_it_out() {
+fn holder_writes_under_its_lock_until_a_later_holder_fences_it() {
     let (_daemon, address) = started();
     let client = client(&address);
     let vars = variables(&client);

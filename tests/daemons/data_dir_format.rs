@@ -85,7 +85,7 @@ fn holds_keys_and_service(daemon: &Daemon, token: &str, name: &str) {
 
 // R6.20
 #[test]
-fn what_earlier_versions_wrote_is_read() {
+fn data_directories_of_earlier_versions_are_read() {
     let versions = kept();
     for required in [FIRST, &include_str!("../released/commit")[..7]] {
         assert!(versions.iter().any(|version| version == required), "run tests/data_dirs/make {required}");
@@ -108,7 +108,7 @@ fn what_earlier_versions_wrote_is_read() {
 
 // R6.20
 #[test]
-fn a_directory_without_a_version_is_of_the_first() {
+fn directory_without_a_format_file_is_format_1() {
     let setup = unpacked(FIRST, "[acl]\nenabled = true");
     let (file, token) = (setup.data_dir().join("format"), fs::read_to_string(setup.folder().join(TOKEN_FILE)).unwrap());
     fs::remove_file(&file).unwrap();
@@ -119,7 +119,7 @@ fn a_directory_without_a_version_is_of_the_first() {
 
 // R6.20, R6.23
 #[test]
-fn a_later_version_is_left_alone() {
+fn newer_format_is_refused_and_left_unchanged() {
     let setup = unpacked(FIRST, "[acl]\nenabled = true");
     let file = setup.data_dir().join("format");
     fs::write(&file, "2\n").unwrap();

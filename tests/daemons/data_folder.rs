@@ -60,7 +60,7 @@ fn everything(folder: &Path) -> Vec<(PathBuf, u64)> {
 }
 
 #[test]
-fn what_may_not_be_read_is_named_and_is_no_damage() {
+fn unreadable_file_is_reported_as_a_permission_error() {
     let setup = unpacked();
     let mut command = without_privileges(&setup).expect("SKIP: setpriv is missing or may not be used here");
     let data = setup.data_dir();
@@ -92,7 +92,7 @@ fn what_may_not_be_read_is_named_and_is_no_damage() {
 }
 
 #[test]
-fn what_is_missing_is_named_and_is_not_made_anew() {
+fn missing_file_is_reported_and_not_recreated() {
     let setup = unpacked();
     let (data, aside) = (setup.data_dir(), setup.folder().join("aside"));
     for (name, message) in
@@ -110,7 +110,7 @@ fn what_is_missing_is_named_and_is_not_made_anew() {
 }
 
 #[test]
-fn what_is_damaged_is_named_with_what_to_do() {
+fn damaged_file_is_reported_with_a_remedy() {
     let setup = unpacked();
     let data = setup.data_dir();
     for (name, help) in [
@@ -136,7 +136,7 @@ fn what_is_damaged_is_named_with_what_to_do() {
 /// Threads that nobody waits for, such as one that speaks with a database, go on until the process is gone: an end that
 /// first lets the libraries in C clean up would have them use what is not there any more.
 #[test]
-fn the_end_takes_nothing_from_threads_that_still_run() {
+fn exit_runs_no_library_destructors() {
     let setup = Setup::new("");
     let trace = setup.folder().join("linker");
     let mut daemon = setup.env("LD_DEBUG", "files").env("LD_DEBUG_OUTPUT", trace.to_str().unwrap()).start();

@@ -37,7 +37,7 @@ fn logged(daemon: &Daemon, level: &str, text: &str) -> String {
 
 // R1.14, R1.15
 #[test]
-fn silence_has_an_end_and_a_line() {
+fn first_byte_timeout_closes_and_logs() {
     let daemon = Daemon::start("[rpc]\nhandshake_timeout = \"400ms\"");
     let from = Instant::now();
     refused(&daemon, b"");
@@ -54,7 +54,7 @@ fn silence_has_an_end_and_a_line() {
 
 // R1.14
 #[test]
-fn without_a_handshake_timeout_silence_has_no_end() {
+fn zero_handshake_timeout_keeps_silent_connections_open() {
     let daemon = Daemon::start("[rpc]\nhandshake_timeout = \"0s\"");
     let mut peer = Peer::dial(daemon.rpc);
     let mut stream = RpcConn::dial(daemon.rpc, 6);
@@ -68,7 +68,7 @@ fn without_a_handshake_timeout_silence_has_no_end() {
 
 // R1.15, R1.102
 #[test]
-fn an_end_is_no_error_and_a_reset_is_one() {
+fn reset_is_logged_as_an_error_and_eof_is_not() {
     let daemon = Daemon::start("");
     let beginnings: [&[u8]; 6] = [b"", &[1], &[3], &[5], &[6], &[6, 0, 1, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0]];
     for bytes in beginnings {
@@ -86,7 +86,7 @@ fn an_end_is_no_error_and_a_reset_is_one() {
 
 // R1.17, R1.20, R1.27, R1.29
 #[test]
-fn what_is_no_protocol_is_closed_without_a_byte() {
+fn unknown_protocol_byte_closes_without_a_reply() {
     let daemon = Daemon::start("");
     for byte in [0x00, 0x07, 0x16, 0x47, 0x53, 0xff] {
         refused(&daemon, &[byte]);
@@ -125,7 +125,7 @@ fn a_flood_of_unknown_bytes_makes_few_lines() {
 
 // R1.35, R1.36, R1.39, R1.45, R1.49, R1.102: broken input, each with its line and level.
 #[test]
-fn broken_input_is_told_in_the_words_of_the_protocol() {
+fn malformed_input_is_logged_with_its_protocols_message() {
     let frame = rig::received::frame;
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
     let call = rpc::call_bytes(1, "Status.Ping", &json!({}));
@@ -230,7 +230,7 @@ fn served(peer: Peer, first: u8) {
 
 // R1.18, R1.24, R1.25
 #[test]
-fn with_tls_nobody_plain_is_let_in() {
+fn tls_port_refuses_plaintext() {
     let secure = Secure::start("", "[rpc]\nhandshake_timeout = \"500ms\"");
     for byte in [1, 2, 3, 5, 6, 0xff] {
         refused(&secure.daemon, &[byte]);
@@ -269,7 +269,7 @@ fn with_tls_nobody_plain_is_let_in() {
 
 // R1.19
 #[test]
-fn in_upgrade_mode_both_are_let_in() {
+fn upgrade_mode_accepts_plaintext_and_tls() {
     let secure = Secure::start("rpc_upgrade_mode = true", "");
     for first in [1, 3, 5, 6] {
         served(Peer::dial(secure.daemon.rpc), first);
@@ -299,7 +299,7 @@ impl Write for Drip {
 
 // R1.30: no byte is lost where TLS begins, nor at the byte within.
 #[test]
-fn tls_in_single_bytes_and_in_one_piece() {
+fn tls_is_served_whether_bytes_are_coalesced_or_split() {
     let secure = Secure::start("", "");
     let name = rustls_pki_types::ServerName::try_from(SERVER).unwrap();
     for versions in [&[&rustls::version::TLS12][..], &[&rustls::version::TLS13][..]] {
@@ -360,7 +360,7 @@ fn alert(daemon: &Daemon, config: &Arc<ClientConfig>) -> AlertDescription {
 
 // R1.22, R1.23
 #[test]
-fn a_handshake_that_fails_is_told_on_both_sides() {
+fn failed_handshake_is_logged_and_alerts_the_client() {
     let secure = Secure::start("", "[rpc]\nhandshake_timeout = \"700ms\"");
     let (daemon, failed) = (&secure.daemon, "failed TLS handshake");
     let mut lines = 0;
@@ -420,7 +420,7 @@ fn a_handshake_that_fails_is_told_on_both_sides() {
 
 // R1.13
 #[test]
-fn a_new_certificate_is_shown_to_the_next_and_the_old_finish_their_call() {
+fn certificate_reload_applies_to_new_connections_and_drains_old_ones() {
     let secure = Secure::start("", "");
     let old = secure.dial();
     let old_certificate = old.server_certificate();
@@ -449,7 +449,7 @@ fn a_new_certificate_is_shown_to_the_next_and_the_old_finish_their_call() {
 
 // R8.13
 #[test]
-fn a_revoked_certificate_is_out_at_once() {
+fn revoked_certificate_is_disconnected_at_once() {
     let authority = Authority::new();
     let setup = Setup::new("");
     let files = Files::write(setup.folder(), &authority, &authority.issue(SERVER, 1));
@@ -475,7 +475,7 @@ fn a_revoked_certificate_is_out_at_once() {
 
 // R8.14
 #[test]
-fn the_end_of_a_certificate_is_told_in_time() {
+fn certificate_expiry_is_logged_in_advance() {
     let secure = Secure::start_for("", "", 6);
     let line = secure.daemon.log.until("certificate expires soon");
     let left = line.contains("left=6d0h") || line.contains("left=5d23h");

@@ -133,7 +133,7 @@ fn send_invalid_input(
 
 // R1.10, R1.29, R1.42, R6.9, R7.13
 #[test]
-fn noise_and_harmed_conversations() {
+fn daemon_survives_noise_and_corrupted_conversations() {
     let config = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26\n\
                   [rpc]\nhandshake_timeout = \"1s\"\n[events]\nbuffer = \"1MiB\"\n";
     let mut daemon = Setup::hostile(config).start();
@@ -344,7 +344,7 @@ fn list_request() -> Vec<u8> {
 
 // R1.41: what waits for a reader is capped per stream and session.
 #[test]
-fn replies_that_nobody_reads_do_not_pile_up() {
+fn unread_replies_use_bounded_memory() {
     let mut daemon = Setup::hostile("").start();
     register_much(&daemon);
     for (what, method, body, streams, max_kib) in [
@@ -447,7 +447,7 @@ fn clients_that_vanish_take_their_parked_queries_along() {
 
 // R1.14, R1.22, R1.40, R7.14: slow peers cost no thread, little memory, and are closed in time.
 #[test]
-fn slow_peers_are_closed_and_harm_nobody() {
+fn slow_peers_are_closed_and_use_bounded_resources() {
     let authority = tempfile::tempdir().unwrap();
     let tls = tls_config(authority.path());
     let each = usize::try_from(number_from_env("HOLDFAST_SLOW_PEERS", 40)).unwrap();

@@ -95,7 +95,7 @@ fn one_connection_serves_one_request_after_another() {
 }
 
 #[test]
-fn answers_are_packed_for_whoever_asks() {
+fn replies_are_compressed_on_request() {
     let daemon = Daemon::start("[variables]\nmax_size = \"512KiB\"");
     let mut client = HttpClient::dial(daemon.http);
     put(&mut client, "small", "x");
@@ -129,7 +129,7 @@ fn answers_are_packed_for_whoever_asks() {
 }
 
 #[test]
-fn bodies_come_in_chunks_and_after_a_word() {
+fn chunked_bodies_and_expect_continue_are_accepted() {
     let daemon = Daemon::start("");
     let mut client = HttpClient::dial(daemon.http);
     put(&mut client, "c", "whole");
@@ -361,7 +361,7 @@ fn a_snapshot_is_saved_and_restored() {
 }
 
 #[test]
-fn all_of_it_goes_through_tls() {
+fn variables_snapshots_and_events_work_over_https() {
     let authority = Authority::new();
     let setup = Setup::new("");
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
@@ -429,7 +429,7 @@ fn malformed() -> Vec<(&'static str, Vec<u8>, u16)> {
 // R1.104, R6.9: each is refused with its status and closes its own connection; what stands behind it is not
 // served, another connection goes on, and no memory is kept.
 #[test]
-fn what_is_no_request_harms_nobody_else() {
+fn malformed_request_closes_only_its_own_connection() {
     let daemon = Daemon::start("");
     let mut events = HttpClient::dial(daemon.http);
     events.peer.write(&request("GET", "/v1/event/stream?topic=Node", &[], b""));
@@ -468,7 +468,7 @@ fn what_is_no_request_harms_nobody_else() {
 
 // A head that does not come ends in time; whoever waits beside it is served.
 #[test]
-fn a_slow_head_is_told_and_closed() {
+fn slow_request_head_gets_an_error_and_is_closed() {
     let daemon = Daemon::start("");
     let mut slow = HttpClient::dial(daemon.http);
     slow.peer.write(b"GET /v1/regions HTTP/1.1\r\nHo");

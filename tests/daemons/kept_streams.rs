@@ -218,7 +218,7 @@ fn write_through_a_stop(daemon: &mut Daemon, round: u64) -> BTreeMap<String, Fat
 
 // R1.37, R3.15
 #[test]
-fn no_write_through_a_stop_has_an_unknown_fate() {
+fn no_write_during_a_graceful_stop_has_an_unknown_outcome() {
     let setup = Setup::new("[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0");
     let mut daemon = setup.start();
     let mut all = BTreeMap::new();

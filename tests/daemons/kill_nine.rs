@@ -160,7 +160,7 @@ fn acknowledged_writes_survive_kill_9() {
 
 // R7.4: killed before it ever served, again and again, it still starts, and holds what it held.
 #[test]
-fn a_start_that_is_cut_short_does_no_harm() {
+fn kills_during_startup_lose_no_data() {
     let setup = Setup::hostile("");
     let mut daemon = setup.start();
     let mut client = Plain::connect(daemon.rpc);

@@ -68,7 +68,7 @@ fn whole_calls(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_call_that_others_came_into_is_read_as_one() {
+fn interleaved_strace_lines_are_joined_into_calls() {
     let trace = "7 mkdir(\"/a/b\", 0700 <unfinished ...>\n8 fsync(5</a>) = 0\n7 <... mkdir resumed>)        = 0";
     assert_eq!(whole_calls(trace), ["fsync(5</a>) = 0", "mkdir(\"/a/b\", 0700 )        = 0"]);
 }

@@ -154,7 +154,7 @@ fn left() -> &'static Left {
 
 // R7.4: a power cut tears the last record at each byte, and the space behind it may hold zeros or what was there.
 #[test]
-fn a_log_torn_at_each_byte_of_its_last_record() {
+fn log_recovers_from_a_tear_at_any_byte_of_its_last_record() {
     let left = left();
     let mut opened = 0;
     for at in left.last_region()..=left.bytes.len() {
@@ -181,7 +181,7 @@ fn a_log_torn_at_each_byte_of_its_last_record() {
 
 // R7.15: in the last record a flipped byte looks like a torn one; before it, it is found and named.
 #[test]
-fn a_log_with_a_flipped_byte() {
+fn flipped_byte_before_the_last_record_is_reported_as_damage() {
     let left = left();
     let (begin, mut refused) = (left.last_region(), 0);
     // All of the end, and each seventh byte before it.

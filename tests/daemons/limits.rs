@@ -30,7 +30,7 @@ fn is_rejected(mut peer: Peer) -> bool {
 
 // R1.8, R1.11
 #[test]
-fn one_address_has_its_limit_and_another_its_own() {
+fn connection_limit_applies_per_address() {
     let daemon = Daemon::start(LIMIT_26);
     let mut conns = open(daemon.rpc, 26);
     assert!(is_rejected(Peer::dial(daemon.rpc)));
@@ -80,7 +80,7 @@ fn http_has_a_limit_of_its_own() {
 
 // R1.9
 #[test]
-fn an_address_counts_the_same_by_both_protocols() {
+fn ipv4_and_mapped_ipv6_share_one_limit() {
     TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).expect("SKIP: this host has no IPv6");
     let daemon = Setup::new(LIMIT_26).rpc("[::]:0").start();
     let port = daemon.rpc.port();
@@ -99,7 +99,7 @@ fn an_address_counts_the_same_by_both_protocols() {
 
 // R1.10
 #[test]
-fn every_way_out_gives_the_place_back() {
+fn every_kind_of_close_releases_the_connection_slot() {
     let daemon = Daemon::start(LIMIT_26);
     let garbage = [[1].as_slice(), &[0xc1, 0xc1]].concat();
     let unknown_stream = [[5].as_slice(), &msgpack::pack(&json!({ "Method": "Nope.Stream" }))].concat();
@@ -141,7 +141,7 @@ fn every_way_out_gives_the_place_back() {
 
 // R1.12
 #[test]
-fn a_lower_limit_puts_nobody_out() {
+fn lowering_the_limit_closes_no_connection() {
     let daemon = Daemon::start("");
     let mut conns = open(daemon.rpc, 30);
     let _ = daemon.setup.clone().config(LIMIT_26);
@@ -169,7 +169,7 @@ fn event_stream(conn: &mut RpcConn) -> bool {
 
 // R1.28
 #[test]
-fn streaming_connections_leave_room_for_calls() {
+fn streaming_limit_leaves_connections_for_calls() {
     let daemon = Daemon::start("[limits]\nrpc_max_conns_per_client = 30");
     let mut streams: Vec<RpcConn> = (0..10).map(|_| RpcConn::dial(daemon.rpc, 5)).collect();
     assert!(streams.iter_mut().all(event_stream));
@@ -206,7 +206,7 @@ fn exhaust(daemon: &Daemon) {
 
 // R1.5, R1.6, R1.7
 #[test]
-fn without_descriptors_it_waits_and_forgets_nobody() {
+fn daemon_without_descriptors_backs_off_and_serves_queued_clients() {
     let mut daemon = Daemon::start("");
     // The first thing it does when it leads is to write a signing key.
     let keys = daemon.setup.data_dir().join("keyring");

@@ -83,7 +83,7 @@ fn the_least_ttl_is_the_configured_one() {
 
 // R8.3: a server that begins to lead gives one grace, and says so; then the lock ends.
 #[test]
-fn a_restart_gives_a_grace_and_no_more() {
+fn restart_grants_locks_one_grace_period() {
     let daemon = started(&Setup::new(SHORT_LOCKS));
     apply(&daemon, &acquire(&uuid(1), 3 * SECOND, 1, 0)).ok();
     let daemon = daemon.killed_and_again();
@@ -101,7 +101,7 @@ fn a_restart_gives_a_grace_and_no_more() {
 
 // R8.3: who renews in time keeps the lock, also while the server stands still and reads it late.
 #[test]
-fn a_lock_outlives_a_server_that_stood_still() {
+fn renewed_lock_survives_a_server_stall() {
     let daemon = started(&Setup::new(SHORT_LOCKS));
     assert_eq!(apply(&daemon, &acquire(&uuid(1), 3 * SECOND, SECOND, 0)).ok()["Result"], "ok");
     let mut holder = RpcConn::dial(daemon.rpc, 1);
@@ -118,7 +118,7 @@ fn a_lock_outlives_a_server_that_stood_still() {
 
 // R8.28: fifty wait, and each has its turn in the order in which it came.
 #[test]
-fn fifty_waiters_have_their_turns_in_order() {
+fn fifty_waiters_acquire_in_order() {
     const WAITERS: usize = 50;
     let daemon = started(&Setup::new(SHORT_LOCKS));
     apply(&daemon, &acquire(&uuid(0), 60 * SECOND, 1, 0)).ok();
@@ -153,7 +153,7 @@ fn fifty_waiters_have_their_turns_in_order() {
 
 // R8.28: a wait ends at its time, with what stands in the way; the end of the server ends it too.
 #[test]
-fn a_wait_for_a_turn_ends() {
+fn lock_wait_conflicts_at_its_timeout_or_on_shutdown() {
     let mut daemon = started(&Setup::new(SHORT_LOCKS));
     apply(&daemon, &acquire(&uuid(1), 60 * SECOND, 1, 0)).ok();
     let begun = Instant::now();
@@ -182,7 +182,7 @@ fn until_lines(path: &Path, count: usize) -> Vec<Value> {
 
 // R8.15
 #[test]
-fn every_write_and_every_refusal_has_a_line_and_no_secret() {
+fn writes_and_refusals_are_audited_without_secrets() {
     const ITEM: &str = "hunter2-is-no-password";
     let setup = Setup::new("");
     let audit = setup.folder().join("audit.json");
@@ -266,7 +266,7 @@ fn setup_sibling(path: &Path) -> std::path::PathBuf {
 
 // R8.15: a heartbeat that changes nothing writes nothing, and has no line; a file that cannot be opened is told.
 #[test]
-fn an_audit_log_that_cannot_be_opened_is_no_start() {
+fn unopenable_audit_log_prevents_startup() {
     let setup = Setup::new("[audit]\nfile = \"/nonexistent/audit.json\"");
     let mut daemon = setup.spawn();
     daemon.log.until("audit.file");

@@ -181,7 +181,7 @@ fn the_node_outlasts_a_restart_of_the_server_and_a_purge_but_not_its_agent() {
 }
 
 #[test]
-fn services_and_calls_to_the_node_need_their_rights() {
+fn services_and_calls_to_the_node_need_their_permissions() {
     let server = Daemon::start(ACLS);
     let root = bootstrap(&server);
     let nodes = token_with(&server, &root, "nodes", "node {\n policy = \"read\"\n}\n");

@@ -25,7 +25,7 @@ fn check(setup: &Setup) -> (Option<i32>, String, String) {
 
 // R6.25, R1.2
 #[test]
-fn a_good_configuration_is_good() {
+fn valid_configuration_passes_the_check() {
     let all =
         "name = \"hf1\"\nregion = \"west\"\n[limits]\nrpc_max_conns_per_client = 26\n[rpc]\nhold_timeout = \"1s\"\n";
     for config in ["", all, "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_per_client = 0"] {
@@ -38,7 +38,7 @@ fn a_good_configuration_is_good() {
 }
 
 #[test]
-fn a_door_without_tls_beyond_loopback_is_warned_of() {
+fn non_loopback_listener_without_tls_warns() {
     for (config, listeners) in [
         ("[listen]\nrpc = \"127.0.0.1:4647\"", &[][..]),
         ("[listen]\nrpc = \"0.0.0.0:4647\"", &["listen.rpc"]),
@@ -59,7 +59,7 @@ fn a_door_without_tls_beyond_loopback_is_warned_of() {
 
 // R6.25, R1.2, R6.23: file, line, key, and the nearest name.
 #[test]
-fn a_bad_configuration_is_told_by_file_line_and_key() {
+fn configuration_errors_name_file_line_and_key() {
     // The first line is the data directory.
     let cases = [
         ("[limits]\nrpc_max_conns_per_client = 25", 3, "limits.rpc_max_conns_per_client", "must be > 25; found: 25"),
@@ -111,7 +111,7 @@ fn a_bad_configuration_is_told_by_file_line_and_key() {
 
 // R6.23
 #[test]
-fn usage_errors_end_with_status_1_and_questions_with_0() {
+fn usage_errors_exit_with_1_and_help_and_version_with_0() {
     for args in [&[][..], &["--bogus"], &["-c"], &["-c", "/nowhere/holdfastd.toml"], &["--dev", "--rpc", "nowhere"]] {
         let (status, output, errors) = run(args);
         assert_eq!((status, output.as_str()), (Some(1), ""), "{args:?}");
@@ -127,7 +127,7 @@ fn usage_errors_end_with_status_1_and_questions_with_0() {
 
 // R6.23
 #[test]
-fn what_keeps_it_from_starting_ends_it_with_status_2() {
+fn startup_failures_exit_with_status_2() {
     let running = Daemon::start("");
     let ends = |setup: &Setup, words: &str| {
         let output = setup.command().output().unwrap();
@@ -148,7 +148,7 @@ fn what_keeps_it_from_starting_ends_it_with_status_2() {
 }
 
 #[test]
-fn the_trial_server_needs_no_file() {
+fn dev_server_needs_no_configuration_file() {
     let mut command = program();
     command.args(["--dev", "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
     let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -178,7 +178,7 @@ fn silent_node(daemon: &Daemon) -> RpcConn {
 
 // R1.4, R1.37, R1.98, R6.24
 #[test]
-fn a_stop_in_order_answers_what_waits() {
+fn graceful_stop_answers_waiting_calls() {
     let mut daemon = Daemon::start("");
     let mut conn = RpcConn::dial(daemon.rpc, 6);
     let (query, idle) = (conn.open(), conn.open());
@@ -234,7 +234,7 @@ fn a_second_stop_or_the_drain_timeout_ends_at_once() {
 
 // R8.8
 #[test]
-fn a_storm_of_reloads_during_the_start_harms_nothing() {
+fn daemon_survives_repeated_reloads_during_startup() {
     let mut daemon = Setup::new("").spawn();
     // Before its first instruction nobody can hold a signal.
     let status = format!("/proc/{}/status", daemon.child.id());
@@ -260,7 +260,7 @@ fn a_storm_of_reloads_during_the_start_harms_nothing() {
 
 // A reload of a file that is wrong changes nothing.
 #[test]
-fn a_bad_file_is_not_taken_over() {
+fn invalid_configuration_is_not_reloaded() {
     let daemon = Daemon::start("");
     let _ = daemon.setup.clone().config("[rpc]\nhold_timout = \"1s\"");
     daemon.signal(Signal::HUP);
@@ -287,7 +287,7 @@ fn metrics_are_dumped_at_a_signal() {
 
 // R6.24: a peer that is gone in the middle of its reply.
 #[test]
-fn a_peer_that_vanishes_mid_reply_ends_nothing() {
+fn daemon_survives_peers_that_reset_mid_reply() {
     let daemon = Daemon::start("");
     for _ in 0..50 {
         let mut conn = RpcConn::dial(daemon.rpc, 1);
@@ -337,7 +337,7 @@ impl Manager {
 
 // R6.21
 #[test]
-fn the_service_manager_is_told_in_order() {
+fn service_manager_notifications_arrive_in_order() {
     let manager = Manager::new();
     let mut daemon = Setup::new("").env("NOTIFY_SOCKET", &manager.path).spawn();
     let before = manager.until("READY=1").concat();
@@ -377,7 +377,7 @@ fn the_watchdog_is_fed_by_the_loop() {
 
 // R6.27, R6.8
 #[test]
-fn a_log_that_nobody_reads_holds_up_nobody() {
+fn unread_log_does_not_block_the_daemon() {
     let setup = Setup::new("").filter("info");
     let mut child = setup.command().stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = BufReader::with_capacity(1, child.stderr.take().unwrap()).lines().map(Result::unwrap);
@@ -464,7 +464,7 @@ fn node_ids(daemon: &Daemon) -> usize {
 
 // R1.95
 #[test]
-fn a_saved_snapshot_comes_back_and_stays() {
+fn restored_snapshot_takes_effect_and_persists() {
     let daemon = Daemon::start("");
     let conn = silent_node(&daemon);
     set_algorithm(&daemon, "spread");
@@ -546,7 +546,7 @@ fn keys_are_rotated_and_deleted_ones_are_laid_aside() {
 }
 
 #[test]
-fn the_agent_tells_what_is_in_force() {
+fn agent_self_reports_the_active_configuration_and_stats() {
     let daemon = Daemon::start("[rpc]\nhold_timeout = \"3s\"");
     let reply = call_once(daemon.rpc, "Holdfast.AgentSelf", &json!({})).ok();
     let text = |name: &str| serde_json::from_str::<serde_json::Value>(reply[name].as_str().unwrap()).unwrap();

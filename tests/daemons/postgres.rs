@@ -109,7 +109,7 @@ fn a_consul_session_and_its_key_outlive_the_server_that_held_the_lease() {
 
 // R5.20, R5.21
 #[test]
-fn whoever_was_overtaken_while_it_stood_still_ends() {
+fn paused_holder_exits_after_its_lease_is_taken() {
     let mut pair = Pair::start();
     write(&pair.servers[0], "before");
     pair.servers[0].signal(Signal::STOP);
@@ -183,7 +183,7 @@ fn a_relay_leaves_a_follower_that_has_lost_its_database() {
 
 // A database makes a leader of a server that nobody can give a key.
 #[test]
-fn whoever_leads_without_a_key_makes_one() {
+fn leader_without_a_key_creates_one() {
     let mut pair = Pair::start();
     write(&pair.servers[0], "before");
     for server in &mut pair.servers {
@@ -218,7 +218,7 @@ fn a_server_that_is_stopped_gives_its_lease_back() {
 
 // R5.12, R5.14, R5.17
 #[test]
-fn a_database_that_crashed_is_gone_on_with() {
+fn service_resumes_after_a_database_crash() {
     let pair = Pair::start();
     write(&pair.servers[0], "before");
     pair.database.halt();
@@ -241,7 +241,7 @@ fn a_database_that_crashed_is_gone_on_with() {
 
 // R5.12
 #[test]
-fn a_database_that_refuses_ends_the_start() {
+fn database_refusal_fails_startup() {
     let database = Postgres::start();
     let tables = database.tables("").replace("/hf\"", "/none\"");
     let mut daemon = Setup::new(&tables).without_leader().spawn();

@@ -62,7 +62,7 @@ fn is_rejected(mut peer: Peer) -> bool {
 }
 
 #[test]
-fn clients_of_one_balancer_have_places_of_their_own() {
+fn clients_behind_one_balancer_have_separate_limits() {
     let daemon = behind_balancer("");
     let mut conns = open(&daemon, "192.0.2.7:1000", 26);
     assert!(is_rejected(passed_on(daemon.rpc, "192.0.2.7:1001")));
@@ -121,7 +121,7 @@ fn http_takes_the_same_headers_and_names_the_client_everywhere() {
 }
 
 #[test]
-fn a_header_is_read_however_it_comes_and_local_keeps_the_address() {
+fn split_proxy_header_is_read_and_local_keeps_the_address() {
     let daemon = behind_balancer("");
     let mut peer = from_balancer(daemon.rpc);
     let call = [&header("192.0.2.7:1000")[..], &[1], &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
@@ -142,7 +142,7 @@ fn a_header_is_read_however_it_comes_and_local_keeps_the_address() {
 }
 
 #[test]
-fn without_a_header_a_listed_source_is_not_served_and_an_unlisted_one_has_none() {
+fn proxy_header_is_required_from_listed_sources_and_refused_from_others() {
     let daemon = behind_balancer("[rpc]\nhandshake_timeout = \"500ms\"\n");
     for (nth, (address, bytes, error)) in [
         (daemon.rpc, &b"\x01\x02"[..], "no PROXY header of version 2"),
@@ -178,7 +178,7 @@ fn without_a_header_a_listed_source_is_not_served_and_an_unlisted_one_has_none()
 
 // R1.10
 #[test]
-fn every_way_out_gives_the_place_back() {
+fn every_kind_of_close_releases_the_proxied_clients_slot() {
     let daemon = behind_balancer("");
     let named = header("192.0.2.7:1000");
     let call = [&named[..], &[1], &rig::rpc::call_bytes(1, "Status.Ping", &json!({}))].concat();
@@ -205,7 +205,7 @@ fn every_way_out_gives_the_place_back() {
 }
 
 #[test]
-fn balancers_are_listed_anew_by_a_reload() {
+fn reload_updates_the_balancer_list() {
     let daemon = behind_balancer("");
     let _ = daemon.setup.clone().config(LIMITS);
     daemon.reload();
@@ -263,7 +263,7 @@ fn event_stream(conn: &mut RpcConn) -> bool {
 }
 
 #[test]
-fn certificates_of_their_own_are_places_of_their_own() {
+fn certificate_names_have_separate_connection_limits() {
     let secure = Secure::start("");
     let (one, two) = (secure.named("web-1", 100), secure.named("web-2", 101));
     let mut conns = secure.open(&one, 26);
@@ -301,7 +301,7 @@ fn certificates_of_their_own_are_places_of_their_own() {
 }
 
 #[test]
-fn streaming_places_are_of_a_certificate_too() {
+fn streaming_limit_applies_per_certificate() {
     let secure = Secure::start("");
     let (one, two) = (secure.named("web-1", 100), secure.named("web-2", 101));
     let streams = |config: &Arc<ClientConfig>| -> Vec<RpcConn> {
@@ -317,7 +317,7 @@ fn streaming_places_are_of_a_certificate_too() {
 }
 
 #[test]
-fn a_header_comes_before_tls_and_a_certificate_counts_at_the_client_s_address() {
+fn certificate_limit_uses_the_address_from_the_proxy_header() {
     let secure = Secure::start("[listen]\nproxy_protocol_from = [\"127.0.0.9\"]\n");
     let one = secure.named("web-1", 100);
     let rpc = |client: &str| passed_on(secure.daemon.rpc, client).secure(&one, SERVER).unwrap();

@@ -78,7 +78,7 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
 }
 
 #[test]
-fn the_servers_judge_the_token_of_a_command() {
+fn servers_check_the_token_of_a_relay_command() {
     let server = Daemon::start(ACLS);
     let root = bootstrap(&server);
     let (reader, _) = token_with(&server, &root, "operator", "read");
@@ -179,7 +179,7 @@ fn a_wrong_region_is_reported() {
 }
 
 #[test]
-fn hosts_and_origins_are_judged_as_at_the_servers() {
+fn relay_checks_hosts_and_origins_like_the_servers() {
     let status = |daemon: &Daemon, host: &str, origin: &str| {
         let head = format!("Host: {host}\r\nOrigin: {origin}\r\nContent-Length: 0\r\nConnection: close");
         let mut client = HttpClient::dial(daemon.http);

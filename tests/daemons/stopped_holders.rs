@@ -138,7 +138,7 @@ fn play(address: SocketAddr, from: usize, to: usize) {
 
 // R8.1, R8.3: a holder that is stopped, a thousand times over.
 #[test]
-fn no_two_hold_a_lock_and_who_was_overtaken_writes_nothing() {
+fn lock_stays_exclusive_and_paused_former_holders_cannot_write() {
     let rounds = std::env::var("HOLDFAST_LOCK_ROUNDS").map_or(ROUNDS, |text| text.parse().unwrap());
     let daemon = Daemon::start("locks.min_ttl = \"2s\"");
     let first = json!({ "Namespace": "default", "Path": "first", "Items": { "k": "v" } });

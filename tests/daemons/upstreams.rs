@@ -82,7 +82,7 @@ fn read(mark: u64) -> Value {
 
 // R1.76: the kind of a stream is said once, and the stream is used again; R1.78: what nobody knows passes through.
 #[test]
-fn two_calls_are_one_connection_one_stream_and_one_kind() {
+fn sequential_calls_reuse_one_connection_and_stream() {
     let (daemon, _west, mut upstream) = beside_west("");
     let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
@@ -216,7 +216,7 @@ fn a_read_whose_answer_is_lost_is_asked_again() {
 
 // R3.5: what an idle connection brings decides whether it is used again.
 #[test]
-fn an_idle_connection_is_judged_by_what_it_brought() {
+fn idle_connection_reuse_depends_on_the_frames_it_received() {
     let (daemon, west, mut upstream) = beside_west("");
     let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();
@@ -254,7 +254,7 @@ fn an_idle_connection_is_judged_by_what_it_brought() {
 
 // R3.14, R3.15: an idle connection is given back, with a farewell.
 #[test]
-fn an_idle_connection_is_given_back_with_a_farewell() {
+fn idle_connection_is_closed_with_goaway() {
     let (daemon, _west, mut upstream) = beside_west("[rpc]\npool_idle_timeout = \"1s\"");
     let mut caller = RpcConn::dial(daemon.rpc, 6);
     let stream = caller.open();

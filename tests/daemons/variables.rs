@@ -111,13 +111,13 @@ fn variables(cut: Cut) {
 
 // R1.30, R1.82, R1.84, R1.87, R1.89
 #[test]
-fn sessions_about_variables_whole() {
+fn variable_sessions_replay_unsplit() {
     variables(Cut::Whole);
 }
 
 // R1.30
 #[test]
-fn sessions_about_variables_in_single_bytes() {
+fn variable_sessions_replay_byte_by_byte() {
     variables(Cut::Bytes);
 }
 

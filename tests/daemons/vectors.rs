@@ -140,7 +140,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn every_recorded_session_has_its_place() {
+fn every_recorded_session_is_listed_exactly_once() {
     let tables = [DEVIATIONS, ELSEWHERE].concat();
     let listed = QUICK.iter().chain(WITH_NODE).copied().chain(tables.iter().map(|(name, _)| *name));
     let mut seen = BTreeSet::new();
@@ -204,13 +204,13 @@ fn quick(cut: Cut) {
 
 // R1.30
 #[test]
-fn quick_sessions_whole() {
+fn quick_sessions_replay_unsplit() {
     quick(Cut::Whole);
 }
 
 // R1.30
 #[test]
-fn quick_sessions_in_single_bytes() {
+fn quick_sessions_replay_byte_by_byte() {
     quick(Cut::Bytes);
 }
 
@@ -287,13 +287,13 @@ fn with_node(cut: Cut) {
 
 // R1.30, R1.87, R1.89, R1.92
 #[test]
-fn sessions_with_a_node_whole() {
+fn node_sessions_replay_unsplit() {
     with_node(Cut::Whole);
 }
 
 // R1.30
 #[test]
-fn sessions_with_a_node_in_single_bytes() {
+fn node_sessions_replay_byte_by_byte() {
     with_node(Cut::Bytes);
 }
 
@@ -304,7 +304,7 @@ fn leaderless() -> Daemon {
 
 // R1.65, R1.69, R1.72
 #[test]
-fn the_session_with_a_server_without_a_leader() {
+fn leaderless_session_replays() {
     let daemon = leaderless();
     for cut in [Cut::Whole, Cut::Bytes] {
         // Before there is a cluster a server knows itself, so that its Status.Peers says more: left out.
@@ -380,7 +380,7 @@ fn a_second_fin_is_ignored() {
 
 // R1.42, R1.41
 #[test]
-fn violations_end_the_session_with_a_word() {
+fn protocol_violations_end_the_session_with_goaway() {
     let daemon = Daemon::start("");
     let mut too_much = frame(WINDOW, SYN, 1, 0);
     too_much.extend(frame(DATA, 0, 1, (256 << 10) + 1));

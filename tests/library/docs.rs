@@ -199,7 +199,7 @@ fn the_sample_of_a_relay_is_accepted_and_shows_its_defaults() {
 }
 
 #[test]
-fn the_unit_of_a_relay_always_brings_it_back_in_time() {
+fn relay_unit_always_restarts_within_twelve_seconds() {
     let unit = read("packaging/holdfast-relay.service");
     let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     let seconds = |keys: &[&str]| keys.iter().map(|key| value(key).unwrap().parse::<u64>().unwrap()).sum::<u64>();

@@ -99,7 +99,7 @@ fn imports(code: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_layer_keeps_to_its_row() {
+fn every_layer_uses_only_its_allowed_dependencies() {
     let (rows, src) = (rows(), root().join("src"));
     let mut files = Vec::new();
     sources(&src, &mut files);
@@ -159,7 +159,7 @@ fn imports_within(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn no_machine_knows_the_server() {
+fn state_machines_do_not_import_the_server() {
     let knows = |taken: &BTreeSet<String>| taken.contains("Server") || taken.contains("dispatch");
     let all = imports_within("server");
     let knowing: Vec<&String> = all.iter().filter(|(_, taken)| knows(taken)).map(|(module, _)| module).collect();
@@ -315,7 +315,7 @@ fn only_wire_class_classifies_error_texts() {
 }
 
 #[test]
-fn the_top_level_holds_what_was_agreed_and_nothing_else() {
+fn top_level_has_only_the_allowed_entries() {
     // R6.13
     const AGREED: &[&str] = &[
         "Cargo.toml",
@@ -374,7 +374,7 @@ fn no_runtime_and_no_foreign_framer_is_in_the_tree() {
 }
 
 #[test]
-fn the_two_words_of_futures_are_nowhere() {
+fn source_has_no_futures_keywords_or_unlisted_unsafe_code() {
     // R6.2, R6.10
     let (mut files, words) = (Vec::new(), [["as", "ync"].concat(), [".aw", "ait"].concat()]);
     sources(&root().join("src"), &mut files);
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_for_tests_is_passed_over() {
+    fn source_scanner_skips_only_test_code() {
         let text = "mod a;\n#[cfg(test)]\nmod b;\nuse crate::x;\n#[cfg(test)]\n#[path = \"c.rs\"]\nmod c {\n    fn f() {\n    }\n}\n\
                     impl A {\n    #[cfg(test)]\n    fn g() {\n        h();\n    }\n    fn i() {}\n}";
         assert_eq!(code(text), "mod a;\nuse crate::x;\nimpl A {\n    fn i() {}\n}");

@@ -142,7 +142,7 @@ fn fold(value: &Value) -> Value {
 }
 
 #[test]
-fn there_are_vectors() {
+fn vector_corpus_is_present() {
     assert!(vectors().len() > 100);
     assert!(messages().len() > 750);
 }
@@ -168,7 +168,7 @@ fn every_message_ends_where_it_ended_on_the_wire() {
 }
 
 #[test]
-fn every_message_decodes_to_what_was_noted() {
+fn every_message_decodes_to_its_recorded_value() {
     for message in messages() {
         let mut d = Decoder::new(&message.bytes);
         assert_eq!(fold(&to_notation(&mut d)), fold(&message.decoded), "{}", message.place);
@@ -225,7 +225,7 @@ fn heads_decode_and_go_heads_come_back_byte_for_byte() {
 
 // R1.105: bin and str8, an array for the map, any order, a nil body.
 #[test]
-fn hand_made_heads_mean_what_the_peer_took_them_for() {
+fn hand_made_heads_decode_as_in_nomad() {
     let first = |name: &str| -> (Vec<u8>, Vec<u8>) {
         let place = format!("{name} #");
         let mut found = messages().into_iter().filter(|message| message.place.starts_with(&place));
@@ -242,7 +242,7 @@ fn hand_made_heads_mean_what_the_peer_took_them_for() {
 
 // The error of a body that does not fit is the peer's own, position and all.
 #[test]
-fn a_bad_body_is_refused_in_the_words_of_the_peer() {
+fn bad_body_gets_nomads_error_text() {
     for name in ["error_bad_body", "error_bad_body__v112"] {
         let place = format!("{name} #");
         let found: Vec<Message> = messages().into_iter().filter(|message| message.place.starts_with(&place)).collect();

@@ -55,57 +55,57 @@ fn a_hundred_leaders_lose_nothing() {
 // R7.2
 mutants! {
     CLUSTER, all of Mutant::OF_CLUSTER;
-    two_votes_in_a_term: VoteTwice, 11;
-    an_acknowledgement_counted_for_another: SwapSender;
-    entries_agreed_on_by_the_leader_alone: CommitEarly;
-    a_follower_that_serves: ServeAsFollower;
-    a_lease_that_does_not_end: EndlessLease;
-    a_clock_that_stands_still_in_a_pause: ClockStopsInPause;
-    a_cluster_founded_by_one: FoundAlone;
-    a_snapshot_without_its_tail: SnapshotWithoutTail;
-    an_install_that_is_forgotten: ForgetInstall;
-    a_state_that_was_damaged: FlipState;
-    entries_that_were_not_written: AckUnwritten;
-    a_term_that_is_forgotten: ForgetTerm;
-    an_unknown_end_told_as_a_refusal: UnknownAsRefused, 29;
-    a_cluster_that_is_forgotten: ForgetCluster;
-    heartbeats_that_nobody_answered: LeadAlone;
-    an_entry_that_came_as_another: AlterEntry;
+    double_vote_is_caught: VoteTwice, 11;
+    ack_from_the_wrong_follower_is_caught: SwapSender;
+    commit_without_a_quorum_is_caught: CommitEarly;
+    follower_serving_as_leader_is_caught: ServeAsFollower;
+    endless_lease_is_caught: EndlessLease;
+    clock_stopped_during_a_pause_is_caught: ClockStopsInPause;
+    bootstrap_by_a_single_server_is_caught: FoundAlone;
+    damaged_snapshot_install_is_caught: SnapshotWithoutTail;
+    unwritten_snapshot_install_is_caught: ForgetInstall;
+    corrupted_state_is_caught: FlipState;
+    ack_of_unwritten_entries_is_caught: AckUnwritten;
+    forgotten_term_is_caught: ForgetTerm;
+    unknown_outcome_reported_as_refused_is_caught: UnknownAsRefused, 29;
+    unwritten_cluster_file_is_caught: ForgetCluster;
+    leading_without_heartbeat_replies_is_caught: LeadAlone;
+    entry_corrupted_in_transit_is_caught: AlterEntry;
     // R1.67, R2.20
-    a_sent_write_that_is_sent_again: RetrySentWrite, 4;
-    a_change_of_members_before_it_is_agreed_on: ChangeAtOnce;
-    a_vote_against_a_promise_of_before_the_restart: VoteAtOnce, 4;
+    retry_of_a_sent_write_is_caught: RetrySentWrite, 4;
+    uncommitted_membership_change_is_caught: ChangeAtOnce;
+    early_vote_after_a_restart_is_caught: VoteAtOnce, 4;
     // R1.89, R1.99
-    an_old_answer_at_a_deadline: StaleAtDeadline;
+    stale_reply_at_a_deadline_is_caught: StaleAtDeadline;
     // R1.83
-    a_leader_that_was_never_heard_just_now: SayJustHeard;
+    false_last_contact_is_caught: SayJustHeard;
     // R2.25, R2.32
-    a_second_try_with_a_new_number: NewSequence;
+    retry_with_a_new_sequence_number_is_caught: NewSequence;
     // R2.29
-    places_that_the_leader_alone_remembers: LeaderMemory;
+    unreplicated_session_state_is_caught: LeaderMemory;
     // R2.27
-    sessions_that_end_by_the_calendar_of_one_server: LocalExpiry;
-    sessions_that_end_by_the_calendars_of_leaders: CalendarExpiry;
+    session_expiry_by_a_local_clock_is_caught: LocalExpiry;
+    session_expiry_by_leader_wall_clocks_is_caught: CalendarExpiry;
     // R2.25
-    an_answer_that_is_dropped_too_early: DropReplies;
+    dropped_unacknowledged_reply_is_caught: DropReplies;
     // R2.32
-    a_write_that_is_passed_on_with_a_new_number: Restamp;
+    restamped_forwarded_write_is_caught: Restamp;
     // R2.22
-    a_key_that_nobody_looks_at: AnyKey;
+    unchecked_session_key_is_caught: AnyKey;
 }
 
 // What a single server's machine can do wrong is found among several too.
 #[test]
-fn a_write_proposed_twice() {
+fn write_proposed_twice_is_caught() {
     CLUSTER.catch(Mutant::ProposeTwice);
 }
 
 #[test]
-fn an_answer_before_the_sync() {
+fn ack_before_sync_is_caught() {
     CLUSTER.catch_from(9, Mutant::AckBeforeSync);
 }
 
 #[test]
-fn a_lost_event() {
+fn lost_event_is_caught() {
     CLUSTER.catch(Mutant::DropEvent);
 }

@@ -57,7 +57,7 @@ fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged(
 
 // R7.2, R7.4: `mutants.rs` has the same for a server that is alone.
 #[test]
-fn a_replica_that_vouches_for_what_its_disk_does_not_have_is_caught() {
+fn replica_that_acknowledges_unsynced_entries_is_caught() {
     let found = (0..100).find_map(|seed| {
         let options = Options { fault: Some(Mutant::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
         let report = live_with_failing_syncs(options);

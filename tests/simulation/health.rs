@@ -25,6 +25,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn conditions_that_are_not_reported() {
+fn unreported_conditions_are_caught() {
     OUTAGES.catch(Mutant::HideConditions);
 }

@@ -30,16 +30,16 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn a_removed_key_that_followers_keep() {
+fn follower_that_keeps_a_removed_key_is_caught() {
     catch(Mutant::KeepRemovedKey, "still has the removed key");
 }
 
 #[test]
-fn other_keys_that_are_deleted() {
+fn deletion_of_other_keys_is_caught() {
     catch(Mutant::DeleteOtherKeys, "lacks a key");
 }
 
 #[test]
-fn a_re_encryption_that_stops() {
+fn unfinished_reencryption_is_caught() {
     catch(Mutant::LoseReencryption, "re-encryption has not finished");
 }

@@ -21,16 +21,16 @@ fn all_is_well_in_odd_seeds() {
 mutants! {
     LEASE, all of Mutant::OF_DATABASE;
     // R5.30
-    a_fence_in_memory: FenceInMemory;
-    a_lock_that_no_takeover_waits_for: ShareKeyOnly;
+    unfenced_database_append_is_caught: FenceInMemory;
+    lease_lock_that_does_not_block_takeover_is_caught: ShareKeyOnly;
     // R5.5
-    a_lease_by_the_clock_of_the_server: OwnClock;
+    lease_timed_by_the_server_clock_is_caught: OwnClock;
     // R5.32
-    epochs_that_begin_anew: ReuseEpoch;
+    reused_epoch_is_caught: ReuseEpoch;
     // R5.4
-    a_takeover_before_the_end: EarlyTakeover;
+    early_lease_takeover_is_caught: EarlyTakeover;
     // R5.35
-    a_fenced_entry_taken_for_written: TakeForSuccess;
+    fenced_entry_counted_as_written_is_caught: TakeForSuccess;
 }
 
 // In this world a client subscribes between a server's installing a snapshot and its event loop's hearing of it.
@@ -58,6 +58,6 @@ fn fences_never_repeat_in_odd_seeds() {
 }
 
 #[test]
-fn indexes_that_continue_from_the_end_of_the_log() {
+fn reused_indexes_are_caught() {
     LOSSY.catch(Mutant::ReuseIndexes);
 }

@@ -37,7 +37,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 // The server stands still for longer than any node may be silent, while heartbeats go on arriving.
 #[test]
-fn a_long_standstill_marks_no_node_down() {
+fn long_stall_marks_no_node_down() {
     let seconds = std::time::Duration::from_secs;
     let (mut beats, mut marked) = (0, 0);
     for seed in 0..30 {
@@ -58,7 +58,7 @@ fn a_long_standstill_marks_no_node_down() {
 
 // R7.4: the power goes while the last record is written, at every byte of it.
 #[test]
-fn the_power_may_go_at_every_byte_of_the_last_record() {
+fn log_recovers_from_a_power_cut_at_any_byte_of_the_last_record() {
     let mut cuts = 0;
     for seed in 0..8 {
         let mut world = World::new(Options { nemeses: 0, ..Options::from_seed(seed) });

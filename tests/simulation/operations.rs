@@ -21,6 +21,6 @@ fn all_is_well_in_odd_seeds() {
 }
 
 #[test]
-fn a_vote_after_a_loss_of_entries() {
+fn vote_after_a_loss_of_entries_is_caught() {
     OPERATIONS.catch(Mutant::IgnoreLoss);
 }

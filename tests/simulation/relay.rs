@@ -61,15 +61,15 @@ fn relay_that_moves_between_healthy_servers_answers_every_call() {
 // R7.2
 mutants! {
     RELAYED, all of Mutant::OF_RELAY;
-    a_stream_that_goes_on_too_late: SkipEntries;
-    a_query_that_waits_too_long: LongerWait;
-    an_event_of_which_half_came_before: TearMessage;
-    a_request_that_comes_while_its_relay_moves: LoseWhileMoving;
+    resumed_stream_that_skips_entries_is_caught: SkipEntries;
+    query_that_blocks_too_long_is_caught: LongerWait;
+    torn_event_is_caught: TearMessage;
+    request_lost_during_a_relay_move_is_caught: LoseWhileMoving;
 }
 
 // Mutants of the numbers of writes are found behind a relay too.
 #[test]
-fn a_write_that_a_relay_sends_with_a_new_number() {
+fn write_restamped_by_a_relay_is_caught() {
     RELAYED.catch(Mutant::Restamp);
 }
 

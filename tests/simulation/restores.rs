@@ -29,11 +29,11 @@ fn restores_succeed_on_both_engines_and_through_a_relay() {
 }
 
 #[test]
-fn a_restore_that_drops_locks_and_keeps_indexes() {
+fn restore_that_drops_locks_and_keeps_indexes_is_caught() {
     RESTORES.catch(Mutant::PlainRestore);
 }
 
 #[test]
-fn a_calendar_that_is_never_corrected() {
+fn uncorrected_calendar_is_caught() {
     RESTORES.catch(Mutant::KeepCalendar);
 }

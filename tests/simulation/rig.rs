@@ -231,7 +231,7 @@ macro_rules! mutants {
         )*
 
         #[test]
-        fn every_mistake_has_a_test() {
+        fn every_mutant_has_a_test() {
             assert_eq!([$(Mutant::$mutant),*].as_slice(), $all.as_slice());
         }
     };

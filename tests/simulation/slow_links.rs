@@ -28,11 +28,11 @@ fn large_transactions_cause_no_election(bits_per_second: u64, round_trip: Durati
 }
 
 #[test]
-fn large_transactions_at_10_mbit_and_50_ms() {
+fn large_transactions_at_10_mbit_and_50_ms_cause_no_election() {
     large_transactions_cause_no_election(10_000_000, Duration::from_millis(50));
 }
 
 #[test]
-fn large_transactions_at_40_mbit() {
+fn large_transactions_at_40_mbit_cause_no_election() {
     large_transactions_cause_no_election(40_000_000, Duration::ZERO);
 }

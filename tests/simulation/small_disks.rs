@@ -26,6 +26,6 @@ fn full_disks_refuse_writes_and_nothing_is_wrong() {
 // R7.2
 mutants! {
     SMALL, all of Mutant::OF_SMALL_DISK;
-    free_space_that_is_overstated: OverstateFreeSpace;
-    a_compaction_that_frees_nothing: KeepCompactedFiles;
+    overstated_free_space_is_caught: OverstateFreeSpace;
+    compaction_that_frees_nothing_is_caught: KeepCompactedFiles;
 }

@@ -64,7 +64,7 @@ fn a_write_names_its_variables_and_no_secret() {
 }
 
 #[test]
-fn tokens_and_policies_are_named_by_what_everybody_may_know() {
+fn audit_names_tokens_and_policies_without_their_secrets() {
     let world = World::new();
     let mut e = Encoder::new();
     e.map(2);
@@ -98,7 +98,7 @@ fn a_node_is_known_by_its_secret_and_by_its_connection() {
 }
 
 #[test]
-fn whoever_uses_a_nodes_connection_is_not_the_node() {
+fn caller_on_a_nodes_connection_is_not_audited_as_the_node() {
     let mut world = World::with_node();
     std::sync::Arc::make_mut(&mut world.ctx.server).acl_enabled = true;
     world.caller.proven_node = Some(proven(NODE, SECRET));
@@ -129,7 +129,7 @@ fn a_token_is_known_by_its_accessor() {
 }
 
 #[test]
-fn refusals_have_few_reasons() {
+fn refusals_map_to_fixed_reasons_and_error_text_is_capped() {
     for (text, reason) in [
         ("Permission denied", Some("permission denied")),
         ("RPC Error:: 403,Permission denied", Some("permission denied")),
@@ -201,7 +201,7 @@ fn stamped(stamp: &WriteStamp, request: &VariablesApplyRequest) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn any_bytes_have_a_subject(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn audit_subject_of_arbitrary_bytes_is_bounded(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let world = World::new();
         let subject = of(&world, "Node.EmitEvents", &bytes);
         prop_assert!(subject.objects.len() <= MAX_OBJECTS);

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_in_use_stay_and_the_oldest_are_forgotten() {
+    fn cache_keeps_used_entries_and_evicts_the_oldest() {
         let mut all = GenerationCache::new();
         let mark = |n: usize| TokenDigest::of(&n.to_string());
         for n in 0..300 {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_there_are_nodes_stay_when_all_come_in_turn() {
+    fn cache_sized_for_the_fleet_misses_once_per_node() {
         let mut all = GenerationCache::new();
         let mut missed = 0;
         for n in (0..10 * 5000).map(|n| n % 5000) {

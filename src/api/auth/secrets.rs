@@ -64,7 +64,7 @@ mod tests {
     use crate::wire::body::session::{SessionKey, WriteStamp};
 
     #[test]
-    fn each_request_and_each_number_has_its_own() {
+    fn secret_uuid_differs_by_request_and_number() {
         let mut ctx = World::new().ctx;
         let first = secret_uuid(&ctx, 0);
         assert!(crate::base::uuid::is_uuid(&first), "{first}");

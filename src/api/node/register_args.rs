@@ -107,7 +107,7 @@ mod tests {
 
     /// The full request type decodes the same values and reports the same errors.
     #[test]
-    fn it_says_what_the_whole_request_says() {
+    fn register_args_decode_like_the_full_request() {
         let node = NodeHead {
             id: "a".to_owned(),
             secret_id: "b".to_owned(),

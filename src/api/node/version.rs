@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_is_told_apart() {
+    fn invalid_versions_do_not_compare() {
         for bad in ["", "x", "1..2", "1.2.", "1.2.3-", "-1", "1.99999999999999999999", &"1".repeat(65)] {
             assert_eq!(compare(bad, "1.0.0"), None, "{bad}");
         }

@@ -36,7 +36,7 @@ fn altered(key: &str, value: Option<Vec<u8>>) -> Vec<u8> {
 }
 
 #[test]
-fn register_says_what_is_missing() {
+fn register_error_names_the_missing_field() {
     let pool = |name: &str| Some(text(name));
     for (key, value, error) in [
         ("ID", None, "missing node ID for client registration"),
@@ -62,7 +62,7 @@ fn register_says_what_is_missing() {
 }
 
 #[test]
-fn register_tells_the_servers_and_starts_the_heartbeat() {
+fn register_returns_the_servers_and_starts_the_heartbeat() {
     let mut world = World::new();
     let reply: NodeUpdateResponse = world.register(NODE, SECRET).body();
     assert_eq!(world.effects, [prove(), bind(), reset()]);
@@ -111,7 +111,7 @@ fn forwarded_calls_say_nothing_of_the_connection() {
 
 /// R8.21
 #[test]
-fn a_cloned_machine_is_told_who_holds_its_id() {
+fn cloned_node_is_refused_and_the_holder_is_notified_once() {
     let mut world = World::with_node();
     for _ in 0..3 {
         let came = world.register(NODE, OTHER_SECRET);
@@ -186,7 +186,7 @@ fn heartbeats_are_refused_without_proof() {
 
 /// Agents of the 1.1 line send no token, and those of the 2.x line may send one of another cluster.
 #[test]
-fn a_proven_connection_is_enough() {
+fn heartbeat_on_an_authenticated_connection_needs_no_token() {
     let mut world = World::new();
     world.register(NODE, SECRET);
     assert_eq!(world.caller.proven_node, Some(proven(NODE, SECRET)));
@@ -197,7 +197,7 @@ fn a_proven_connection_is_enough() {
 }
 
 #[test]
-fn who_lost_leadership_resets_no_timer() {
+fn former_leader_resets_no_heartbeat_timer() {
     let mut world = World::with_node();
     world.ctx.is_leader = false;
     let error = "failed to reset heartbeat since server is not leader";
@@ -255,7 +255,7 @@ fn client_allocs_prove_and_wait() {
 }
 
 #[test]
-fn allocations_do_not_exist() {
+fn allocation_updates_are_refused() {
     let alloc = |node: &str| map(&[("ID", text("07070707")), ("NodeID", text(node))]);
     let list = |items: &[Vec<u8>]| {
         let mut e = Encoder::new();
@@ -359,7 +359,7 @@ fn a_machine_that_was_replaced_is_the_node_no_longer() {
 }
 
 #[test]
-fn what_firmware_says_of_a_machine_keeps_it_out_of_nothing() {
+fn node_with_invalid_utf8_attributes_registers() {
     let mut world = World::new();
     let mut vendor = Encoder::new();
     vendor.bytes(b"Acm\xe9 Ltd");

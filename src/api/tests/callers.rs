@@ -8,7 +8,7 @@ use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::node_call::{NodeClientAllocsResponse, NodeUpdateResponse};
 
 #[test]
-fn callers_are_told_apart() {
+fn tokens_resolve_to_their_caller_identities() {
     let mut world = World::with_acls();
     world.write_policy("own", "node {\n policy = \"read\"\n}");
     world.write_policy("of-role", "agent {\n policy = \"read\"\n}");
@@ -40,7 +40,7 @@ fn callers_are_told_apart() {
 }
 
 #[test]
-fn whoever_shows_nothing_has_the_policy_anonymous() {
+fn caller_without_a_token_gets_the_anonymous_policy() {
     let mut world = World::with_acls();
     assert_eq!(world.call_as("", "Node.List", &[]).error(), DENIED);
     world.write_policy("anonymous", "node {\n policy = \"read\"\n}");
@@ -52,7 +52,7 @@ fn whoever_shows_nothing_has_the_policy_anonymous() {
 }
 
 #[test]
-fn a_token_ends_at_its_time() {
+fn token_is_refused_from_its_expiration_time() {
     let mut world = World::with_acls();
     world.write_policy("p", "node {\n policy = \"read\"\n}");
     let token = world.write_token(1, &["p"], &[], 60);
@@ -72,7 +72,7 @@ fn a_token_ends_at_its_time() {
 }
 
 #[test]
-fn who_am_i_says_it_or_says_why_not() {
+fn who_am_i_returns_the_identity_or_the_token_error() {
     let mut world = World::with_acls();
     world.write_policy("p", "");
     world.write_role("r1", "role-1", &["p"]);
@@ -135,7 +135,7 @@ fn agents_need_no_token_of_their_own() {
 }
 
 #[test]
-fn a_proven_connection_gives_its_users_nothing() {
+fn authenticated_node_connection_grants_no_acl_permissions() {
     let mut world = World::with_acls();
     world.caller.proven_node = Some(proven(NODE, SECRET));
     assert_eq!(world.call_as("", "Node.GetNode", &arguments_of("")).error(), DENIED);
@@ -187,7 +187,7 @@ fn a_node_reads_its_pool_and_drains_itself() {
 }
 
 #[test]
-fn who_registers_shows_nothing_or_what_is_its_own() {
+fn register_accepts_no_token_or_the_nodes_own() {
     for (token, allowed) in [
         ("", true),
         (SECRET, true),

@@ -65,7 +65,7 @@ fn transfer(world: &mut World, address: &str, id: &str) -> CallResult {
 }
 
 #[test]
-fn raft_names_its_members_and_nobody_else() {
+fn raft_configuration_lists_only_members() {
     let mut world = with_stranger();
     change(&mut world, 2, |third| (third.voter, third.name) = (false, String::new()));
     let ask = GenericRequest::default().to_bytes();
@@ -85,7 +85,7 @@ fn raft_names_its_members_and_nobody_else() {
 }
 
 #[test]
-fn members_are_all_who_are_known_and_how_they_are() {
+fn members_lists_all_known_servers_with_their_status() {
     let mut world = with_stranger();
     change(&mut world, 1, |second| second.status = ServerStatus::Failed);
     change(&mut world, 2, |third| third.status = ServerStatus::Left);
@@ -194,7 +194,7 @@ fn health(world: &mut World) -> OperatorHealthReply {
 }
 
 #[test]
-fn health_is_judged_by_the_configuration() {
+fn server_health_follows_the_autopilot_configuration() {
     let mut world = with_stranger();
     let reply = health(&mut world);
     assert_eq!((reply.healthy, reply.failure_tolerance, reply.leader.as_str()), (true, 1, IDS[0]));
@@ -235,7 +235,7 @@ fn health_is_judged_by_the_configuration() {
 }
 
 #[test]
-fn without_a_leader_nobody_is_well() {
+fn no_server_is_healthy_without_a_leader() {
     let mut world = three();
     world.ctx.leader_rpc_addr = "".into();
     (world.ctx.is_leader, world.ctx.known_leader, world.ctx.last_contact) = (false, false, Duration::MAX);

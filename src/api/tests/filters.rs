@@ -68,7 +68,7 @@ fn expressions_are_evaluated() {
 }
 
 #[test]
-fn what_cannot_be_evaluated_says_why() {
+fn filter_evaluation_errors_give_the_cause() {
     let node = node();
     for (text, error) in [
         ("X == 1", "error finding value in datum: /X at part 0: couldn't find key: struct field with name \"X\""),

@@ -49,7 +49,7 @@ fn beat(world: &mut World, token: &str) -> NodeUpdateResponse {
 }
 
 #[test]
-fn an_identity_says_who_the_node_is() {
+fn identity_claims_describe_the_node() {
     let (world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     let parts: Vec<&str> = token.split('.').collect();
@@ -108,14 +108,14 @@ fn identities_of_either_form_are_valid_for_their_registration_only() {
 
 /// Only agents from 1.11 on get one, and only where there is a key.
 #[test]
-fn older_agents_get_none() {
+fn agents_before_1_11_get_no_identity() {
     for (version, given) in [("1.1.2", false), ("1.11.0-alpha", false), ("1.11.0-beta.1", true), ("x", false)] {
         assert_eq!(signing(version).1.signed_identity.is_some(), given, "{version}");
     }
 }
 
 #[test]
-fn an_identity_proves_its_node_alone() {
+fn identity_authenticates_only_its_own_node() {
     let (mut world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     world.register(OTHER, OTHER_SECRET);
@@ -166,7 +166,7 @@ fn identities_are_checked() {
 
 /// A token that was found good is remembered; what is like it is not.
 #[test]
-fn what_was_good_once_makes_nothing_else_good() {
+fn cached_identity_does_not_validate_similar_forgeries() {
     let (world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     let node = Arc::clone(world.state.node(NODE).unwrap());
@@ -194,7 +194,7 @@ fn what_was_good_once_makes_nothing_else_good() {
 }
 
 #[test]
-fn an_identity_or_key_dated_next_year_does_no_lasting_harm() {
+fn identity_or_key_dated_next_year_does_not_block_renewal() {
     const YEAR: i64 = 365 * 86_400 * 1_000_000_000;
     let (world, _) = signing("2.0.5");
     let (signer, node, now) = (world.ctx.signer.as_deref().unwrap(), world.state.node(NODE).unwrap(), world.ctx.wall);
@@ -208,7 +208,7 @@ fn an_identity_or_key_dated_next_year_does_no_lasting_harm() {
 
 /// The connection says who it is, and what it shows is made good: then there is nothing to look at with each heartbeat.
 #[test]
-fn a_proven_node_that_shows_what_does_not_hold_gets_an_identity() {
+fn authenticated_node_with_an_invalid_identity_gets_a_new_one() {
     let (mut world, _) = signing("2.0.5");
     let node = Arc::clone(world.state.node(NODE).unwrap());
     let forged = signer_of(KEY, 2).sign(&node, "global", world.ctx.wall, 1);
@@ -219,7 +219,7 @@ fn a_proven_node_that_shows_what_does_not_hold_gets_an_identity() {
 
 /// After a purge and a new registration the id is another node's.
 #[test]
-fn an_identity_is_over_when_its_node_was_replaced() {
+fn identity_is_invalid_after_its_node_is_replaced() {
     let (mut world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
@@ -273,7 +273,7 @@ fn identities_are_renewed_in_their_last_third() {
 }
 
 #[test]
-fn a_node_that_moved_gets_an_identity_that_says_so() {
+fn node_gets_a_new_identity_when_its_class_changes() {
     let (mut world, reply) = signing("2.0.5");
     let first = reply.signed_identity.unwrap();
     let mut register = |token: &str, class: &str| {
@@ -288,7 +288,7 @@ fn a_node_that_moved_gets_an_identity_that_says_so() {
 }
 
 #[test]
-fn a_token_admits_the_node_that_it_is_for_in_its_time() {
+fn introduction_token_admits_only_its_node_until_it_expires() {
     let mut world = World::with_acls();
     world.ctx.signer = Some(signer(KEY));
     let mut made = |fields: &[(&str, Vec<u8>)]| world.call_as(ROOT, "ACL.CreateClientIntroductionToken", fields);
@@ -326,7 +326,7 @@ fn base64_has_one_text_for_a_value() {
 
 proptest::proptest! {
     #[test]
-    fn base64_reads_what_it_wrote(bytes: Vec<u8>) {
+    fn base64_round_trips(bytes: Vec<u8>) {
         let text = auth::identity::base64url(&bytes);
         proptest::prop_assert_eq!(auth::identity::from_base64url(&text), Some(bytes));
     }
@@ -339,7 +339,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_fresh_key_signs_when_whoever_checks_had_time_to_fetch_it() {
+fn new_key_signs_only_after_verifiers_had_time_to_fetch_it() {
     let (mut world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     let key_of = |token: &str| {

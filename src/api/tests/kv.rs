@@ -143,7 +143,7 @@ fn an_equal_value_is_no_change_even_under_a_new_keyring_key() {
 }
 
 #[test]
-fn a_session_is_used_by_its_creator_or_by_who_may_write_all_its_keys() {
+fn session_is_usable_by_its_creator_or_a_writer_of_all_its_keys() {
     let mut world = World::with_acls();
     use_keys(&mut world, &["k1"]);
     let rules = |path: &str| {

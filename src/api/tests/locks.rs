@@ -74,7 +74,7 @@ fn a_lock_may_leave_the_items_alone() {
 }
 
 #[test]
-fn a_lock_lives() {
+fn lock_is_acquired_renewed_and_released() {
     let mut world = world();
     let taken = applied(&mut world, &changed(write("lock-acquire", "p"), |_| ()));
     let (input, output) = (taken.input.unwrap(), taken.output.unwrap());
@@ -135,7 +135,7 @@ fn a_lock_without_items_empties_its_variable() {
 }
 
 #[test]
-fn renewals_are_refused_in_the_words_of_the_peers() {
+fn invalid_renewals_get_nomads_error_texts() {
     let mut world = world();
     set(&mut world, "", "free");
     applied(&mut world, &acquire("p", ID));
@@ -154,7 +154,7 @@ fn renewals_are_refused_in_the_words_of_the_peers() {
 
 /// The state may be ahead of the write that is answered: the lock of somebody else is never shown.
 #[test]
-fn a_renewal_that_was_overtaken_shows_nothing() {
+fn renewal_reply_never_shows_a_later_holders_lock() {
     let mut world = world();
     let then = Finish::LockRenew { namespace: "default".into(), path: "p".into(), lock_id: Redacted(ID.to_owned()) };
     let resolved = Resolved { index: Index(1), result: Default::default() };
@@ -174,7 +174,7 @@ fn a_renewal_that_was_overtaken_shows_nothing() {
 
 /// R8.28
 #[test]
-fn whoever_waits_gets_in_line() {
+fn acquire_with_a_wait_time_queues_for_a_held_lock() {
     let mut world = world();
     let waiting = |wait_time: i64| VariablesApplyRequest { wait_time, ..acquire("p", OTHER_ID) };
     let queue = |wait| CallResult::Other(Outcome::Queue(Queue { namespace: "default".into(), path: "p".into(), wait }));
@@ -201,7 +201,7 @@ fn whoever_waits_gets_in_line() {
 
 /// Another caller takes the lock between the handler's read of the state and its write.
 #[test]
-fn whoever_came_second_waits() {
+fn acquire_that_loses_a_race_queues() {
     let overtaken = |fence: u64, wait_time: i64, holder: Option<VariablesApplyRequest>| {
         let mut world = world();
         let request = VariablesApplyRequest { wait_time, fence, ..acquire("p", OTHER_ID) };
@@ -237,7 +237,7 @@ fn whoever_came_second_waits() {
 
 /// R8.1: a fence rises with each holder, and whoever comes with an older one is refused.
 #[test]
-fn fences_rise_and_are_demanded() {
+fn fences_increase_per_holder_and_stale_ones_conflict() {
     let mut world = world();
     let first = applied(&mut world, &acquire("p", ID)).fence;
     applied(&mut world, &release("p", ID));
@@ -385,7 +385,7 @@ fn held_locks_are_listed() {
 
 /// R8.10
 #[test]
-fn a_lock_is_broken() {
+fn breaking_a_lock_frees_it_without_its_delay() {
     let mut world = world();
     applied(&mut world, &acquire("p", ID));
     let reply: GenericResponse = break_lock(&mut world, "p").body();

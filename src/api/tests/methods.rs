@@ -24,7 +24,7 @@ fn tables_are_sorted_and_every_name_is_found() {
 
 /// R1.47, and the whole name in the text.
 #[test]
-fn unknown_names_are_refused_in_the_words_of_net_rpc() {
+fn unknown_methods_get_net_rpc_error_texts() {
     for (name, error) in [
         ("Status.Version", "rpc: can't find method Status.Version"),
         ("Nope.Nothing", "rpc: can't find service Nope.Nothing"),
@@ -44,7 +44,7 @@ fn unknown_names_are_refused_in_the_words_of_net_rpc() {
 }
 
 #[test]
-fn heartbeats_and_access_are_marked() {
+fn method_table_marks_heartbeats_and_access_kinds() {
     let heartbeats: Vec<_> = METHODS.iter().filter(|m| m.heartbeat).map(|m| m.name).collect();
     assert_eq!(heartbeats, ["Node.Register", "Node.UpdateStatus"]);
     for (name, access) in [
@@ -77,7 +77,7 @@ fn unreadable_arguments_close_the_stream() {
 }
 
 #[test]
-fn acls_are_off() {
+fn who_am_i_reports_disabled_acls() {
     let mut world = World::new();
     for known in METHODS.iter().filter(|m| m.name.starts_with("ACL.")) {
         let came = world.call(known.name, &[("Region", text("global"))]);

@@ -92,7 +92,7 @@ fn namespaces_are_made_read_and_removed() {
 
 /// The error names the non-empty namespace and its region, even if the variable was written just before the delete.
 #[test]
-fn a_namespace_with_variables_stays() {
+fn namespace_with_variables_cannot_be_deleted() {
     let mut world = World::new();
     world.call_as("", "Namespace.UpsertNamespaces", &named(&["apps"]));
     let op = VarOp { namespace: "apps".into(), path: "p".into(), ..VarOp::default() };
@@ -118,7 +118,7 @@ fn a_namespace_with_variables_stays() {
 }
 
 #[test]
-fn callers_see_the_namespaces_they_have_rights_in() {
+fn callers_see_only_namespaces_where_they_have_permissions() {
     let mut world = World::with_acls();
     let made = world.call_as(ROOT, "Namespace.UpsertNamespaces", &named(&["apps", "apps-2", "web"]));
     assert!(matches!(made, CallResult::Body(_)), "{made:?}");

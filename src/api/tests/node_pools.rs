@@ -48,7 +48,7 @@ fn pools_are_written_read_and_removed() {
 }
 
 #[test]
-fn a_pool_that_nodes_are_in_stays() {
+fn node_pool_with_nodes_cannot_be_deleted() {
     let mut world = World::new();
     let node = with_field(&node_map(NODE, SECRET, "2.0.5"), "NodePool", &text("gpu"));
     world.call("Node.Register", &[("Node", node)]);
@@ -68,7 +68,7 @@ fn a_pool_that_nodes_are_in_stays() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_node_pool_requests_are_refused() {
     let rule = "must match regex ^[a-zA-Z0-9-_]{1,128}$";
     let long = "n".repeat(129);
     for (name, error) in [
@@ -96,7 +96,7 @@ fn what_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn each_capability_opens_what_it_is_for() {
+fn node_pool_capabilities_grant_only_their_operation() {
     let mut world = World::with_acls();
     let rules = |words: &str| format!("node_pool \"gpu*\" {{\n capabilities = [{words}]\n}}\n");
     let writes = world.token_with(1, &rules("\"write\""));

@@ -142,7 +142,7 @@ fn lists_come_in_pages() {
 }
 
 #[test]
-fn items_hold_what_was_asked_for() {
+fn node_list_has_optional_fields_only_on_request() {
     let mut world = World::with_node();
     let item = |world: &mut World, fields: Vec<u8>| {
         world.call("Node.List", &[("Fields", fields)]).body::<NodeListResponse>().nodes.remove(0)
@@ -244,7 +244,7 @@ fn evaluate_writes_nothing() {
 }
 
 #[test]
-fn allocations_of_a_node_are_none() {
+fn node_allocation_list_is_empty() {
     let mut world = World::with_node();
     assert_eq!(world.call("Node.GetAllocs", &[]).error(), "missing node ID");
     let reply: NodeAllocsResponse = world.call("Node.GetAllocs", &[("NodeID", text(NODE))]).body();
@@ -270,7 +270,7 @@ fn public_keys_can_be_waited_for() {
 }
 
 #[test]
-fn status_tells_members_and_raft() {
+fn status_reports_members_and_raft() {
     let mut world = World::new();
     let other = ServerEntry {
         name: "second".to_owned(),
@@ -311,7 +311,7 @@ fn status_tells_members_and_raft() {
 }
 
 #[test]
-fn the_leader_tells_when_it_last_heard_a_node() {
+fn leader_reports_a_nodes_last_heartbeat() {
     let mut world = World::with_node();
     let fields = [("NodeID", text(NODE))];
     let heard =

@@ -36,7 +36,7 @@ fn put(path: &str, key_id: &str) -> Command {
 }
 
 #[test]
-fn the_raft_configuration_is_told_as_a_real_server_tells_it() {
+fn raft_configuration_reply_matches_nomad() {
     let mut world = World::new();
     let recorded: Value = serde_json::from_str(RECORDED).unwrap();
     let messages = recorded["streams"][0]["messages"].as_array().unwrap();
@@ -50,7 +50,7 @@ fn the_raft_configuration_is_told_as_a_real_server_tells_it() {
 }
 
 #[test]
-fn the_only_server_stays_and_leads() {
+fn only_server_cannot_be_removed_and_transfer_is_a_noop() {
     let mut world = World::new();
     let mut remove = |id: &str| {
         let request = RaftPeerByIdRequest { id: id.to_owned(), ..Default::default() };
@@ -118,7 +118,7 @@ fn configurations_are_given_and_set() {
 }
 
 #[test]
-fn health_is_that_of_all_servers() {
+fn cluster_health_summarizes_all_servers() {
     let mut world = World::new();
     let reply: OperatorHealthReply = ask(&mut world, "Operator.ServerHealth").body();
     assert_eq!((reply.healthy, reply.failure_tolerance, reply.leader.as_str()), (true, 0, ID));
@@ -224,7 +224,7 @@ fn a_saved_snapshot_is_one_message_and_an_archive() {
 }
 
 #[test]
-fn names_are_completed() {
+fn search_completes_names_by_prefix() {
     let mut world = World::with_node();
     world.register(OTHER, OTHER_SECRET);
     for nth in 0..25 {
@@ -253,7 +253,7 @@ fn names_are_completed() {
 }
 
 #[test]
-fn the_agent_tells_of_itself_and_reads_its_configuration_again() {
+fn agent_self_returns_stats_and_reload_triggers_a_reload() {
     let mut world = World::new();
     let reply: AgentSelfResponse = ask(&mut world, "Holdfast.AgentSelf").body();
     assert_eq!((reply.config_json.as_str(), reply.stats_json.as_str()), ("{}", "{}"));
@@ -295,7 +295,7 @@ fn secret(nth: usize) -> String {
 
 // R8.15
 #[test]
-fn each_method_wants_its_own_right() {
+fn each_operator_method_requires_its_permission() {
     let policies = [
         "management",
         "operator { policy = \"read\" }",
@@ -348,7 +348,7 @@ fn each_method_wants_its_own_right() {
 }
 
 #[test]
-fn only_what_may_be_seen_is_completed() {
+fn search_returns_only_permitted_names() {
     let policies = [
         "node { policy = \"read\" }",
         "namespace \"default\" { variables { path \"app/*\" { capabilities = [\"list\"] } } }",

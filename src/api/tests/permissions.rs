@@ -95,7 +95,7 @@ pub(super) fn is_denied(came: &CallResult) -> bool {
 
 /// No token, and tokens that are nobody's or allow nothing.
 #[test]
-fn no_method_is_reached_without_a_right() {
+fn guarded_methods_deny_callers_without_permission() {
     for known in METHODS {
         let mut world = planted();
         let weak = world.write_token(1, &["none"], &["none"], 0);
@@ -137,7 +137,7 @@ fn no_method_is_reached_without_a_right() {
 }
 
 #[test]
-fn the_right_rule_opens_a_method_and_all_others_do_not() {
+fn only_the_required_rule_grants_a_method() {
     for known in METHODS {
         let wanted = wants(known.name);
         let (rule, others) = match wanted {
@@ -232,7 +232,7 @@ fn a_relay_lends_its_certificate_for_none_of_nomads_methods() {
 
 /// Reading needs read, and writing more than that.
 #[test]
-fn read_is_less_than_write() {
+fn read_policy_does_not_grant_write_methods() {
     let read = "node {\n policy = \"read\"\n}\nagent {\n policy = \"read\"\n}\noperator {\n policy = \"read\"\n}\n";
     for (method, allowed) in [
         ("Node.List", true),
@@ -262,7 +262,7 @@ fn read_is_less_than_write() {
 }
 
 #[test]
-fn streams_are_refused_without_a_right() {
+fn streams_are_refused_without_permission() {
     let mut world = planted();
     for known in STREAMING {
         let rule = match wants(known.name) {
@@ -291,7 +291,7 @@ fn streams_are_refused_without_a_right() {
 
 /// Only callers that could see jobs and pools are told that there are none.
 #[test]
-fn lists_of_nothing_ask_for_what_the_peer_asks_for() {
+fn empty_lists_require_the_same_permissions_as_in_nomad() {
     let mut world = planted();
     let lists = world.token_with(1, "namespace \"a\" {\n capabilities = [\"list-jobs\"]\n}\n");
     let reads = world.token_with(
@@ -330,7 +330,7 @@ fn lists_of_nothing_ask_for_what_the_peer_asks_for() {
 
 /// Methods that expose a host's internals are denied while callers cannot be told apart.
 #[test]
-fn a_nodes_host_is_shown_by_tokens_alone() {
+fn host_and_profile_methods_are_denied_without_acls() {
     let mut world = World::with_node();
     for method in ["Agent.Host", "Agent.Profile"] {
         assert_eq!(world.call_as("", method, &arguments_of(method)).error(), DENIED);
@@ -349,7 +349,7 @@ fn acls_off_lets_everybody_in() {
 }
 
 #[test]
-fn methods_are_served_by_whoever_was_asked_while_acls_are_off() {
+fn acl_methods_are_served_locally_while_acls_are_off() {
     for known in METHODS {
         let by_itself = known.name.starts_with("ACL.") && !["ACL.WhoAmI", "ACL.GetClaimPolicies"].contains(&known.name);
         let off = if by_itself { Access::Local } else { known.access };

@@ -13,7 +13,7 @@ fn with_shares(shares: Quotas) -> World {
 }
 
 #[test]
-fn a_namespace_has_its_share_of_variables() {
+fn namespace_variable_count_quota_is_enforced() {
     let mut world = with_shares(Quotas { variables: 3, ..Quotas::default() });
     for path in ["a", "b", "c"] {
         assert_eq!(applied(&mut world, &write("set", path)).result, "ok");
@@ -34,7 +34,7 @@ fn a_namespace_has_its_share_of_variables() {
 }
 
 #[test]
-fn a_namespace_has_its_share_of_bytes() {
+fn namespace_byte_quota_is_enforced() {
     let mut world = with_shares(Quotas { variable_bytes: 1_000, ..Quotas::default() });
     let of =
         |path: &str, bytes: usize| changed(write("set", path), |var| var.items = items(&[("k", &"x".repeat(bytes))]));

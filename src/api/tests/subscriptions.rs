@@ -40,7 +40,7 @@ fn variable(namespace: &str, path: &str) -> Event {
 const APP: &str = "namespace \"default\" {\n variables {\n path \"app/*\" {\n capabilities = [\"list\"]\n }\n }\n}\n";
 
 #[test]
-fn each_topic_has_its_right() {
+fn each_topic_requires_its_permission() {
     let mut world = World::with_acls();
     let node = world.token_with(1, "node {\n policy = \"read\"\n}");
     let operator = world.token_with(2, "operator {\n policy = \"read\"\n}");
@@ -94,7 +94,7 @@ fn a_subscriber_sees_what_it_may_list() {
 }
 
 #[test]
-fn a_subscription_ends_with_its_right() {
+fn subscription_ends_when_its_permission_is_revoked() {
     let mut world = World::with_acls();
     let token = world.token_with(1, APP);
     let short = world.write_token(2, &["policy-1"], &[], 60);

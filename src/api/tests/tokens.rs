@@ -37,7 +37,7 @@ fn one(came: &CallResult) -> crate::wire::body::acl::AclToken {
 }
 
 #[test]
-fn the_first_token_is_made_once() {
+fn acl_bootstrap_succeeds_once_per_reset() {
     let mut world = World::new();
     world.turn_acls_on();
     assert_eq!(
@@ -77,7 +77,7 @@ fn the_first_token_is_made_once() {
 }
 
 #[test]
-fn a_token_is_made_by_the_server() {
+fn server_generates_unique_token_ids_and_resolves_roles() {
     let mut world = World::with_acls();
     world.write_role("r1", "role-1", &["p"]);
     let role = |id: &str, name: &str| map(&[("ID", text(id)), ("Name", text(name))]);
@@ -178,7 +178,7 @@ fn a_token_that_is_made_is_checked() {
 }
 
 #[test]
-fn several_tokens_are_of_one_kind_and_each_once() {
+fn token_batch_refuses_mixed_scopes_and_duplicates() {
     let mut world = World::with_acls();
     let mut upsert = |tokens: &[Vec<u8>]| world.call_as(ROOT, "ACL.UpsertTokens", &[("Tokens", list(tokens))]);
     assert_eq!(upsert(&[]).error(), "RPC Error:: 400,must specify as least one token");
@@ -195,7 +195,7 @@ fn several_tokens_are_of_one_kind_and_each_once() {
 }
 
 #[test]
-fn what_a_token_is_cannot_be_changed() {
+fn token_update_refuses_changes_to_immutable_fields() {
     let mut world = World::with_acls();
     let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &asked(&client(&[("ExpirationTTL", ttl(600))]))));
     let known = |more: &[(&'static str, Vec<u8>)]| {
@@ -361,7 +361,7 @@ fn a_secret_resolves_to_its_token() {
 }
 
 #[test]
-fn what_is_not_served_says_so() {
+fn unsupported_acl_methods_return_errors_or_empty_lists() {
     let mut world = World::with_acls();
     for method in ["ACL.Login", "ACL.OIDCAuthURL"] {
         for token in ["", ROOT] {

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_is_opened_at_its_place_only() {
+    fn ciphertext_decrypts_only_intact_and_at_its_own_path() {
         let sealer = sealer(&["a", "b"]);
         let sealed = sealer.seal("default", "app/x", 7, b"items").unwrap();
         assert_eq!((&*sealed.key_id, sealed.bytes.0.len()), ("b", 12 + 5 + 16));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_and_each_chance_gives_other_bytes() {
+    fn ciphertext_differs_by_key_and_randomness() {
         let (one, two) = (sealer(&["a"]), sealer(&["a", "b"]));
         let by_a = one.seal("n", "p", 1, b"x").unwrap();
         assert_eq!(two.open("n", "p", &by_a).unwrap(), b"x");

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_comes_back_dates_the_snapshot_and_the_restore() {
+    fn counter_rollback_dates_the_snapshot_and_the_restore() {
         for (what, seen, snapshot) in [
             ("an earlier number", (1, 900), [10, 22]),
             ("a snapshot from before the run", (0, 0), [0, 12]),

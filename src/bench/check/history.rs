@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_one_line_and_comes_back() {
+    fn record_round_trips_as_one_line() {
         let records = parse(&format!("{LINE}\n\n")).unwrap();
         let mut out = Vec::new();
         records[0].write(&mut out).unwrap();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_history_is_told_with_its_line() {
+    fn invalid_history_error_names_the_line() {
         for (from, to, text) in [
             (r#""append""#, r#""delete""#, "line 2: unknown variant `delete`"),
             (r#""return_ns":9"#, r#""return_ns":4"#, "line 2: returned at 4 ns, before it was asked at 5 ns"),

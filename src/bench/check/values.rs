@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_goes_on_from_one_that_is_there() {
+    fn value_splits_into_a_known_prefix_and_new_elements() {
         let mut values = Values::default();
         for (value, stands, rest) in [
             ("a bc", None, vec!["a", "bc"]),

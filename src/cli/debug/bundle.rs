@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_missing_is_said() {
+    fn bundle_index_records_truncated_and_missing_files() {
         let mut bundle = Bundle::new(vec!["s3cret".to_owned()]);
         bundle.add(item("a.json", Ok(Content::Json(json!({ "SecretID": "x", "n": "s3cret" })))));
         bundle.add(item("b.txt", Ok(Content::Text(vec![b'a'; FILE_BYTES_MAX + 5]))));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_has_a_cap() {
+    fn bundle_size_is_capped() {
         // All but two files are in it.
         let mut bundle = Bundle { bytes: ALL_BYTES_MAX - 2 * FILE_BYTES_MAX, ..Bundle::new(Vec::new()) };
         for nth in 0..3 {

@@ -158,7 +158,7 @@ mod tests {
     use crate::wire::msgpack::Bytes;
 
     #[test]
-    fn servers_are_meant_by_name_or_address() {
+    fn servers_are_selected_by_name_or_address() {
         let member = |nth: u8| Member {
             name: format!("hf{nth}.global"),
             addr: Bytes(vec![10, 0, 0, nth]),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_the_archive_are_tame() {
+    fn archive_names_are_sanitized() {
         assert_eq!(folder_name("../a b/ä"), "___a_b__");
         assert_eq!(folder_name(&"x".repeat(200)).len(), FOLDER_CHARS_MAX);
         let began = WallTime::from_unix_nanos(1_795_320_306_000_000_000);

@@ -161,7 +161,7 @@ mod tests {
 
     // R8.14
     #[test]
-    fn good_files_are_good_until_they_end() {
+    fn certificate_verdict_follows_its_validity_period() {
         let folder = tempfile::tempdir().unwrap();
         let tls = made(folder.path(), &[&["ca"], &["cert", "--server", "--days", "90"]]);
         for (days, verdict) in [(0, Verdict::Ok), (65, Verdict::Warn), (91, Verdict::Fail), (-2, Verdict::Fail)] {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_matters_where_it_is_asked_for() {
+    fn wrong_certificate_name_fails_only_with_hostname_verification() {
         let folder = tempfile::tempdir().unwrap();
         let mut tls = made(folder.path(), &[&["ca"], &["cert", "--server", "--region", "west"]]);
         let found = look(&tls, "global", later(0));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_do_not_fit_together_are_told_apart() {
+    fn mismatched_tls_files_fail_with_their_cause() {
         let folder = tempfile::tempdir().unwrap();
         let good = made(folder.path(), &[&["ca"], &["cert", "--server"], &["cert", "--server", "--name", "other"]]);
         let foreign = tempfile::tempdir().unwrap();
@@ -212,7 +212,7 @@ mod tests {
 
     // R8.13
     #[test]
-    fn an_old_list_is_told_and_so_is_one_that_revokes_ourselves() {
+    fn outdated_crl_and_revoked_own_certificate_are_reported() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let (crl, other, own) = (file("crl.pem"), file("other.pem"), file("server.pem"));

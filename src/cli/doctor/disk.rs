@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_disk_is_told_from_a_hopeless_one() {
+    fn slow_disk_warns_and_very_slow_disk_fails() {
         let times = |millis: u64, worst: u64| {
             let mut times = vec![Duration::from_millis(millis); 31];
             times.push(Duration::from_millis(worst));
@@ -257,7 +257,7 @@ mod tests {
 
     // R8.17
     #[test]
-    fn room_is_measured_against_the_floor_and_the_snapshot() {
+    fn free_space_is_checked_against_the_floor_and_the_snapshot() {
         let verdict = |free_bytes, floor_bytes, snapshot_bytes| {
             judge_space(DiskStatus { free_bytes, floor_bytes, snapshot_bytes, ..DiskStatus::default() }).verdict
         };
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_is_closed_to_others() {
+    fn permissive_data_directory_mode_warns_or_fails() {
         let verdicts = [(0o700, Verdict::Ok), (0o750, Verdict::Ok), (0o755, Verdict::Warn), (0o770, Verdict::Fail)];
         for (mode, verdict) in verdicts {
             assert_eq!(owner(Path::new("/data"), 7, mode).verdict, verdict, "{mode:o}");
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_is_judged_for_the_user_of_the_server() {
+    fn data_file_access_is_checked_for_the_service_user() {
         let folder = tempfile::tempdir().unwrap();
         let (dir, inner) = (folder.path(), folder.path().join("raft"));
         fs::create_dir(&inner).unwrap();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn measuring_leaves_nothing() {
+    fn sync_measurement_leaves_no_files() {
         let folder = tempfile::tempdir().unwrap();
         let times = time_syncs(folder.path()).unwrap();
         assert!(!times.is_empty() && times.len() <= WRITES);

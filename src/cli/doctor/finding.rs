@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_a_line_a_check_and_says_what_to_do() {
+    fn report_has_a_line_per_check_with_its_remedy() {
         let mut report = Report::default();
         report.add("disk", vec![Finding::ok("space", "9 GiB free"), Finding::warn("sync", "20ms", "a faster disk")]);
         report.add("empty", Vec::new());

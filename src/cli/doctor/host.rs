@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_are_measured_against_what_callers_may_hold() {
+    fn descriptor_limit_is_checked_against_connection_limits() {
         let verdict_for = |limit, open, conns| check_descriptors(limit, open, &config(conns)).verdict;
         assert_eq!(verdict_for(262_144, Some(100), 100), Verdict::Ok);
         assert_eq!(verdict_for(1_024, None, 100), Verdict::Warn);

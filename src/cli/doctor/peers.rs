@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_members_and_health_are_judged() {
+    fn versions_members_and_health_get_verdicts() {
         assert_eq!(check_build("a:1", env!("CARGO_PKG_VERSION"), String::new()).verdict, Verdict::Ok);
         assert_eq!(check_build("a:1", "9.9.9", String::new()).verdict, Verdict::Note);
         let member = |status: &str| Member { status: status.to_owned(), ..Member::default() };

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_configuration_is_told_line_by_line() {
+    fn each_configuration_error_is_a_finding_with_its_line() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("holdfastd.toml");
         assert!(matches!(read(&file), Err(Failure::Usage(_))));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_door_is_told() {
+    fn public_listener_without_acls_warns() {
         let with = |lines: &str| {
             let text = format!("data_dir = \"/nowhere/at/all\"\n{lines}");
             let config = Config::parse("file", &text, &Overrides::default(), "host").unwrap();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_for_the_server_alone() {
+    fn world_readable_key_file_fails() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key.pem");
         assert_eq!(key_finding("key", &file), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_judged_for_the_user_of_the_server() {
+    fn configured_file_access_is_checked_for_the_service_user() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key.pem");
         fs::write(&file, "").unwrap();

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_a_dash_and_what_is_cut_is_said() {
+    fn connection_table_marks_missing_values_and_truncation() {
         let stub = ConnectionStub {
             peer: "127.0.0.1:5000".to_owned(),
             protocol: "multiplex_v2".to_owned(),

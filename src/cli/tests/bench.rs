@@ -159,7 +159,7 @@ fn a_refusal_ends_the_run_with_its_text_and_nodes_are_removed() {
 }
 
 #[test]
-fn a_server_that_never_lets_queries_wait_is_told_so() {
+fn park_fails_if_the_server_never_blocks_queries() {
     let (address, world) = fake::start();
     world.lock().unwrap().never_blocks = true;
     let (exit, _, err) = bench(&address, "park --streams 4 --hold 1s --settle 1s");
@@ -167,7 +167,7 @@ fn a_server_that_never_lets_queries_wait_is_told_so() {
 }
 
 #[test]
-fn silence_and_absence_are_no_answer() {
+fn bench_fails_on_a_silent_or_unreachable_server() {
     let address = plain::serve(None, |_, _| plain::FakeAction::Silence);
     let (exit, _, err) = bench(&address, "raw --connections 1 --timeout 20ms --warmup 0s");
     assert_eq!((exit, err.as_str()), (Exit::Unreachable, "holdfast: no answer in time\n"));
@@ -290,7 +290,7 @@ enum InjectedFault {
 
 // A checker that finds nothing proves nothing: each kind of harm is planted once in a while.
 #[test]
-fn failover_tells_broken_promises_from_bad_luck() {
+fn failover_distinguishes_violations_from_failed_calls() {
     let every = [
         (InjectedFault::None, "", Exit::Done),
         (InjectedFault::Drop, "writes_unknown_applied", Exit::Done),
@@ -326,7 +326,7 @@ fn pool_measures_with_the_check_and_without() {
 
 // R2.34 from the command line to the exit status; the file says the same again.
 #[test]
-fn the_command_tells_broken_promises_from_bad_luck() {
+fn check_distinguishes_violations_from_failed_calls() {
     let folder = tempfile::tempdir().unwrap();
     for (fault, mode, finding, exit) in [
         (InjectedFault::None, "plain", "", Exit::Done),
@@ -411,7 +411,7 @@ fn faults_come_at_intervals_and_are_counted() {
 }
 
 #[test]
-fn a_file_that_is_no_history_is_a_wrong_command_line() {
+fn invalid_history_file_is_a_usage_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("garbage").to_str().unwrap().to_owned();
     std::fs::write(&path, "{\"process\":1}\n").unwrap();

@@ -97,7 +97,7 @@ fn cluster() -> String {
 }
 
 #[test]
-fn members_and_who_leads_are_shown() {
+fn members_table_shows_status_and_leader() {
     let address = cluster();
     let (exit, out, err) = holdfast(&["server", "members", "--address", &address]);
     assert_eq!((exit, err.as_str()), (Exit::Done, ""));
@@ -113,7 +113,7 @@ fn members_and_who_leads_are_shown() {
 }
 
 #[test]
-fn health_says_who_is_not_well_and_fails() {
+fn health_names_unhealthy_servers_and_fails() {
     let address = cluster();
     for line in [["server", "health"], ["operator", "health"]] {
         let (exit, out, err) = holdfast(&[line[0], line[1], "--address", &address]);
@@ -153,7 +153,7 @@ fn leadership_is_handed_to_an_id_or_an_address() {
 }
 
 #[test]
-fn a_peer_is_removed_or_the_reason_is_told() {
+fn remove_peer_reports_success_or_the_servers_error() {
     let address = cluster();
     let (exit, out, _) = holdfast(&["operator", "raft", "remove-peer", IDS[1], "--address", &address]);
     assert_eq!((exit, out), (Exit::Done, format!("Removed {}\n", IDS[1])));

@@ -108,7 +108,7 @@ fn members() -> ServerMembersResponse {
 }
 
 #[test]
-fn status_shows_it_all() {
+fn status_prints_cluster_summary_and_members() {
     let (exit, out, err) = holdfast(&["status", "--address", &fleet()]);
     assert_eq!((exit, err.as_str()), (Exit::Done, ""));
     assert_eq!(
@@ -138,7 +138,7 @@ fn status_is_json_when_asked() {
 }
 
 #[test]
-fn a_refused_part_leaves_the_rest_and_fails() {
+fn status_prints_the_permitted_parts_and_fails_on_a_denial() {
     let address = serve(None, |method, _| match method {
         "Status.Members" | "Node.List" => FakeAction::Refuse("Permission denied"),
         "Region.List" => FakeAction::RefuseAndClose("rpc: can't find service Region.List"),
@@ -177,7 +177,7 @@ fn lists_take_prefixes_of_any_length() {
 }
 
 #[test]
-fn a_node_is_found_by_its_beginning() {
+fn node_is_found_by_id_prefix() {
     let address = fleet();
     for id in [IDS[0], "ebc0", "ebc06cfe-8"] {
         let (exit, out, err) = holdfast(&["node", "status", id, "--address", &address]);
@@ -228,7 +228,7 @@ fn lists_and_maps_that_go_leaves_nil_are_empty() {
 }
 
 #[test]
-fn help_and_version_are_answers_and_wrong_usage_is_not() {
+fn help_and_version_succeed_and_wrong_usage_fails() {
     for line in [&["--help"][..], &["node", "--help"], &["bench", "park", "--help"], &["--version"], &["help"]] {
         let (exit, out, err) = holdfast(line);
         assert_eq!((exit, err.as_str()), (Exit::Done, ""), "{line:?}");
@@ -250,7 +250,7 @@ fn help_and_version_are_answers_and_wrong_usage_is_not() {
 }
 
 #[test]
-fn nobody_there_is_status_three() {
+fn unreachable_server_exits_with_status_three() {
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let (exit, out, err) = holdfast(&["status", "--address", &address]);
     assert_eq!((exit, out.as_str()), (Exit::Unreachable, ""));
@@ -292,7 +292,7 @@ fn a_closed_pipe_is_no_failure() {
 }
 
 #[test]
-fn a_servers_errors_are_words() {
+fn server_errors_are_displayed_without_rpc_wrapping() {
     for (text, words) in [
         ("RPC Error:: 400,variable requires path", "variable requires path"),
         ("RPC Error:: 400,1 error occurred:\n\t* TTL is wrong\n\n", "TTL is wrong"),
@@ -306,7 +306,7 @@ fn a_servers_errors_are_words() {
 
 /// The shells that are tried where they are installed; all scripts are at least made.
 #[test]
-fn completions_are_scripts_and_tell_no_secrets() {
+fn completion_scripts_are_valid_and_contain_no_secrets() {
     let mut missing = Vec::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let (exit, out, err) = holdfast(&["completion", shell]);
@@ -344,7 +344,7 @@ fn help_shows_every_command_and_none_that_is_hidden() {
 }
 
 #[test]
-fn what_a_file_or_a_flag_says_wrongly_is_status_two() {
+fn invalid_file_or_flag_exits_with_status_two() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, bytes: &[u8]| {
         let path = folder.path().join(name);
@@ -400,7 +400,7 @@ fn what_a_file_or_a_flag_says_wrongly_is_status_two() {
 
 // R2.3, R2.12: a write that was sent and not answered has an exit status and a class of its own.
 #[test]
-fn an_unknown_outcome_is_told_apart() {
+fn unknown_outcome_has_its_own_exit_status_and_class() {
     for act in [|| FakeAction::Close, || FakeAction::Refuse("leadership lost while committing log")] {
         let calls = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let counted = Arc::clone(&calls);

@@ -93,7 +93,7 @@ fn certificates_are_good_for_their_names_and_their_time() {
 }
 
 #[test]
-fn each_role_can_do_what_it_must_and_no_more() {
+fn certificates_are_valid_only_for_their_role() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
     tls(at, &["ca", "--days", "10"]);
@@ -121,7 +121,7 @@ fn each_role_can_do_what_it_must_and_no_more() {
 }
 
 #[test]
-fn nothing_is_replaced_unasked() {
+fn existing_files_are_replaced_only_on_request() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
     let dir = at.to_str().unwrap();
@@ -143,7 +143,7 @@ fn nothing_is_replaced_unasked() {
 }
 
 #[test]
-fn what_no_certificate_can_be_made_of_is_refused() {
+fn invalid_certificate_requests_are_usage_errors() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
     let dir = at.to_str().unwrap();
@@ -180,7 +180,7 @@ fn what_no_certificate_can_be_made_of_is_refused() {
 
 // R8.13
 #[test]
-fn a_revoked_certificate_is_refused_and_the_list_forgets_nobody() {
+fn revoked_certificate_is_refused_and_the_crl_keeps_earlier_entries() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
     tls(at, &["ca"]);

@@ -297,7 +297,7 @@ mod tests {
 
     // R8.2: gone before ttl + delay, asked before that, and never asked after the deadline.
     #[test]
-    fn the_command_is_asked_and_gone_in_time() {
+    fn term_and_kill_deadlines_precede_the_end_of_the_lock_delay() {
         let since = Instant::from_nanos(7);
         for (ttl, delay, kill_after, asked, gone) in
             [(15, 15, 5, 15_000, 29_000), (10, 0, 2, 7_000, 9_000), (10, 2, 4, 7_000, 11_000), (2, 1, 1, 1_800, 2_800)]
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_leave_no_room_for_renewals_are_refused() {
+    fn timings_too_short_for_renewals_are_refused() {
         for (ttl, delay, kill_after, longest) in [(10, 0, 3, "2.333s"), (2, 0, 5, "466ms"), (2, 1, 2, "1.466s")] {
             let Err(Failure::Usage(text)) = check_times(&args(ttl, delay, kill_after)) else {
                 panic!("{ttl} {delay} {kill_after}")
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_is_asked_for_again() {
+    fn leader_and_connection_errors_are_temporary() {
         let refused = |text: &str| Failure::Call(client::Error::answered(text));
         assert!(is_temporary(&refused("rpc error: No cluster leader")));
         assert!(is_temporary(&Failure::Call(client::Error::Broken("reset".to_owned()))));

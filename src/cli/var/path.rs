@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slashes_too_many_say_nothing() {
+    fn redundant_slashes_are_removed() {
         for typed in ["app/db", "/app/db", "app/db/", "app//db", " //app///db// "] {
             assert_eq!(clean(typed), "app/db");
         }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn items_alone_may_have_any_names() {
+    fn bare_items_may_use_the_names_of_spec_fields() {
         let items = |text: &str| read(text).map(|spec| spec.items.into_iter().collect::<Vec<_>>());
         let pair = |name: &str, text: &str| (name.to_owned(), text.to_owned());
         assert_eq!(items(r#"{"path":"/usr/bin","items":"3"}"#), Ok(vec![pair("items", "3"), pair("path", "/usr/bin")]));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_specification_and_an_environment_are_told_apart() {
+    fn spec_and_dotenv_files_are_distinguished() {
         for (name, text, is_env) in [
             ("-", "# web\nUSER=web\n", true),
             ("-", "PATH=\"/usr/bin\"\nNAMESPACE=\"prod\"\n", true),

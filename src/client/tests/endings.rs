@@ -39,7 +39,7 @@ fn write(client: &Client) -> Result<Raw, Error> {
 
 // R2.1, R2.2, R2.3: whatever ends the connection while an answer is owed, it is one class; a write is sent once.
 #[test]
-fn every_ending_while_an_answer_is_owed_gives_one_class() {
+fn any_disconnect_during_a_call_gives_the_same_error_class() {
     let tls = tls();
     let plain = [ConnAction::Fin, ConnAction::Rst];
     let secure = [ConnAction::Fin, ConnAction::Notify, ConnAction::Alert, ConnAction::Rst];
@@ -71,7 +71,7 @@ fn every_ending_while_an_answer_is_owed_gives_one_class() {
 
 // R2.4, R3.1, R3.4, R3.5: the same between two calls costs a new connection, or a new stream, and no error.
 #[test]
-fn every_ending_between_two_calls_is_found_before_the_next() {
+fn any_disconnect_between_calls_is_detected_before_the_next() {
     let tls = tls();
     for (speech, with_tls, ending, accepted, reason) in [
         (Speech::Plain, false, ConnAction::Fin, 2, "closed"),
@@ -132,7 +132,7 @@ fn stray_bytes_end_a_connection() {
 
 // R2.9: an answer with another number, or that is none.
 #[test]
-fn answers_that_are_none_break_the_connection() {
+fn malformed_replies_close_the_connection() {
     let other_seq = b"\x83\xa5Error\xa0\xa3Seq\x63\xadServiceMethod\xa1x\x80";
     for speech in [Speech::Plain, Speech::Multiplexed] {
         for bytes in [&b"\xc1"[..], other_seq, b"\x05\x80"] {
@@ -147,7 +147,7 @@ fn answers_that_are_none_break_the_connection() {
 
 // R2.10: a server that says no is well; the connection stays, and each call is sent once.
 #[test]
-fn a_thousand_refusals_are_one_connection() {
+fn refusals_reuse_the_connection() {
     for speech in [Speech::Plain, Speech::Multiplexed] {
         let (client, calls) = rig(None, speech, |_| FakeAction::Refuse("Permission denied"));
         for _ in 0..1000 {
@@ -162,7 +162,7 @@ fn a_thousand_refusals_are_one_connection() {
 
 // R2.11: no answer in time; nothing was sent, or nobody knows. A yamux connection that lives outlives the call.
 #[test]
-fn a_deadline_says_what_is_known() {
+fn deadline_error_reports_whether_the_request_was_sent() {
     for (speech, open) in [(Speech::Plain, 0), (Speech::Multiplexed, 1)] {
         let (client, calls) =
             rig(None, speech, |nth| if nth == 0 { FakeAction::Silence } else { FakeAction::Reply(vec![0x80]) });
@@ -192,7 +192,7 @@ fn a_server_that_does_not_lead_is_passed_over() {
 
 // R3.11: of five kept connections that pass the look and then end, two are tried, and then a new one.
 #[test]
-fn two_kept_connections_are_tried_and_then_a_new_one() {
+fn two_pooled_connections_are_tried_before_a_new_one() {
     const KEPT: usize = 5;
     let gate = Arc::new(std::sync::Barrier::new(KEPT));
     let (client, calls) = rig(None, Speech::Plain, move |nth| match nth {
@@ -218,7 +218,7 @@ fn two_kept_connections_are_tried_and_then_a_new_one() {
 
 // R3.12: nobody there is told at once, and once.
 #[test]
-fn a_closed_port_is_one_error() {
+fn closed_port_gives_one_not_sent_error() {
     let client = client(closed());
     let error = write(&client).unwrap_err();
     assert!(matches!(error, Error::Connect { .. }) && error.class() == Class::NotSent);
@@ -227,7 +227,7 @@ fn a_closed_port_is_one_error() {
 
 // R3.14: an idle connection ends at its limit; one that is too old when its call is over.
 #[test]
-fn connections_have_their_time() {
+fn idle_and_old_connections_are_discarded() {
     for (limits, reason) in [
         (PoolLimits { idle_limit: Duration::ZERO, ..PoolLimits::default() }, "idle"),
         (PoolLimits { max_lifetime: Some(Duration::ZERO), ..PoolLimits::default() }, "lifetime"),
@@ -268,7 +268,7 @@ fn a_call_waits_for_a_connection_that_is_free() {
 
 // Requests and answers beyond a yamux window.
 #[test]
-fn large_bodies_pass_a_stream() {
+fn bodies_larger_than_the_yamux_window_round_trip() {
     let large = "x".repeat(1 << 20);
     let echoed = large.clone();
     let (client, _) = rig(None, Speech::Multiplexed, move |_| reply(&echoed));

@@ -74,7 +74,7 @@ fn a_refusal_is_the_servers_text_and_the_next_call_connects_again() {
 }
 
 #[test]
-fn nobody_there_is_told_apart() {
+fn unreachable_address_gives_a_connect_error() {
     // A port that was free a moment ago.
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     assert!(matches!(ping(&client(address)).unwrap_err(), Error::Connect { .. }));
@@ -150,7 +150,7 @@ fn a_kept_connection_found_dead_costs_a_new_one_and_no_error() {
 
 // R3.4: what a TLS 1.3 server sends after the handshake is no reason to dial again; its end is.
 #[test]
-fn tickets_do_not_end_a_kept_connection() {
+fn tls_session_tickets_do_not_close_a_pooled_connection() {
     let folder = tempfile::tempdir().unwrap();
     certificates(folder.path(), &["server.global.nomad"]);
     let calls = AtomicUsize::new(0);
@@ -175,7 +175,7 @@ fn tickets_do_not_end_a_kept_connection() {
 
 // R3.2, R3.3: one look when it is taken, which neither waits nor leaves the descriptor in another mode.
 #[test]
-fn a_look_at_a_quiet_connection_changes_nothing() {
+fn liveness_check_leaves_the_socket_mode_unchanged() {
     let address = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
     let client = client(address);
     ping(&client).unwrap();
@@ -208,7 +208,7 @@ fn a_server_that_resets_all_connections_is_not_dialled_for_ever() {
 
 // R3.1: a byte that nobody asked for.
 #[test]
-fn a_kept_connection_that_speaks_out_of_turn_is_not_used() {
+fn pooled_connection_with_stray_bytes_is_discarded() {
     let stray = [&[0x83][..], b"\xa5Error\xa0\xa3Seq\x01\xadServiceMethod\xabStatus.Ping\x80", &[0x80]].concat();
     let address = serve(None, move |_, _| FakeAction::Bytes(stray.clone()));
     let client = client(address);
@@ -217,14 +217,14 @@ fn a_kept_connection_that_speaks_out_of_turn_is_not_used() {
 }
 
 #[test]
-fn silence_ends_at_the_deadline() {
+fn call_to_a_silent_server_times_out() {
     let address = serve(None, |_, _| FakeAction::Silence);
     let outcome = client(address).call_within::<_, Raw>(PING, &GenericRequest::default(), Duration::from_millis(30));
     assert_eq!(outcome.unwrap_err(), Error::Deadline { sent: true });
 }
 
 #[test]
-fn bytes_that_are_no_reply_are_named_so() {
+fn invalid_reply_bytes_give_a_malformed_error() {
     for bytes in [&b"\xc1"[..], b"\x80\x80", b"\x05\x80", b"\x83\xa5Error\xa0\xa3Seq\x63\xadServiceMethod\xa1x\x80"] {
         let address = serve(None, move |_, _| FakeAction::Bytes(bytes.to_vec()));
         assert!(matches!(ping(&client(address)).unwrap_err(), Error::Malformed(_)), "{bytes:?}");

@@ -224,7 +224,7 @@ fn a_write_of_unknown_outcome_can_be_asked_for() {
 
 // R2.21: what was surely not applied is no unknown outcome, and its number is free.
 #[test]
-fn a_write_that_was_never_sent_is_told_so() {
+fn unsent_write_is_reported_as_not_applied() {
     let (address, _) = server(|_| false);
     let client = muxed(&address);
     let session = client.session(options(Duration::from_secs(60))).unwrap();
@@ -272,7 +272,7 @@ fn a_session_is_kept_alive_and_closed() {
 
 // R2.25
 #[test]
-fn an_unknown_outcome_that_nobody_asks_for_does_not_fill_the_session() {
+fn unqueried_unknown_outcome_does_not_fill_the_session() {
     let lost_below = Arc::new(AtomicU64::new(u64::MAX));
     let limit = Arc::clone(&lost_below);
     let (address, world) = server(move |nth| nth < limit.load(Ordering::SeqCst));

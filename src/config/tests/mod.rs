@@ -28,7 +28,7 @@ fn error(text: &str) -> String {
 }
 
 #[test]
-fn what_editors_put_in_is_named() {
+fn curly_quotes_and_unusual_spaces_are_named_in_errors() {
     for (text, said) in [
         ("region = \u{201c}west\u{201d}", "h.toml:1: character 10 is a curly quote: write a plain one, \""),
         ("\nregion =\u{a0}\"west\"", "h.toml:2: character 9 is a space of another kind: write a plain one"),
@@ -307,7 +307,7 @@ fn every_key_of_this_build_reaches_its_setting() {
 
 // R1.2: 0, 26, 25, -1.
 #[test]
-fn limits_of_connections_leave_room() {
+fn connection_limits_must_be_zero_or_above_25() {
     for which in ["rpc", "http"] {
         let text = |number: i64| format!("[limits]\n{which}_max_conns_per_client = {number}\n");
         assert!(parse(&text(0)).is_ok() && parse(&text(26)).is_ok());
@@ -320,7 +320,7 @@ fn limits_of_connections_leave_room() {
 
 // R8.16
 #[test]
-fn backups_are_never_or_not_too_often() {
+fn backup_interval_must_be_zero_or_at_least_a_second() {
     for (every, fits) in [("0s", true), ("1s", true), ("6h", true), ("1ms", false), ("999ms", false)] {
         let text = format!("data_dir = \"/d\"\n[backup]\nevery = \"{every}\"\n");
         match parse(&text) {
@@ -348,7 +348,7 @@ fn a_lease_is_renewed_in_its_first_half() {
 
 // R6.25: file, line, key; the nearest known key.
 #[test]
-fn unknown_names_are_told_the_nearest() {
+fn unknown_key_error_suggests_the_nearest_name() {
     for (text, message) in [
         (
             "[rpc]\nhold_timout = \"5s\"",
@@ -365,7 +365,7 @@ fn unknown_names_are_told_the_nearest() {
 }
 
 #[test]
-fn wrong_values_are_named_with_what_would_do() {
+fn invalid_value_error_names_the_expected_form() {
     for (text, message) in [
         ("name = 5", "name: must be a string; found an integer"),
         ("name = \"\"", "name: must not be empty"),
@@ -503,7 +503,7 @@ fn wrong_values_are_named_with_what_would_do() {
 }
 
 #[test]
-fn what_this_build_lacks_is_refused_when_used() {
+fn unsupported_settings_are_refused_when_enabled() {
     for (text, message) in [
         ("cluster.engine = \"postgres\"", "cluster.engine: not in this build: engine \"postgres\""),
         ("cluster.postgres.url = \"postgres://h@db/h\"", "cluster.postgres.url: not in this build: [cluster.postgres]"),
@@ -521,7 +521,7 @@ fn what_this_build_lacks_is_refused_when_used() {
 
 // Two sets of servers that share none are never both more than half.
 #[test]
-fn founders_are_more_than_half_of_those_that_are_named() {
+fn bootstrap_expect_must_be_a_majority_of_the_join_list() {
     let text = |expect: u64, join: &str| {
         format!("[advertise]\nrpc = \"a:1\"\n[cluster]\nbootstrap_expect = {expect}\njoin = [{join}]\n")
     };
@@ -550,7 +550,7 @@ fn founders_are_more_than_half_of_those_that_are_named() {
 }
 
 #[test]
-fn the_own_region_is_not_another() {
+fn own_region_is_refused_in_the_regions_table() {
     let text = "region = \"west\"\n[regions]\nwest = [\"10.1.0.1:4647\"]\n";
     let message = "h.toml:3: regions.west: is this server's own region: its servers are named by cluster.join";
     assert_eq!(error(text), message);
@@ -645,7 +645,7 @@ fn the_command_line_wins_and_is_checked_alike() {
 }
 
 #[test]
-fn what_must_be_there_is_asked_for() {
+fn missing_required_keys_are_reported() {
     let found = Config::parse("h.toml", "", &Overrides::default(), "").unwrap_err();
     let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(

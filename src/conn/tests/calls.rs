@@ -31,7 +31,7 @@ fn pipelined_calls_are_served_one_after_another() {
 
 // Positions of bodies count from where the codec of the stream began.
 #[test]
-fn bodies_say_where_they_began() {
+fn call_bodies_carry_their_stream_offset() {
     let mut rig = plain();
     let first = call(1, "A.B", &[0x80]);
     rig.bytes(&[first.clone(), call(2, "A.B", &[0x81, 0xa1, b'a', 0xc0])].concat());
@@ -85,7 +85,7 @@ fn broken_requests_end_the_stream() {
 
 // R1.45, R1.102
 #[test]
-fn a_cut_request_is_silent_by_eof_and_told_by_failure() {
+fn truncated_request_is_reported_on_failure_but_not_on_eof() {
     let whole = call(1, "A.B", &[0x81, 0xa1, b'a', 0xc0]);
     for at in 0..whole.len() {
         let mut rig = plain();
@@ -103,7 +103,7 @@ fn a_cut_request_is_silent_by_eof_and_told_by_failure() {
 
 // R1.42: `nc -N` closes its half and still gets its answers.
 #[test]
-fn after_eof_what_came_whole_is_still_answered() {
+fn complete_requests_are_answered_after_eof() {
     let mut rig = plain();
     rig.bytes(&[call(1, "A.B", &[0x80]), call(2, "A.B", &[0x80]), call(3, "A.B", &[])].concat());
     rig.eof();
@@ -116,7 +116,7 @@ fn after_eof_what_came_whole_is_still_answered() {
 }
 
 #[test]
-fn a_failure_drops_the_call_in_hand() {
+fn connection_failure_drops_the_current_call() {
     let mut rig = plain();
     rig.bytes(&call(1, "A.B", &[0x80]));
     rig.conn.handle_failure(rig.now, "reset");
@@ -128,7 +128,7 @@ fn a_failure_drops_the_call_in_hand() {
 
 // R1.47: the error is sent, then the connection closed, whatever was pipelined.
 #[test]
-fn a_last_error_is_the_last() {
+fn final_error_closes_the_connection_despite_pipelined_calls() {
     let mut rig = plain();
     rig.bytes(&[call(1, "A.B", &[0x80]), call(2, "A.B", &[0x80])].concat());
     answer(&mut rig, 1, Answer::LastError("rpc: can't find service A.B"));
@@ -189,7 +189,7 @@ fn unfinished_requests_have_a_cap() {
 
 // R1.37: what comes after the call in hand is refused, and never left without an answer.
 #[test]
-fn a_drained_connection_ends_with_the_call_in_hand() {
+fn draining_connection_closes_after_the_current_call() {
     let gone = |seq| reply(seq, "A.B", "No cluster leader", &[0x80]);
     let mut rig = plain();
     rig.conn.drain(rig.now);

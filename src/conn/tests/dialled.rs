@@ -188,7 +188,7 @@ fn a_call_that_is_not_answered_is_lost_once() {
 
 // R3.9: counted in bytes that the socket took; what it did not take does not go out after that.
 #[test]
-fn written_is_told_to_the_byte() {
+fn lost_call_reports_whether_any_of_its_bytes_were_written() {
     let mut probe = dialled();
     calls(&mut probe, 1);
     let whole = probe.sent.len();
@@ -263,7 +263,7 @@ fn calls_are_refused_while_too_much_waits() {
 
 // R3.5: pings and grants are no reason, GoAway and stray bytes are, and an idle stream may end.
 #[test]
-fn a_session_is_judged_by_what_its_bytes_meant() {
+fn idle_session_stays_usable_after_pings_but_not_goaway_or_stray_bytes() {
     let idle = || {
         let mut rig = dialled();
         calls(&mut rig, 1);
@@ -310,7 +310,7 @@ fn a_session_is_judged_by_what_its_bytes_meant() {
 }
 
 #[test]
-fn a_session_without_ids_asks_for_another() {
+fn session_is_unusable_once_its_stream_ids_are_exhausted() {
     let mut rig = dialled();
     let Layer::Streams(streams) = &mut rig.conn.layer else { panic!("a session") };
     streams.skip_ids(u32::MAX - 2);
@@ -367,7 +367,7 @@ fn streaming_calls_go_over_a_dialled_session() {
 
 // A relay stands for a node: the server that it dialled calls the node on the same session.
 #[test]
-fn the_peer_calls_back_where_we_stand_for_a_node() {
+fn server_can_call_back_on_a_session_dialled_for_a_node() {
     for (dialler, serves) in [
         (Conn::dial_mux(Instant::ZERO, Arc::new(limits()), None), false),
         (Conn::dial_for_node(Instant::ZERO, Arc::new(limits()), None), true),

@@ -6,7 +6,7 @@ use crate::wire::first_byte::FirstByte;
 
 // R1.17, R1.29: each byte of a plain connection without TLS.
 #[test]
-fn each_first_byte_means_one_thing() {
+fn first_byte_selects_the_protocol_or_is_refused() {
     for byte in 0..=255u8 {
         let rig = Rig::after(&[byte]);
         match FirstByte::from_byte(byte) {
@@ -39,7 +39,7 @@ fn where_tls_is_required_no_plain_byte_is_served() {
 
 // R1.14, R1.15, R1.16
 #[test]
-fn the_first_byte_has_a_deadline_and_nothing_after_it() {
+fn handshake_timeout_applies_only_to_the_first_byte() {
     let mut rig = Rig::rpc(&Security::default());
     rig.pass(Duration::from_millis(4999));
     assert_eq!(rig.events, []);

@@ -80,7 +80,7 @@ fn empty_lines_count_against_their_own_request_only() {
 
 // Statuses by malformed request; each is told and ends the connection, and the text has no newline (http.md 1.2).
 #[test]
-fn what_cannot_be_served_is_refused_with_a_status() {
+fn malformed_requests_get_an_error_status() {
     let long = "x".repeat(5000);
     for (request, status, text) in [
         ("GET\r\n", 400, "malformed request"),
@@ -269,7 +269,7 @@ fn head_and_no_content_have_no_body() {
 }
 
 #[test]
-fn a_client_that_asks_first_is_told_to_go_on() {
+fn expect_header_gets_100_continue() {
     let mut rig = http();
     rig.bytes(b"PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n");
     assert_eq!(sent(&mut rig), "HTTP/1.1 100 Continue\r\n\r\n");
@@ -396,7 +396,7 @@ fn a_body_that_drips_ends_in_time() {
 
 // R1.104: whoever asks and does not read is answered so far, and then no further.
 #[test]
-fn answers_that_nobody_reads_are_bounded() {
+fn unread_replies_are_bounded() {
     let limits = Limits { max_unsent_bytes: 100_000, ..limits() };
     for finished in [false, true] {
         let mut rig = Rig::http(limits.clone(), &Security::default());

@@ -85,7 +85,7 @@ fn a_reply_in_pieces_is_chunked_and_keeps_the_connection() {
 }
 
 #[test]
-fn the_end_of_a_reply_in_pieces_is_told_in_the_clients_own_way() {
+fn streamed_reply_framing_follows_the_clients_http_version() {
     for (request, kept, head, tail) in [
         ("GET / HTTP/1.0\r\n\r\n", false, "Connection: close", "abc"),
         ("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", false, "Connection: close", "abc"),
@@ -173,7 +173,7 @@ fn a_drained_connection_ends_after_the_reply_that_comes() {
 }
 
 #[test]
-fn an_upload_is_given_as_it_comes() {
+fn upload_is_delivered_incrementally() {
     let length = "PUT /upload?x=y HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
     let chunked = format!("{CHUNKED}2;a\r\nhe\r\n3\r\nllo\r\n0\r\nT: x\r\n\r\n");
     for request in [length, &chunked] {
@@ -257,7 +257,7 @@ fn an_upload_that_does_not_come_ends_in_time() {
 }
 
 #[test]
-fn an_upload_that_breaks_is_gone() {
+fn broken_upload_cancels_its_request() {
     for (rest, status) in [("x\r\n", "400"), ("3\r\nabcd", "400"), ("00000000000000000\r\n", "413")] {
         let mut rig = http();
         rig.bytes(CHUNKED.as_bytes());
@@ -311,7 +311,7 @@ fn an_upload_that_is_answered_early_ends_the_connection() {
 }
 
 #[test]
-fn an_upload_is_asked_for_when_it_is_wanted() {
+fn upload_gets_100_continue_only_when_its_owner_asks() {
     let head = "PUT /upload HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
     let mut rig = http();
     rig.bytes(head.as_bytes());

@@ -174,7 +174,7 @@ fn misplaced_fragments_end_a_link() {
 }
 
 #[test]
-fn a_frame_that_is_cut_is_told() {
+fn truncated_frame_is_reported() {
     let mut pair = link(1000);
     pair.server.bytes(&[0, 0, 0]);
     pair.server.eof();

@@ -110,7 +110,7 @@ fn silent_streams_over_the_backlog_are_reset() {
 
 // R1.41: what is in hand, or does not fit the peer's window, is not granted; all arrives.
 #[test]
-fn a_long_reply_goes_out_as_the_peer_grants() {
+fn long_reply_is_sent_as_the_peer_grants_credit() {
     let mut rig = v1();
     rig.bytes(&open(1, &call(1, "A.B", &[0x80])));
     let body = long_value(600_000);
@@ -227,7 +227,7 @@ fn a_message_over_the_cap_resets_its_stream_alone() {
 
 // R1.36, R1.102
 #[test]
-fn an_end_is_silent_between_frames_and_told_within_one() {
+fn eof_is_reported_only_within_a_frame() {
     for (cut, causes) in [(0, vec![]), (5, vec![Cause::MultiplexV2Accept]), (14, vec![Cause::MultiplexV2Accept])] {
         let mut rig = v2();
         rig.bytes(&open(1, &v2_call(1)));
@@ -245,7 +245,7 @@ fn an_end_is_silent_between_frames_and_told_within_one() {
 
 // R1.35; R1.42: the GoAway is flushed.
 #[test]
-fn a_broken_session_ends_with_a_word() {
+fn protocol_error_ends_the_session_with_goaway() {
     for (first, cause) in [(0x03, Cause::MultiplexAccept), (0x06, Cause::MultiplexV2Accept)] {
         let mut rig = Rig::after(&[first]);
         rig.bytes(b"\x01garbage that is no frame");
@@ -312,7 +312,7 @@ fn a_drained_session_ends_with_the_calls_in_hand() {
 
 // R1.37: whoever uses a kept stream at the moment of the end finds an answer there.
 #[test]
-fn the_last_word_is_on_every_stream_that_is_kept() {
+fn draining_session_sends_a_final_reply_on_every_idle_stream() {
     let mut rig = v2();
     rig.bytes(&[open(1, &v2_call(1)), open(3, &v2_call(2)), frame(WINDOW, SYN, 5, 0)].concat());
     for (stream, seq) in [(1, 1), (3, 2)] {
@@ -346,7 +346,7 @@ fn the_last_word_is_on_every_stream_that_is_kept() {
 
 // R1.37, R3.15: what the peer had sent before it knew is answered; nothing is cut off with its fate unknown.
 #[test]
-fn a_drained_session_takes_what_was_on_its_way() {
+fn draining_session_answers_requests_in_flight() {
     let drained = |bytes: &[u8]| {
         let mut rig = v2();
         rig.bytes(&[open(1, &v2_call(1)), open(3, &v2_call(2))].concat());

@@ -430,7 +430,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_at_all(bytes in proptest::collection::vec(any::<u8>(), 0..200), how in 0..5usize, dice in any::<u32>()) {
+    fn arbitrary_bytes_never_panic_a_connection(bytes in proptest::collection::vec(any::<u8>(), 0..200), how in 0..5usize, dice in any::<u32>()) {
         let how = [How::Rpc, How::Http, How::Proxied, How::Dialled, How::DialledLink][how];
         run(how, &[bytes], dice, true);
     }

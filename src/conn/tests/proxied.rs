@@ -16,7 +16,7 @@ fn client() -> Event {
 
 // R8.12: cut anywhere, no byte is lost, and none is understood before the owner has let the client in.
 #[test]
-fn what_follows_a_header_waits_for_the_owner() {
+fn bytes_after_a_proxy_header_wait_for_admission() {
     let rest = [&[0x01][..], &call(1, "Status.Ping", &[0x80])].concat();
     let bytes = [&HEADER[..], &rest].concat();
     for cut in 0..=bytes.len() {
@@ -51,7 +51,7 @@ fn http_after_a_header_is_http() {
 }
 
 #[test]
-fn local_keeps_the_address_of_the_socket() {
+fn proxy_local_command_keeps_the_socket_address() {
     let mut rig = rig(false);
     rig.bytes(b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0\x01");
     assert_eq!(rig.events, [Event::Proxied(None)]);
@@ -115,7 +115,7 @@ fn a_header_has_a_deadline_and_the_first_byte_another() {
 }
 
 #[test]
-fn one_that_is_turned_away_is_told_and_asks_for_nothing() {
+fn rejected_client_gets_the_refusal_and_is_not_served() {
     let mut rig = rig(true);
     rig.conn.handle_bytes(rig.now, &[&HEADER[..], b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"].concat());
     rig.conn.admit(rig.now);

@@ -99,7 +99,7 @@ fn an_error_in_the_ack_ends_the_call() {
 
 // R1.49, R1.102
 #[test]
-fn a_header_that_is_none_is_told_and_one_cut_by_eof_is_not() {
+fn invalid_header_is_reported_but_one_truncated_by_eof_is_not() {
     for (bytes, causes) in [
         (&b"\xc1"[..], vec![Cause::StreamingRpc]),
         (b"\xa1x", vec![Cause::StreamingRpc]),

@@ -52,7 +52,7 @@ fn a_request_in_progress_has_no_deadline_and_an_earlier_one_applies_at_once() {
 }
 
 #[test]
-fn a_look_is_due_even_at_the_time_of_a_postponed_deadline() {
+fn scheduled_check_fires_at_the_time_of_a_postponed_deadline() {
     let mut table = with_request();
     answer(&mut table, at(2));
     table.look_at(at(30), ID);

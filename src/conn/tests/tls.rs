@@ -203,7 +203,7 @@ fn the_inner_byte_has_a_deadline_unless_the_peer_was_verified() {
 
 // R1.21, R1.25, R1.26, R1.29: the inner byte.
 #[test]
-fn the_inner_byte_is_judged() {
+fn protocol_byte_inside_tls_is_validated() {
     let layer_cx = layer_cx(true);
     for (byte, name, cause) in [
         (0x04, "server.global.nomad", Some(Cause::InnerTls)),
@@ -225,7 +225,7 @@ fn the_inner_byte_is_judged() {
 
 // R1.23: told, and the peer gets an alert.
 #[test]
-fn a_failed_handshake_is_told_to_both() {
+fn failed_handshake_is_reported_and_alerts_the_peer() {
     let layer_cx = layer_cx(true);
     let stranger = authority();
     for (mut client, alerted) in [

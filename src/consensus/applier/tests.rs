@@ -112,7 +112,7 @@ fn the_wall_clock_is_ignored_while_an_entry_of_unknown_outcome_may_acquire_a_loc
 }
 
 #[test]
-fn what_is_too_large_is_answered_and_the_rest_goes_on() {
+fn oversized_proposal_is_rejected_without_affecting_its_batch() {
     let mut applying = new();
     let taken = stamp(&mut applying, 1, vec![key(1, 0), key(2, 5000), key(3, 2000)]);
     assert_eq!(taken.iter().map(|one| one.id.0).collect::<Vec<_>>(), [1, 3]);
@@ -125,7 +125,7 @@ fn what_is_too_large_is_answered_and_the_rest_goes_on() {
 }
 
 #[test]
-fn an_entry_of_the_engine_passes_an_index_and_no_time() {
+fn internal_entry_advances_the_index_but_not_the_time() {
     let mut applying = new();
     let one = stamp(&mut applying, 5_000, vec![key(1, 0)]).remove(0);
     applying.apply(Index(1), Term(1), &one.data).unwrap();
@@ -137,7 +137,7 @@ fn an_entry_of_the_engine_passes_an_index_and_no_time() {
 }
 
 #[test]
-fn snapshots_follow_one_another_by_entries() {
+fn snapshots_are_due_by_entry_count() {
     let mut applying = new();
     let pass = |applying: &mut Applier, to: u64| {
         (applying.index().0 + 1..=to).for_each(|index| applying.apply_internal(Index(index), Term(1), 0));

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_gather_behind_several_until_one_is_settled_or_the_time_is_over() {
+    fn gathering_follows_a_multi_proposal_batch_until_stopped_or_timed_out() {
         let (mut intake, now, end) = (Intake::default(), Instant::ZERO, Instant::ZERO + GATHER_MAX);
         for (count, until) in [(1, None), (2, Some(end))] {
             intake.on_command(propose(count), []);

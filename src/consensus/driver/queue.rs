@@ -121,7 +121,7 @@ mod tests {
 
     // R1.81
     #[test]
-    fn they_wait_in_order_and_not_for_ever() {
+    fn queued_proposals_keep_their_order_and_expire() {
         let (mut queue, mut channel) = (ProposalQueue::default(), Channel::default());
         channel.free = 1;
         assert!(queue.propose(at(0), batch(0..2), channel.sender()).is_empty());
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_are_refused_at_once() {
+    fn proposals_over_the_queue_cap_are_refused_at_once() {
         let (mut queue, mut channel) = (ProposalQueue::default(), Channel::default());
         assert!(queue.propose(at(0), batch(0..WAITING_MAX as u64), channel.sender()).is_empty());
         assert_eq!(queue.propose(at(0), batch(0..2), channel.sender()), [CallId(0), CallId(1)]);

@@ -191,7 +191,7 @@ fn a_lost_answer_is_asked_for_until_it_is_known() {
 
 // R5.20, R5.35
 #[test]
-fn whoever_is_overtaken_settles_what_it_has_and_ends() {
+fn superseded_holder_resolves_its_proposals_and_stops() {
     for is_written in [false, true] {
         let mut rig = Rig::leading();
         rig.propose(1);

@@ -81,7 +81,7 @@ impl Rig {
 }
 
 #[test]
-fn it_leads_at_once_and_goes_on_where_the_log_ends() {
+fn replica_leads_at_once_and_resumes_from_the_end_of_the_log() {
     let mut rig = Rig::ready();
     rig.propose(1);
     rig.propose(2);
@@ -125,7 +125,7 @@ fn an_append_whose_end_is_unknown_is_made_again_at_the_same_place() {
 }
 
 #[test]
-fn a_broken_log_ends_it_at_once_and_one_that_never_answers_in_the_end() {
+fn broken_log_or_repeated_unknown_appends_are_fatal() {
     let mut rig = Rig::ready();
     rig.propose(1);
     rig.fail(AppendError::Broken("input/output error".to_owned()));
@@ -157,7 +157,7 @@ fn a_snapshot_takes_the_place_of_entries() {
 }
 
 #[test]
-fn a_log_of_raft_is_not_its_own() {
+fn memory_replica_refuses_a_raft_log() {
     let hard_state = HardState { term: Term(1), ..HardState::default() };
     let raft = Recovered { hard_state, ..Recovered::default() };
     assert!(MemoryReplica::new(ReplicaId(1), &limits(), raft).is_err());

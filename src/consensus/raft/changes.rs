@@ -50,7 +50,7 @@ mod tests {
     use raft::eraftpb::ConfChangeType;
 
     #[test]
-    fn a_change_of_one_reads_as_one_of_several() {
+    fn single_conf_change_decodes_as_a_change_list() {
         let mut change = ConfChange { node_id: 7, ..ConfChange::default() };
         change.set_change_type(ConfChangeType::RemoveNode);
         let read = read_stored_change(1, &change.write_to_bytes().unwrap()).unwrap().unwrap();

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_holds_and_refuses_the_rest() {
+    fn log_returns_stored_entries_and_refuses_other_ranges() {
         let log = MemoryLog::recover(&recovered(6, 9)).unwrap();
         let read = |low, high| log.entries(low, high, None, GetEntriesContext::empty(false));
         assert_eq!(read(6, 10).unwrap().len(), 4);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_keeps_a_tail_within_both_bounds() {
+    fn compaction_keeps_a_tail_within_entry_and_byte_limits() {
         for (tail_entries, tail_bytes, first) in [(0, 1 << 20, 9), (2, 1 << 20, 7), (100, 1 << 20, 6), (3, 80, 8)] {
             let mut log = MemoryLog::recover(&recovered(6, 9)).unwrap();
             log.compact(8, tail_entries, tail_bytes);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_refused() {
+    fn inconsistent_recovered_log_is_refused() {
         let check = |change: &dyn Fn(&mut Recovered)| {
             let mut what = recovered(6, 9);
             change(&mut what);

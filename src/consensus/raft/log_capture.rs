@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_told_with_their_values_and_have_a_cap() {
+    fn captured_log_lines_include_their_values_and_are_capped() {
         let steps = LogCapture::default();
         let logger = steps.logger().new(slog::o!("replica" => 7));
         slog::debug!(logger, "of every message");

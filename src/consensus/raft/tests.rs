@@ -247,7 +247,7 @@ fn a_group_of_one_elects_itself_at_once_and_is_ready_after_its_barrier() {
 }
 
 #[test]
-fn without_a_configuration_it_waits_for_ever() {
+fn replica_without_a_configuration_waits_indefinitely() {
     for bootstrap in [None, Some(Vec::new())] {
         let mut rig = Rig::start(1, limits(), Disk::default(), bootstrap);
         assert_eq!((rig.pending.len(), rig.replica.poll_timeout()), (0, None));
@@ -292,7 +292,7 @@ fn proposals_that_come_during_a_sync_share_the_next_one() {
 }
 
 #[test]
-fn an_answer_for_another_ticket_says_nothing() {
+fn persisted_input_with_an_unknown_ticket_is_ignored() {
     let mut rig = Rig::one(limits());
     rig.propose([1]);
     rig.input(Input::Persisted { ticket: 999 });
@@ -358,7 +358,7 @@ fn a_lock_that_was_renewed_in_time_outlives_a_slow_disk() {
 
 // R1.80, R8.22
 #[test]
-fn large_entries_are_told_of_and_larger_ones_rejected() {
+fn large_entries_are_reported_and_oversized_ones_rejected() {
     let mut rig = Rig::one(limits());
     rig.input(Input::Propose(vec![proposal(1, 0), proposal(2, 5000), proposal(3, 2000)]));
     rig.settle();
@@ -388,7 +388,7 @@ fn one_proposal_more_than_may_wait_is_rejected() {
 }
 
 #[test]
-fn a_stop_settles_what_waits_and_takes_nothing_more() {
+fn stop_resolves_pending_proposals_and_refuses_new_ones() {
     let mut rig = Rig::one(limits());
     rig.propose([1]);
     rig.propose([2]);
@@ -431,7 +431,7 @@ fn a_snapshot_is_asked_for_by_entries_and_by_bytes() {
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_stops_it_loudly() {
+fn unreadable_entry_is_fatal() {
     let mut rig = Rig::one(limits());
     rig.propose([1]);
     rig.settle();

@@ -89,7 +89,7 @@ mod tests {
 
     // R8.23
     #[test]
-    fn what_finds_no_room_waits_in_order() {
+    fn overflow_of_a_full_channel_is_retried_in_order() {
         let (mut channel, receiver) = ConsensusChannel::new();
         let count = LANE_BATCHES_MAX as u64 + 10;
         (0..count).for_each(|id| channel.send(read(id)));

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_an_own_write_or_follows_one_that_failed() {
+    fn disk_jobs_wait_for_an_inline_write_and_stop_if_it_fails() {
         for fails in [false, true] {
             let mut disk = Disk::new(Box::new(FakeLog(fails)), Arc::new(|_, _| Ok(())));
             disk.write(Job::Persist(Persist::default()), Writer::Own).unwrap();

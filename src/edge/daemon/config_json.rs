@@ -81,7 +81,7 @@ mod tests {
     ];
 
     #[test]
-    fn clients_find_what_they_read() {
+    fn config_json_has_the_fields_that_clients_read() {
         let text = "name = \"hf1\"\nregion = \"west\"\ndatacenter = \"dc7\"\ndata_dir = \"/var/lib/holdfast\"\n";
         let config = Config::parse("file", text, &Overrides::default(), "host").unwrap();
         let json = config_json(&config, "10.0.0.1:4647", "10.0.0.1:4646", true);

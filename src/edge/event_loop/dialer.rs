@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_told_from_names() {
+    fn dial_target_parses_as_address_name_or_invalid() {
         for (text, wanted) in [
             ("10.0.0.1:4647", Target::Address("10.0.0.1:4647".parse().unwrap())),
             ("[fd00::1]:1", Target::Address("[fd00::1]:1".parse().unwrap())),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_gets_its_part_of_the_time() {
+    fn dial_timeout_is_divided_among_addresses() {
         let secs = Duration::from_secs;
         for (left, addresses, wanted) in [(10, 1, 10), (10, 2, 5), (10, 9, 2), (1, 3, 1)] {
             assert_eq!(part_of(secs(left), addresses), secs(wanted), "{left} {addresses}");
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_in_the_words_of_go() {
+    fn dial_error_texts_match_go() {
         use rustix::io::Errno;
         for (errno, text) in [
             (Errno::CONNREFUSED, "connection refused"),

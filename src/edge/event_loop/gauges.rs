@@ -206,7 +206,7 @@ mod tests {
 
     // R8.17
     #[test]
-    fn a_disk_has_room_and_a_folder_that_is_gone_has_none_to_tell_of() {
+    fn disk_status_has_free_space_unless_the_directory_is_missing() {
         let mut here = DiskSpace::new(&std::env::temp_dir(), 0);
         assert!(here.status(Instant::ZERO).is_some_and(|disk| disk.free_bytes > 0));
         assert_eq!(DiskSpace::new(Path::new("/nowhere/at/all"), 0).status(Instant::ZERO), None);

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_before_a_poll_is_heard_once_all_is_read() {
+    fn read_progress_reaches_the_poll_time_once_all_sockets_are_drained() {
         let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_poll(3, 1024);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_poll_that_a_stop_interrupted_says_nothing() {
+    fn interrupted_poll_does_not_advance_read_progress() {
         let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_reads(false);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_time_is_heard_to_its_end() {
+    fn read_progress_advances_to_the_end_of_a_quiet_period() {
         let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_poll(0, 1024);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_sends_without_end_holds_nobody_up_for_ever() {
+    fn endless_sender_delays_read_progress_by_bounded_passes() {
         let mut listening = ReadProgress::default();
         for turn in 1..=u64::from(PASSES_MAX) {
             assert_eq!(listening.heard(), at(0));

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_told_to_dial_all_addresses() {
+    fn wildcard_address_is_never_advertised() {
         assert_eq!(Advertised::instead_of("127.0.0.1:4647".parse().unwrap()), None);
         for all in ["0.0.0.0:4647", "[::]:4647"] {
             let told = Advertised::instead_of(all.parse().unwrap()).unwrap().address;

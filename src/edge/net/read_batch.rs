@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_read_comes_back_with_its_connection_and_has_the_whole_room() {
+    fn batched_reads_keep_their_connection_and_get_a_full_buffer() {
         let mut batch = ReadBatch::default();
         for (sizes, is_full) in
             [(vec![3, 1, 2], false), (vec![1; READS_MAX], true), (vec![BYTES_MAX - 1, READ_BUFFER_BYTES], true)]

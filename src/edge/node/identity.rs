@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_lasts_until_the_machine_is_another() {
+    fn node_identity_persists_until_the_machine_changes() {
         let folder = tempfile::tempdir().unwrap();
         let load = |values: &[&str]| load_or_create(folder.path(), &machine(values)).map(|made| (made.id, made.secret));
         let first = load(&["uninitialized"]).unwrap();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_is_read_where_it_lies() {
+    fn reset_index_is_read_from_its_file() {
         let folder = tempfile::tempdir().unwrap();
         let reset = BootstrapReset::new(folder.path());
         assert_eq!(reset.read(), None);

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_read_back() {
+    fn cluster_file_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()), Ok(ClusterFile::default()));
         let marked = ClusterFile { duplicate: "a copy".to_owned(), lost_entries: 7, ..sample() };
@@ -221,7 +221,7 @@ mod tests {
 
     // R8.20 and the rules of founding rest on this file.
     #[test]
-    fn no_damage_passes() {
+    fn damaged_cluster_file_is_refused() {
         // In memory: each read syncs first.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         keep(folder.path(), &sample()).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_others_can_miss_it() {
+    fn missing_cluster_file_counts_as_lost_only_with_other_members() {
         let folder = tempfile::tempdir().unwrap();
         let with = |voters: &[u64], learners: &[u64]| {
             let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect();

@@ -261,7 +261,7 @@ mod tests {
 
     // R6.18: without a service manager too.
     #[test]
-    fn a_folder_that_is_made_is_its_owners_alone() {
+    fn new_data_directory_is_private_to_its_owner() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("above/data");
@@ -273,7 +273,7 @@ mod tests {
 
     // R7.15
     #[test]
-    fn a_damaged_snapshot_is_made_up_for_only_as_far_as_the_log_reaches() {
+    fn damaged_snapshot_is_recoverable_only_if_the_log_covers_it() {
         let folder = filled(10);
         damage(folder.path(), "1-20.snap");
         assert_eq!(found(folder.path()), Ok((10, 20, 2)));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_gone_does_not_make_up_for_a_damaged_snapshot() {
+    fn damaged_snapshot_without_a_log_is_an_error() {
         let folder = filled(10);
         damage(folder.path(), "1-20.snap");
         fs::remove_dir_all(folder.path().join("raft")).unwrap();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_missing_is_never_made_anew_unless_somebody_wants_it() {
+    fn missing_log_is_recreated_only_in_an_empty_raft_directory() {
         let folder = filled(10);
         let raft = folder.path().join("raft");
         for file in fs::read_dir(&raft).unwrap() {

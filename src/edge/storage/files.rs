@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_never_gets_another_id_beside_its_log() {
+    fn missing_server_id_is_not_recreated_beside_a_log() {
         let parent = tempfile::tempdir().unwrap();
         let folder = DataFolder::open(parent.path()).unwrap();
         folder.server_id().unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_be_used_is_told_with_what_to_do() {
+    fn permission_error_includes_a_remedy() {
         let said = |kind: ErrorKind| unusable("reading", Path::new("/data/file"), &io::Error::from(kind));
         let denied = said(ErrorKind::PermissionDenied);
         assert!(denied.starts_with("reading /data/file: permission denied. This process runs as user "), "{denied}");
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_temporary_folder_goes_with_its_value() {
+    fn temporary_folder_is_removed_on_drop() {
         let folder = DataFolder::temporary().unwrap();
         let path = folder.path().to_owned();
         fs::write(path.join("file"), "x").unwrap();

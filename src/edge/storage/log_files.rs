@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_takes_at_most_the_record_being_written() {
+    fn truncation_drops_at_most_the_record_being_written() {
         let folder = tempfile::tempdir().unwrap();
         let (first, second) = (folder.path().join("1.raftlog"), folder.path().join("2.raftlog"));
         let head = vec![b'h'; 100];

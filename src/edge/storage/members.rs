@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_changes_what_the_snapshot_says() {
+    fn membership_applies_log_changes_on_top_of_the_snapshot() {
         let mut added = ConfChange { node_id: 4, ..ConfChange::default() };
         added.set_change_type(ConfChangeType::AddLearnerNode);
         let mut swapped = ConfChangeV2::default();

@@ -83,7 +83,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, chown, symlink};
 
     #[test]
-    fn files_of_root_go_to_the_owner_and_links_lead_nowhere() {
+    fn chown_of_root_files_does_not_follow_symlinks() {
         assert!(rustix::process::geteuid().is_root(), "SKIP: needs root");
         let parent = tempfile::tempdir().unwrap();
         let (data, outside) = (parent.path().join("data"), parent.path().join("outside"));

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_lie_behind_all_records_and_within_the_file() {
+    fn zero_fill_stays_after_the_records_and_within_the_file() {
         const END: u64 = 4 * 1024 * 1024 + 69;
         for (bytes, fills) in [(100, 16..26), (4096, 16..26), (5001, 16..26), (RECORD_BYTES_MAX + 1, 0..1)] {
             let mut room = Prealloc::default();
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_is_not_reserved_is_not_filled() {
+    fn unreserved_space_is_not_zero_filled() {
         let mut room = Prealloc::default();
         assert!(room.on_record(100_000..100_100).is_empty());
         room.on_resized(1_000_000);

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_read_back_and_is_for_its_owner_alone() {
+    fn secret_file_round_trips_with_mode_0600() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()), Ok(SecretFile::default()));
         for file in [sample(), SecretFile { before: KeyFile::default(), is_strict: false, ..sample() }] {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damage_passes_and_no_message_repeats_the_secret() {
+    fn damaged_secret_file_is_refused_without_showing_the_secret() {
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         keep(folder.path(), &sample()).unwrap();
         let path = folder.path().join(FILE);

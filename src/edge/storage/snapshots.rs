@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_refuses_leaves_what_was_there() {
+    fn failed_snapshot_write_keeps_the_previous_snapshot() {
         let folder = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::open(folder.path()).unwrap();
         files.write(&meta(3), &state(3)).unwrap();

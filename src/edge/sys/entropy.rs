@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_are_alike() {
+    fn seeds_and_uuids_differ_between_calls() {
         assert_ne!(seed().unwrap(), seed().unwrap());
         assert_ne!(uuid().unwrap(), uuid().unwrap());
     }

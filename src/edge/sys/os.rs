@@ -153,7 +153,7 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     #[test]
-    fn what_can_be_synced_has_a_place() {
+    fn written_file_has_no_unallocated_ranges() {
         let mut file = tempfile::tempfile().unwrap();
         io::Write::write_all(&mut file, &[1; 100_000]).unwrap();
         assert_eq!(unallocated_ranges(&file).unwrap_or_default(), []);

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_uses_something() {
+    fn resident_memory_and_descriptors_are_measured() {
         assert!(resident_bytes() > 100_000);
         let before = descriptors();
         let held: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_judged_by_owner_group_and_mode() {
+    fn file_access_follows_owner_group_and_mode() {
         let parent = tempfile::tempdir().unwrap();
         let (folder, file) = (parent.path().join("inner"), parent.path().join("inner/key"));
         fs::create_dir(&folder).unwrap();

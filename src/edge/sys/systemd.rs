@@ -262,7 +262,7 @@ mod tests {
 
     // R6.8
     #[test]
-    fn a_manager_that_does_not_read_blocks_nobody() {
+    fn notifier_does_not_block_when_the_manager_does_not_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();

@@ -135,7 +135,7 @@ mod tests {
 
     // R8.14
     #[test]
-    fn each_step_is_said_once() {
+    fn each_expiry_threshold_is_logged_once() {
         let mut expiry = ExpiryWarnings::default();
         expiry.watch(&[CertificateExpiry {
             name: "server.pem".to_owned(),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_six_days_is_said_at_once_and_only_at_its_step() {
+    fn six_day_certificate_warns_at_once_and_then_at_the_next_threshold() {
         let mut expiry = ExpiryWarnings::default();
         expiry.watch(&[CertificateExpiry {
             name: "a".to_owned(),

@@ -193,7 +193,7 @@ fn rpc_demands_a_certificate_of_the_authority_and_http_takes_one() {
 }
 
 #[test]
-fn the_configuration_decides_what_is_demanded() {
+fn tls_requirements_follow_the_configuration() {
     let ca = Ca::new("ours");
     let mut folder = Folder::new(&ca, &ca.leaf("server.global.nomad", 1));
     folder.config.rpc_upgrade_mode = true;
@@ -348,7 +348,7 @@ fn every_error_names_its_file() {
 
 // R8.14
 #[test]
-fn what_others_would_refuse_is_a_fault_and_no_error() {
+fn certificate_that_peers_would_refuse_loads_with_a_fault() {
     let (ca, other) = (Ca::new("ours"), Ca::new("another"));
     let at = |year: i32| WallTime::from_unix_nanos(date_time_ymd(year, 1, 1).unix_timestamp() * 1_000_000_000);
     let faults = |folder: &Folder, year: i32| lines(&folder.load_at(at(year)).unwrap().faults);

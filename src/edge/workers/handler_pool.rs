@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_take_turns_and_none_takes_all_places() {
+    fn clients_are_scheduled_fairly_and_none_fills_the_queue() {
         let turns = FairQueue::new(100, 100);
         let (busy, other, third) = ("10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1");
         let pushed = (0..100).filter(|id| turns.push(job_of(busy, *id, &WAITS)).is_ok()).count();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn no_client_has_all_threads() {
+    fn no_client_occupies_all_handler_threads() {
         let turns = FairQueue::new(100, 2);
         let (busy, other) = ("10.0.0.1:1", "10.0.0.2:1");
         for (peer, id) in [(busy, 1), (busy, 2), (busy, 3), (busy, 4), (other, 5)] {
@@ -226,7 +226,7 @@ mod tests {
 
     // R6.7, R6.9
     #[test]
-    fn a_full_queue_answers_at_once_and_a_panic_harms_only_its_own() {
+    fn full_queue_refuses_at_once_and_a_panic_fails_only_its_job() {
         let poll = mio::Poll::new().unwrap();
         let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
         let (post, inbox) = InboxSender::new(bell);

@@ -396,7 +396,7 @@ mod tests {
 
     // R6.27
     #[test]
-    fn a_pipe_that_nobody_reads_blocks_nobody_and_the_lost_are_counted() {
+    fn unread_log_pipe_does_not_block_and_dropped_lines_are_counted() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let logs = Logs::start("info", Style::Journald, ours).unwrap();
         let text = "x".repeat(1000);

@@ -306,7 +306,7 @@ mod tests {
     use crate::config::tests::keys::changes;
 
     #[test]
-    fn a_changed_key_is_either_applied_or_named() {
+    fn changed_key_is_reloaded_or_reported_as_needing_a_restart() {
         let source = ConfigSource {
             file: None,
             overrides: Overrides { dev: true, ..Overrides::default() },

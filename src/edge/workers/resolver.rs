@@ -135,7 +135,7 @@ mod tests {
 
     // R8.19
     #[test]
-    fn names_are_asked_for_in_time_only() {
+    fn names_are_resolved_only_before_their_deadline() {
         let found = resolve("localhost", LONG).unwrap().unwrap();
         assert!(!found.is_empty() && found.iter().all(|address| address.ip().is_loopback() && address.port() == 4647));
         assert!(resolve("localhost", Duration::ZERO).is_none());
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_in_the_words_of_go() {
+    fn resolver_error_texts_match_go() {
         let wrapped = |text: &str| io::Error::other(format!("failed to lookup address information: {text}"));
         for (text, wanted) in [
             ("Name or service not known", "no such host"),

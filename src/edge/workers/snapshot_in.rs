@@ -219,7 +219,7 @@ mod tests {
 
     // R7.15
     #[test]
-    fn damage_and_gaps_are_told_and_nothing_is_left() {
+    fn damaged_or_missing_chunks_fail_and_leave_no_file() {
         let (folder, mut keeper) = keeper();
         let whole = chunks();
         for at in 0..whole.len() {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_ends_is_bounded() {
+    fn unfinished_incoming_snapshots_are_bounded() {
         let (folder, mut keeper) = keeper();
         let whole = chunks();
         for ticket in 0..20 {

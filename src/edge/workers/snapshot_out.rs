@@ -176,7 +176,7 @@ pub(in crate::edge) mod tests {
     }
 
     #[test]
-    fn chunks_make_the_state_and_can_be_taken_from_the_middle_on() {
+    fn chunks_rebuild_the_state_and_resume_from_any_chunk() {
         let whole = all_from(0);
         assert!(whole.len() > 3 && whole.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
         let state = snapshot::read(&whole.concat()).unwrap();
@@ -188,7 +188,7 @@ pub(in crate::edge) mod tests {
     }
 
     #[test]
-    fn no_more_than_a_few_are_encoded_at_once_and_the_others_get_their_turn() {
+    fn concurrent_snapshot_encoders_are_capped_and_the_rest_queue() {
         let (post, told, _poll) = inbox();
         let mut readers = SnapshotReaders::new(&post);
         let state = Arc::new(large_state());

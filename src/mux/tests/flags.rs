@@ -99,7 +99,7 @@ const DATA: &[(State, [&str; 5])] = &[
 ];
 
 #[test]
-fn each_flag_in_each_state() {
+fn each_flag_has_the_expected_effect_in_each_stream_state() {
     // R1.42
     for (table, payload) in [(UPDATES, None), (DATA, Some(&b"abc"[..]))] {
         for (state, expected) in table {
@@ -125,7 +125,7 @@ fn each_flag_in_each_state() {
 }
 
 #[test]
-fn what_is_left_to_us_in_each_state() {
+fn local_operations_follow_the_stream_state() {
     // R1.42: send, finish, reset, accept.
     for (state, send, finish, reset, accept) in [
         (Unknown, false, "", "", ""),
@@ -162,7 +162,7 @@ fn what_is_left_to_us_in_each_state() {
 }
 
 #[test]
-fn flags_come_together() {
+fn combined_flags_on_one_frame_all_apply() {
     // R1.42; SYN and FIN on a data frame as in the vector syn_fin_in_data_frame.
     for (bytes, expected) in [
         (data(SYN | FIN, 1, b"abc"), "opened 1, data 1 abc, finished 1"),
@@ -206,7 +206,7 @@ fn ids_of_the_wrong_kind_end_the_session() {
 }
 
 #[test]
-fn ids_may_come_late_but_once() {
+fn stream_ids_may_arrive_out_of_order_but_not_twice() {
     // R1.42: Go peers that open streams at the same time send SYNs out of order.
     let mut session = server();
     for (stream, expected) in [(5, "opened 5"), (1, "opened 1"), (9, "opened 9"), (7, "opened 7"), (3, "opened 3")] {
@@ -236,7 +236,7 @@ fn our_ids_are_odd_for_a_client_and_even_for_a_server() {
 }
 
 #[test]
-fn an_answer_counts_as_taking_up() {
+fn any_reply_frame_cancels_the_stream_open_timeout() {
     // R1.32: data, FIN or credit before the ACK, or without one.
     for bytes in [update(ACK, 1, 0), update(0, 1, 5), data(0, 1, b"abc"), update(FIN, 1, 0), data(ACK | FIN, 1, b"")] {
         let mut session = client();
@@ -259,7 +259,7 @@ fn pings_are_answered_with_their_value() {
 }
 
 #[test]
-fn go_away_of_the_peer() {
+fn peer_go_away_stops_our_opens_and_keeps_existing_streams() {
     // R1.42
     let mut session = server();
     feed(&mut session, &update(SYN, 1, 0));
@@ -298,7 +298,7 @@ fn our_go_away_refuses_new_streams() {
 }
 
 #[test]
-fn nothing_comes_after_the_end() {
+fn session_is_inert_after_a_protocol_violation() {
     // R1.42: GoAway(1) ends only that session.
     for (bytes, what) in [
         (vec![1; 12], "invalid protocol version"),
@@ -327,7 +327,7 @@ fn nothing_comes_after_the_end() {
 }
 
 #[test]
-fn a_stream_that_we_reset_says_nothing_more() {
+fn locally_reset_stream_emits_no_more_events() {
     // R1.42
     let mut session = server();
     let bytes = [data(SYN, 1, b"abc"), data(SYN, 3, b"de"), data(FIN, 1, b"fg"), update(FIN, 3, 0)].concat();
@@ -349,7 +349,7 @@ fn a_stream_that_we_reset_says_nothing_more() {
 }
 
 #[test]
-fn fin_with_payload_waits_for_it() {
+fn fin_takes_effect_after_its_payload() {
     // R1.42: we finish while the peer's last frame is half way.
     let mut session = server();
     let bytes = data(SYN | FIN, 1, b"abcdef");

@@ -203,7 +203,7 @@ fn a_ping_waits_while_data_moves_in_either_direction() {
 }
 
 #[test]
-fn a_stream_that_is_not_taken_up_ends_the_session() {
+fn unacknowledged_stream_open_ends_the_session() {
     // R1.32; the vector yamux_open_timeout.
     let limits = Limits { keepalive_interval: Duration::ZERO, ..Limits::default() };
     let mut session = session(limits.clone());
@@ -255,7 +255,7 @@ fn a_peer_that_does_not_finish_is_reset() {
 }
 
 #[test]
-fn a_flood_that_nobody_reads_is_bounded() {
+fn unread_replies_to_a_frame_flood_are_bounded() {
     // R1.42
     let limits = Limits { max_waiting_pongs: 3, accept_backlog: 0, ..Limits::default() };
     for (frames, what) in [

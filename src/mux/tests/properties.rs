@@ -239,7 +239,7 @@ proptest! {
 }
 
 #[test]
-fn known_inputs_stay_harmless() {
+fn fixed_fuzz_inputs_never_panic() {
     // R1.42: a sample that does not depend on chance.
     for first in [0u8, 1, 2, 23, 255] {
         for frame_type in 0..=5 {

@@ -246,7 +246,7 @@ fn go_conversations_arrive_whole() {
 }
 
 #[test]
-fn cuts_change_nothing() {
+fn vector_replay_is_independent_of_input_splits() {
     // R1.42
     for case in &cases() {
         for side in &case.sides {

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_packed_for_whoever_takes_it_so_and_an_empty_one_never() {
+    fn body_is_compressed_only_if_accepted_and_not_empty() {
         let mut packer = Compressor::default();
         let packed = compress(&mut packer, text_reply(404, "no"), true);
         assert!(

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_registers_so_many_new_nodes_an_hour() {
+    fn new_nodes_per_address_are_limited_per_hour() {
         let mut newcomers = NewNodes::default();
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));

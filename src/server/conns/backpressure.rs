@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_reply_without_room_is_made_again() {
+    fn large_reply_over_the_unread_cap_is_rebuilt_later() {
         let mut rig = rig();
         let (conn, mut heard) = (rig.dial(3), BTreeMap::new());
         let streams = [1, 3, 5, 7, 9, 11];
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_come_at_once_take_no_more_than_others() {
+    fn burst_of_calls_stays_within_the_unread_cap() {
         let mut rig = Rig::new();
         rig.call("Node.Register", &registration(1, &"n".repeat(LARGE)));
         let conn = rig.dial(3);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_reads_nothing_does_not_wait_for_itself() {
+    fn deferred_calls_finish_even_if_the_client_reads_nothing() {
         for gone in [false, true] {
             let mut rig = rig();
             let (conn, mut heard) = (rig.dial(3), BTreeMap::new());

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_its_places_and_no_more() {
+    fn connections_are_limited_per_address() {
         // R1.8, R1.9, R1.10
         let (a, b) = (address(1), address(2));
         let mut places = ConnCounts::new(26);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn names_at_an_address_have_places_of_their_own() {
+    fn certificate_names_at_one_address_have_separate_limits() {
         // R8.12
         let at = |last: u8, name: &str| ClientKey::Certificate([127, 0, 0, last].into(), name.into());
         let mut places = ConnCounts::new(26);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn streaming_leaves_room_for_calls() {
+    fn streaming_limit_reserves_connections_for_calls() {
         // R1.28
         let a = address(1);
         let mut places = ConnCounts::new(30);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_bounded_for_each_and_for_all() {
+    fn waiting_connections_are_bounded_per_client_and_in_total() {
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         let mut crowd = OverLimitConns::default();
         assert!((0..4).all(|conn| crowd.enter(address(1), ConnId(conn))));

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_connection_is_used_and_the_last_one_takes_the_node_along() {
+    fn node_uses_its_latest_connection_and_is_removed_with_its_last() {
         // R1.56, R1.57, R1.58
         let (node, wall): (Arc<str>, _) = ("n".into(), WallTime::from_unix_nanos);
         let mut conns = NodeConns::default();

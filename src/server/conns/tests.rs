@@ -60,7 +60,7 @@ impl Rig {
 }
 
 #[test]
-fn a_balancer_never_runs_out_of_places_by_what_has_ended() {
+fn closed_balancer_connections_release_their_slots() {
     let mut rig = Rig::new();
     let call = [HEADER, &[0x01]].concat();
     let ways: [&[u8]; 6] = [b"", &HEADER[..20], &[0xff; 16], HEADER, &[HEADER, &[0xff]].concat(), &call];
@@ -84,7 +84,7 @@ fn a_balancer_never_runs_out_of_places_by_what_has_ended() {
 }
 
 #[test]
-fn headers_that_do_not_come_have_a_cap_of_their_own() {
+fn connections_awaiting_a_proxy_header_have_their_own_cap() {
     let mut rig = Rig::new();
     for number in 0..4096 {
         rig.accept(number, "10.0.0.9:1000");

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_connection_that_was_not_read_for_the_longest_time_goes() {
+    fn longest_unread_connection_is_closed() {
         let (one, other) = (ClientKey::Address([127, 0, 0, 1].into()), ClientKey::Address([127, 0, 0, 2].into()));
         let mut unread = Unread::default();
         for number in 0..3 {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_reads_is_left_in_peace() {
+    fn client_that_keeps_reading_is_not_closed() {
         let place = ClientKey::Address([127, 0, 0, 1].into());
         let mut unread = Unread::default();
         for round in 0..10 {

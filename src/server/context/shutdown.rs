@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_goes_when_nobody_is_left_or_time_is_up() {
+    fn process_exits_when_drained_or_at_the_deadline() {
         for (deserted_at, gone_at, in_time) in [(3, 3, true), (99, 11, false)] {
             let mut ending = ending();
             assert_eq!(ending.poll_exit(at(0), || true), None, "nobody wants it to end");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_waits_for_the_next_one_but_not_for_ever() {
+    fn stopping_leader_waits_a_bounded_time_for_its_successor() {
         for (now, is_another) in [(1, true), (2, false)] {
             let mut ending = ending();
             assert_eq!(ending.on_leader(at(0), true), None);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_wish_ends_at_once() {
+    fn second_stop_request_exits_at_once() {
         for has_heir in [false, true] {
             let mut ending = ending();
             ending.on_stop(at(0), has_heir);

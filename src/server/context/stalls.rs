@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_counts_once_what_came_before_it_is_read() {
+    fn deadline_fires_only_after_earlier_input_is_read() {
         let mut rig = Rig::new();
         let most = register(&mut rig);
         let (registered, heard) = (rig.now, rig.now + (most - SECOND));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standstill_is_nobodys_silence() {
+    fn process_stall_does_not_count_against_node_heartbeats() {
         let mut rig = Rig::new();
         let most = register(&mut rig);
         rig.wait(most - SECOND);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pulse_that_was_missed_is_a_standstill() {
+    fn stall_is_detected_only_by_a_missed_tick() {
         let mut listening = StallDetector::default();
         assert_eq!((listening.step(at(0), false), listening.next()), (None, None));
         assert_eq!(listening.step(at(60_000), true), None, "nobody was awaited: it may have slept");

@@ -427,7 +427,7 @@ mod tests {
 
     // R2.25, R2.31
     #[test]
-    fn numbers_rise_and_what_is_answered_is_acknowledged() {
+    fn sequence_numbers_increase_and_answered_writes_are_acknowledged() {
         let mut stamps = OwnSessions::default();
         open(&mut stamps, 7);
         let mut stamp = || stamps.ordinary.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();

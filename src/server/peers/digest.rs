@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_that_differs_from_the_others_is_in_the_wrong() {
+    fn replica_with_the_minority_digest_is_the_diverged_one() {
         // R8.18
         type Case = (&'static str, &'static [(u64, u8)], &'static [u64], u64, bool);
         let cases: [Case; 7] = [

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_made_at_a_time_and_its_caller_always_hears() {
+    fn keys_are_created_one_at_a_time_and_the_caller_gets_a_reply() {
         let rotate = Finish::KeyringRotate { full: false };
         let applied = Resolution::Applied { index: crate::base::id::Index(7), result: ApplyResult::Done };
         type End = Box<dyn Fn(&mut KeyManager)>;

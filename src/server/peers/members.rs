@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dead_member_goes_only_while_the_rest_can_do_without() {
+    fn dead_member_is_removed_only_if_enough_voters_remain() {
         let s = Duration::from_secs;
         let member = |replica, silence| Health { replica, voter: true, silence: s(silence), leaving: false };
         let learner = |replica, silence| Health { voter: false, ..member(replica, silence) };

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_accepts_more_gives_way_to_those_that_are_there_or_are_most() {
+    fn permissive_server_yields_to_stricter_members_or_a_majority() {
         let rules = |acl_enabled, max| Rules {
             acl_enabled,
             variables_max_bytes: max,

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_book_is_bounded() {
+    fn peer_table_is_bounded() {
         // R6.9
         let mut book = PeerTable::new(server("a", 1, "a:1", 1));
         for n in 2..200 {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_refused() {
+    fn incompatible_hello_is_refused_with_its_reason() {
         let mut book = PeerTable::new(server("a", 1, "a:1", 1));
         book.learn(&server("c", 3, "c:1", 1));
         let hello = |change: fn(&mut Hello)| {

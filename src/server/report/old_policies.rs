@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_would_be_refused_now_is_told_of_once() {
+    fn stored_policy_that_is_now_invalid_is_logged_once() {
         let mut rig = Rig::new();
         store(
             &mut rig,

@@ -294,7 +294,7 @@ mod tests {
 
     // R4.17: who goes on from another server is told what this one no longer has.
     #[test]
-    fn a_gap_begins_after_what_is_known() {
+    fn gap_covers_requested_indexes_that_the_buffer_lacks() {
         let mut buffer = EventBuffer::new(1 << 20, 0);
         (1..=60).for_each(|index| _ = buffer.push(index, event()));
         assert_eq!(buffer.last_before(buffer.begin(57)), 56);
@@ -308,7 +308,7 @@ mod tests {
 
     // R1.103: a process that begins announces what it does not hold, and does not tell it afterwards.
     #[test]
-    fn what_counts_as_gone_is_not_held_again() {
+    fn events_inside_an_announced_gap_are_not_buffered() {
         let mut buffer = EventBuffer::new(1 << 20, 7);
         assert_eq!(buffer.begin(5), (0, Some((5, 7))));
         for index in 6..=8 {
@@ -333,7 +333,7 @@ mod tests {
 
     // R1.103: only indexes from the one asked for, also when that one is yet to come.
     #[test]
-    fn nothing_below_the_index_asked_for_is_told() {
+    fn events_below_the_requested_index_are_skipped() {
         let mut buffer = EventBuffer::new(1 << 20, 0);
         let (position, gap) = buffer.begin(9);
         assert_eq!((position, gap), (0, None));

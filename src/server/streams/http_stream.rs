@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_an_error_and_a_message_has_a_cap() {
+    fn invalid_or_oversized_stream_message_is_an_error() {
         for bytes in [&[0xc1][..], &[0xdb, 0, 1, 0, 0], &payload("x")[..1]] {
             let mut stream = stream(MONITOR);
             let actions = stream.take(&bytes.into());

@@ -75,7 +75,7 @@ mod tests {
     use log::Level;
 
     #[test]
-    fn lines_carry_the_bracketed_level_and_dropped_ones_are_told() {
+    fn monitor_lines_carry_their_level_and_drops_are_reported() {
         let line = LogLine {
             unix_nanos: 0,
             level: Level::Warn,

@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_comes_in_the_order_of_arrival() {
+    fn held_calls_are_listed_in_arrival_order() {
         let mut calls = Calls::default();
         let ids: Vec<CallId> = [3, 1, 2].into_iter().map(|seconds| begin(&mut calls, seconds)).collect();
         ids.iter().for_each(|id| drop(calls.enter(*id, Step::Held { next: at(9) })));

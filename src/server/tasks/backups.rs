@@ -276,7 +276,7 @@ mod tests {
 
     // R8.16
     #[test]
-    fn only_a_leader_takes_any_and_only_when_they_are_wanted() {
+    fn backups_run_only_on_the_leader_and_when_enabled() {
         let mut backups = Backups::new(HOUR, 7);
         assert_eq!((backups.next(), backups.step(at(HOUR * 9))), (None, None));
         backups.lead(at(HOUR), true);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_takes_one_when_the_newest_is_old_enough() {
+    fn new_leader_schedules_a_backup_by_the_age_of_the_newest() {
         let from_now = |newest| leading(newest).next().unwrap().since(at(HOUR));
         assert_eq!(from_now(None), Duration::ZERO);
         let before = |span: Duration| Some(WallTime::from_unix_nanos(WALL.unix_nanos() - span.as_nanos() as i64));
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_one_is_counted_from_the_beginning_of_the_last() {
+    fn backup_interval_counts_from_the_start_of_the_last_backup() {
         let mut backups = leading(None);
         let began = at(HOUR * 2);
         assert_eq!(backups.step(began), Some(Step::Take));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_is_remembered_through_a_failure() {
+    fn backup_stats_survive_a_failed_attempt() {
         let mut backups = leading(Some(WALL));
         backups.step(at(HOUR * 3));
         backups.end(at(HOUR * 3), wall(HOUR), &failed());
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_before_leadership_or_settings_changed_ends_before_the_next_begins() {
+    fn running_backup_finishes_before_the_next_after_a_leader_or_settings_change() {
         let mut backups = leading(None);
         assert_eq!(backups.step(at(HOUR)), Some(Step::Take));
         backups.lead(at(HOUR), false);

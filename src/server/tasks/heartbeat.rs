@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_heartbeat_that_comes_late_takes_nothing_of_what_was_told() {
+    fn late_heartbeat_does_not_shorten_a_granted_ttl() {
         let at = |s| Instant::ZERO + Duration::from_secs(s);
         let a: Arc<str> = "a".into();
         let mut all = heartbeats();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn looking_again_never_shortens_what_a_heartbeat_gave() {
+    fn expiry_retry_never_shortens_a_heartbeat_deadline() {
         let at = |s| Instant::ZERO + Duration::from_secs(s);
         let a: Arc<str> = "a".into();
         let mut all = heartbeats();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standstill_of_the_server_is_nobodys_silence() {
+    fn server_stall_extends_heartbeat_deadlines() {
         let at = |s| Instant::ZERO + Duration::from_secs(s);
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut all = heartbeats();

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_too_late_is_not_taken_for_what_is_awaited() {
+    fn late_reencryption_results_are_ignored() {
         let (mut all, mut actions, now) = (Reencryption::default(), TaskActions::new(), Instant::ZERO);
         let one = ReencryptedVar {
             namespace: "n".into(),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_ones_are_passed_over_and_told_of() {
+    fn damaged_variables_are_skipped_and_logged() {
         let (mut all, mut actions, now) = (Reencryption::default(), TaskActions::new(), Instant::ZERO);
         let damaged = |damaged| ReencryptedBatch { damaged, why: "no".to_owned(), ..ReencryptedBatch::default() };
         all.start(&mut actions);

@@ -62,7 +62,7 @@ fn a_new_token_and_a_new_key_are_named_by_their_ids() {
 }
 
 #[test]
-fn an_applied_write_names_what_it_wrote_whatever_else_its_request_has() {
+fn audit_names_the_written_objects_despite_other_request_fields() {
     let (mut rig, root) = audited();
     let conn = rig.dial_http();
     rig.say(conn, request("PUT /v1/namespace/prod", &root, r#"{"Name":"prod"}"#).as_bytes());

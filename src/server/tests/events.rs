@@ -18,7 +18,7 @@ use crate::wire::msgpack::{Msg, Raw};
 
 // R8.6. The consensus thread publishes an installed snapshot before the event loop hears of it.
 #[test]
-fn a_subscriber_that_starts_between_a_snapshot_and_its_notice_is_told_of_the_gap() {
+fn subscriber_between_a_snapshot_and_its_notice_gets_a_gap() {
     let mut rig = Rig::new();
     let upsert = |name: &str| Command::AclUpsertPolicies {
         policies: vec![AclPolicy { name: name.to_owned(), ..AclPolicy::default() }],

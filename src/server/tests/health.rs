@@ -102,7 +102,7 @@ fn writes_that_keep_failing_are_reported_whatever_the_cause() {
 }
 
 #[test]
-fn invalid_calls_are_no_condition() {
+fn invalid_calls_raise_no_health_condition() {
     let mut rig = Rig::new();
     for _ in 0..12 {
         rig.call("Node.Register", &GenericRequest::default());

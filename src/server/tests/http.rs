@@ -38,7 +38,7 @@ fn register(rig: &mut Rig, number: u64, ballast_bytes: usize) {
 
 // R1.104: a write blocked for 40 s ends the stream.
 #[test]
-fn a_reader_that_reads_nothing_is_given_up() {
+fn stream_to_a_client_that_never_reads_is_closed() {
     let mut rig = rig();
     let (slow, quick) = (rig.dial_http(), rig.dial_http());
     for conn in [slow, quick] {
@@ -74,7 +74,7 @@ fn a_reader_that_reads_nothing_is_given_up() {
 
 // Whoever watches over a machine that has used up its connections is answered all the same.
 #[test]
-fn a_client_without_a_place_may_ask_how_the_server_is() {
+fn health_checks_are_served_over_the_connection_limit() {
     let settings = Settings { http_max_conns_per_client: 26, ..settings() };
     let mut rig = Rig::with(settings, State::new(), Default::default());
     let held: Vec<ConnId> = (0..26).map(|_| rig.dial_http()).collect();
@@ -107,7 +107,7 @@ fn a_client_without_a_place_may_ask_how_the_server_is() {
 
 // Large answers are made on the pool, and here when that has no room.
 #[test]
-fn large_answers_are_made_elsewhere() {
+fn large_replies_are_rendered_on_the_pool_unless_it_is_full() {
     let mut rig = rig();
     for number in 0..3 {
         register(&mut rig, number, 40_000);
@@ -151,7 +151,7 @@ fn filters_are_read_on_the_pool() {
 
 // R1.97: what came with the end of its client is not parked; what was is dropped at its end.
 #[test]
-fn whoever_has_gone_is_not_waited_for() {
+fn queries_of_a_disconnected_client_are_dropped() {
     let mut rig = rig();
     register(&mut rig, 1, 10);
     let index = rig.root.load().nodes_index().0;
@@ -178,7 +178,7 @@ fn whoever_has_gone_is_not_waited_for() {
 }
 
 #[test]
-fn many_that_wait_for_the_same_get_the_same() {
+fn equal_blocking_queries_get_identical_replies_per_format() {
     let mut rig = rig();
     register(&mut rig, 1, 10);
     let index = rig.root.load().nodes_index().0;
@@ -218,7 +218,7 @@ fn a_stopping_server_ends_its_replies_in_order() {
 
 // R4.49
 #[test]
-fn whoever_connected_before_the_doors_closed_is_answered() {
+fn connection_accepted_during_shutdown_is_answered() {
     let mut rig = rig();
     rig.hand_in(Input::Stop);
     while let Some(output) = rig.server.poll_output() {

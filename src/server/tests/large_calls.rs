@@ -233,7 +233,7 @@ fn requests_that_would_occupy_the_loop_are_refused_or_cut_short() {
 }
 
 #[test]
-fn the_limit_on_items_is_named_and_is_as_named() {
+fn item_limit_error_states_the_actual_limit() {
     let mut rig = with_settings(roomy());
     let mut send = |count: usize, value_bytes: usize| {
         let mut request = txn("set", 64, 0);

@@ -95,7 +95,7 @@ fn expiries(rig: &Rig) -> Vec<usize> {
 
 // R8.3: at its time and its delay, not before; whoever waited has it then.
 #[test]
-fn a_lock_ends_at_its_time_and_delay() {
+fn lock_expires_after_its_ttl_and_delay() {
     let mut rig = Rig::new();
     let first = acquire(&mut rig, "one", 0);
     assert_eq!(result(&mut rig, first).as_deref(), Some("ok"));
@@ -109,7 +109,7 @@ fn a_lock_ends_at_its_time_and_delay() {
 
 // R8.3, R8.22: one grace when it begins to lead, before anything is ended; then entries of bounded size.
 #[test]
-fn a_new_leader_gives_a_grace_and_then_ends_many_in_bounded_entries() {
+fn new_leader_grants_grace_then_expires_locks_in_bounded_batches() {
     let mut rig = Rig::on(locked(1500), BTreeMap::new());
     assert!(matches!(rig.proposed.first(), Some(Command::LocksGrace { grace: 10_000_000_000 })));
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 1);
@@ -121,7 +121,7 @@ fn a_new_leader_gives_a_grace_and_then_ends_many_in_bounded_entries() {
 }
 
 #[test]
-fn a_grace_that_is_lost_is_given_again_and_nothing_ends_before() {
+fn lost_grace_entry_is_proposed_again_before_any_expiry() {
     let mut rig = Rig::with(settings(), locked(1), BTreeMap::new());
     // Another leadership, whose first entries are lost.
     let lost = Leadership { term: Term(3), ..Leadership::default() };
@@ -152,7 +152,7 @@ fn log_time_that_lags_causes_no_flood_of_expiries() {
 
 // R8.3: a renewal that waited while this server stood still is read after the lock's time, and counts all the same.
 #[test]
-fn a_standstill_takes_nobody_his_lock() {
+fn server_stall_does_not_expire_a_renewed_lock() {
     let mut rig = Rig::new();
     let first = acquire(&mut rig, "one", 0);
     assert_eq!(result(&mut rig, first).as_deref(), Some("ok"));
@@ -173,7 +173,7 @@ fn a_standstill_takes_nobody_his_lock() {
 
 // R8.28
 #[test]
-fn turns_come_in_order_and_nobody_overtakes() {
+fn lock_waiters_acquire_in_arrival_order() {
     let mut rig = Rig::new();
     let first = acquire(&mut rig, "0", 0);
     assert_eq!(result(&mut rig, first).as_deref(), Some("ok"));
@@ -214,7 +214,7 @@ fn turns_come_in_order_and_nobody_overtakes() {
 
 // R8.28: a wait ends at its time, and when the server is about to end; both say what stands in the way.
 #[test]
-fn a_wait_for_a_turn_ends() {
+fn lock_wait_conflicts_at_its_timeout_or_on_shutdown() {
     let mut rig = Rig::new();
     acquire(&mut rig, "0", 0);
     let (short, long) = (acquire(&mut rig, "1", 3), acquire(&mut rig, "2", 250));
@@ -228,7 +228,7 @@ fn a_wait_for_a_turn_ends() {
 
 // R8.28: the time counts from when the caller asked, also while nobody leads.
 #[test]
-fn a_wait_for_a_turn_begins_when_the_caller_asks() {
+fn lock_wait_time_includes_time_without_a_leader() {
     let mut rig = Rig::new();
     acquire(&mut rig, "0", 0);
     let lost = Leadership { term: Term(3), leader: Some(ReplicaId(2)), ..Leadership::default() };
@@ -244,7 +244,7 @@ fn a_wait_for_a_turn_begins_when_the_caller_asks() {
 
 // R8.28: at the end of its time a caller asks once more, to be refused, and gets nothing that others wait for.
 #[test]
-fn who_is_not_first_gets_nothing_at_the_end_of_its_time() {
+fn timed_out_waiter_does_not_overtake_the_first_waiter() {
     let mut rig = Rig::new();
     acquire(&mut rig, "0", 0);
     let (first, second) = (acquire(&mut rig, "1", 250), acquire(&mut rig, "2", 3));
@@ -262,7 +262,7 @@ fn who_is_not_first_gets_nothing_at_the_end_of_its_time() {
 }
 
 #[test]
-fn who_waits_keeps_the_place_over_a_change_of_leader() {
+fn lock_waiters_keep_their_order_across_a_leader_change() {
     let mut rig = Rig::new();
     acquire(&mut rig, "0", 0);
     let waiting: Vec<ConnId> = (1..=3).map(|n| acquire(&mut rig, &n.to_string(), 250)).collect();
@@ -280,7 +280,7 @@ fn who_waits_keeps_the_place_over_a_change_of_leader() {
 }
 
 #[test]
-fn too_many_who_wait_for_one_lock_are_told() {
+fn waiters_over_the_per_lock_limit_are_refused() {
     let mut rig = Rig::new();
     acquire(&mut rig, "0", 0);
     let waiting: Vec<ConnId> = (0..1000).map(|n| acquire(&mut rig, &format!("w{n}"), 250)).collect();
@@ -340,7 +340,7 @@ fn subscribe(rig: &mut Rig) -> ConnId {
 
 // R1.103: a token that is gone ends its subscriptions; R1.95: so does another state.
 #[test]
-fn subscriptions_end_with_their_right_and_with_the_state() {
+fn subscriptions_end_on_token_deletion_and_on_restore() {
     let mut rig = with_acl();
     let conn = subscribe(&mut rig);
     let told = |rig: &mut Rig, command: Command| {
@@ -378,7 +378,7 @@ fn subscriptions_end_with_their_right_and_with_the_state() {
 
 // Whoever wrote is not held up by those who want to hear of it.
 #[test]
-fn a_crowd_of_subscribers_is_told_a_few_at_a_time() {
+fn many_subscribers_are_notified_in_batches() {
     let mut rig = with_acl();
     let crowd: Vec<ConnId> = (0..600).map(|_| subscribe(&mut rig)).collect();
     let policy = AclPolicy { name: "p".to_owned(), ..AclPolicy::default() };

@@ -136,7 +136,7 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
 }
 
 #[test]
-fn only_the_first_in_line_has_its_turn() {
+fn only_the_first_lock_waiter_is_routed() {
     let (mut t, mut lines) = (Tables::new(), LockQueue::default());
     let ids = [t.call(), t.call(), t.call()];
     for id in ids {

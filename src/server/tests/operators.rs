@@ -91,7 +91,7 @@ pub(super) fn last_frame(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_new_key_signs_and_seals_once_it_is_in_the_log() {
+fn new_key_signs_and_encrypts_once_it_is_in_the_log() {
     let mut rig = Rig::new();
     let first = rig.newest();
     rig.disk = Ok(false);
@@ -189,7 +189,7 @@ fn all_variables_are_put_under_a_new_key_and_the_old_one_can_go() {
 }
 
 #[test]
-fn a_key_in_use_stays() {
+fn key_in_use_cannot_be_deleted() {
     let mut rig = Rig::new();
     let old = rig.newest();
     rig.put("a", &old, b"x");
@@ -202,7 +202,7 @@ fn a_key_in_use_stays() {
 }
 
 #[test]
-fn what_cannot_be_opened_stays_and_holds_up_nothing() {
+fn undecryptable_variables_do_not_block_reencryption() {
     let mut rig = Rig::new();
     let old = rig.newest();
     // Whatever is under it cannot be opened here.
@@ -222,7 +222,7 @@ fn what_cannot_be_opened_stays_and_holds_up_nothing() {
 }
 
 #[test]
-fn the_next_leader_goes_on_with_what_was_half_done() {
+fn next_leader_resumes_an_unfinished_reencryption() {
     let mut rig = Rig::new();
     let old = rig.newest();
     (0..150).for_each(|nth| rig.put(&format!("a/{nth:03}"), &old, b"x"));
@@ -251,7 +251,7 @@ fn scheduler(algorithm: &str) -> Command {
 
 // R1.95
 #[test]
-fn what_was_saved_comes_back() {
+fn saved_snapshot_is_restored() {
     let mut rig = Rig::new();
     let key = rig.newest();
     rig.put("a", &key, &[5; 60_000]);
@@ -278,7 +278,7 @@ fn what_was_saved_comes_back() {
 }
 
 #[test]
-fn what_is_damaged_is_refused_and_changes_nothing() {
+fn damaged_snapshot_is_refused_and_changes_nothing() {
     let mut rig = Rig::new();
     let saved = rig.save();
     let index = rig.root.load().index();
@@ -304,7 +304,7 @@ fn what_is_damaged_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn one_restore_at_a_time_and_none_for_ever() {
+fn restores_are_exclusive_and_time_out() {
     let mut rig = Rig::new();
     let saved = rig.save();
     let first = rig.begin_restore();
@@ -337,7 +337,7 @@ fn one_restore_at_a_time_and_none_for_ever() {
 }
 
 #[test]
-fn a_leader_that_is_lost_says_so() {
+fn restore_reports_lost_leadership_and_overload() {
     let mut rig = Rig::new();
     let saved = rig.save();
     rig.put("later", &rig.newest(), b"x");
@@ -372,7 +372,7 @@ fn frames_that_come_with_the_argument_are_kept() {
 }
 
 #[test]
-fn who_asks_wrongly_hears_it_in_the_methods_own_words() {
+fn snapshot_errors_use_the_methods_own_reply_format() {
     let mut rig = Rig::new();
     for (region, code, text) in [("", 400, "missing target region"), ("mars", 500, "No path to region")] {
         for method in ["Operator.SnapshotSave", "Operator.SnapshotRestore"] {

@@ -55,7 +55,7 @@ fn is_denied(rig: &mut Rig, conn: ConnId) -> bool {
 }
 
 #[test]
-fn a_monitor_ends_with_the_right_to_it() {
+fn monitor_ends_when_its_permission_is_revoked() {
     let gone = Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] };
     for change in [Some(gone), None] {
         let mut rig = rig();
@@ -71,7 +71,7 @@ fn a_monitor_ends_with_the_right_to_it() {
 }
 
 #[test]
-fn a_parked_query_ends_with_the_right_to_it() {
+fn parked_query_ends_when_its_permission_is_revoked() {
     let mut rig = rig();
     let ask = QueryOptions { min_query_index: 1 << 40, ..query() };
     let conn = rig.call("Node.List", &NodeListRequest { query: ask, ..NodeListRequest::default() });
@@ -117,7 +117,7 @@ fn deletions_of_tokens_back_off_while_log_time_lags() {
 }
 
 #[test]
-fn a_connection_leads_to_the_machine_that_has_the_id() {
+fn node_connection_is_unbound_when_another_machine_takes_the_id() {
     let mut rig = Rig::new();
     let id = node_id(1);
     let register = |secret: &str| {

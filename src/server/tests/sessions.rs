@@ -61,7 +61,7 @@ fn class_of(rig: &mut Rig, conn: ConnId) -> (Class, String) {
 
 // R2.24: the same bytes again, the same answer, one change.
 #[test]
-fn a_write_that_comes_again_is_answered_byte_for_byte() {
+fn retried_write_gets_an_identical_reply() {
     let mut rig = Rig::new();
     let session = open(&mut rig, Duration::ZERO);
     assert_eq!(session.key.0.len(), 16);
@@ -287,7 +287,7 @@ fn a_session_over_http_makes_a_write_happen_once() {
 
 // R2.12
 #[test]
-fn what_became_of_a_write_can_be_asked() {
+fn outcome_of_a_write_can_be_queried() {
     let mut rig = Rig::new();
     let session = open(&mut rig, Duration::ZERO);
     let body = stamped(&session, 1, &set("a", "one"));
@@ -407,7 +407,7 @@ fn a_session_ends_with_the_token_that_opened_it() {
 }
 
 #[test]
-fn one_client_has_its_share_of_sessions_and_operators_close_any() {
+fn sessions_are_limited_per_client_and_operators_can_close_any() {
     let mut rig = Rig::new();
     let session = open(&mut rig, Duration::from_secs(60));
     let owner = rig.root.load().session(session.id).unwrap().open.accessor_id.clone();

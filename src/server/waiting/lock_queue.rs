@@ -386,7 +386,7 @@ mod tests {
 
     // R8.28
     #[test]
-    fn a_line_keeps_the_order_of_arrival() {
+    fn lock_queue_keeps_arrival_order() {
         let mut queue = LockQueue::default();
         // One that was held for a while keeps its place.
         for id in (1..=50).filter(|id| *id != 20).chain([20]) {
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_bounded_and_say_so() {
+    fn full_lock_queue_error_names_the_limit() {
         let mut queue = LockQueue::default();
         for id in 0..MAX_LOCK_WAITERS_A_PATH as u64 {
             queue.enter(&place("a"), at(0), CallId(id)).expect("there is room");
@@ -422,7 +422,7 @@ mod tests {
 
     // R8.28
     #[test]
-    fn who_is_not_first_is_refused_behind_the_first() {
+    fn refusal_of_a_later_waiter_waits_for_the_first_waiter() {
         let mut state = State::new();
         let mut queue = LockQueue::default();
         for id in [1, 2] {

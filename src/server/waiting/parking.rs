@@ -286,7 +286,7 @@ mod tests {
 
     // R1.92
     #[test]
-    fn queries_that_begin_together_end_one_after_another() {
+    fn timeouts_of_simultaneous_queries_are_jittered() {
         let mut rig = Rig::new();
         let query = QueryOptions {
             region: "global".to_owned(),

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lasting_outage_without_a_condition_is_wrong() {
+    fn only_a_lasting_outage_without_a_condition_is_a_violation() {
         let leaderless = "No cluster leader";
         assert!(objects(&[1, 6], leaderless, None, &[]));
         assert!(objects(&[1, 6, 11, 16], leaderless, None, &[(6, 8)]), "the condition ended too soon");

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_down_before_its_time_is_told() {
+    fn node_marked_down_early_is_a_violation() {
         assert_eq!(violations(1, (13, 14), 29).len(), 1);
         assert_eq!(violations(1, (13, 14), 31), Vec::<String>::new());
         assert_eq!(violations(0, (3, 4), 31).len(), 1, "nobody is missed so soon after the start");
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_on_keeps_the_time_of_its_nodes() {
+    fn node_deadlines_carry_over_only_under_continuous_leadership() {
         let violations = |led: Vec<(Instant, Option<Instant>)>, down| {
             let beat = Operation {
                 client: 0,

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_server_can_do_fits() {
+    fn linearizable_histories_are_accepted() {
         let written = |index| Outcome::Done(Reply::Written(index));
         assert!(fits(&[nothing((0, 1)), register((1, 2), 5), read((3, 4), true, 5)]));
         // At the same time, either order.
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_may_do_does_not() {
+    fn non_linearizable_histories_are_rejected() {
         let written = |index| Outcome::Done(Reply::Written(index));
         // Read before and after it was there.
         assert!(!fits(&[register((1, 2), 5), nothing((3, 4))]));

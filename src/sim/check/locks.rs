@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn two_holders_at_once_are_told() {
+    fn two_concurrent_holders_are_a_violation() {
         assert_eq!(
             violations(vec![acquire("a", (0, 1), 10), acquire("b", (8, 9), 20)]),
             0,
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_fence_that_comes_through_is_told() {
+    fn accepted_stale_fence_is_a_violation() {
         let late = |fence, ok| op(write(VarOpKind::Set, "", fence, 0), (20, 21), 30, ok, 30);
         let holds = || vec![acquire("a", (0, 1), 10), acquire("b", (8, 9), 20)];
         for (fence, ok, expected) in [(10, true, 1), (10, false, 0), (20, true, 0), (0, true, 0)] {
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_out_of_order_is_told() {
+    fn lock_granted_out_of_order_is_a_violation() {
         let wait =
             |lock_id: &str, times, index| op(write(VarOpKind::LockAcquire, lock_id, 0, 60), times, index, true, index);
         assert_eq!(violations(vec![wait("a", (0, 30), 10), wait("b", (10, 40), 20)]), 0);

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_left_in_memory_goes_with_the_power_and_is_never_read_before() {
+    fn records_of_a_failed_sync_are_not_recovered_and_vanish_on_power_loss() {
         let mut disk = Disk::default();
         disk.write(&persist(1, 2));
         disk.sync();
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_when_a_process_begins_is_safe() {
+    fn recovered_entries_survive_a_later_crash() {
         let mut disk = Disk::default();
         disk.write(&persist(1, 2));
         assert_eq!(disk.recover().unwrap().entries.len(), 2);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_ends_the_log_where_it_is() {
+    fn flipped_bit_truncates_the_log_at_its_record() {
         let mut disk = Disk::default();
         disk.write(&persist(1, 1));
         let first = disk.len();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_and_snapshots_fit_together() {
+    fn recovery_fails_if_compaction_passes_the_snapshot() {
         let mut disk = Disk::default();
         disk.write(&persist(1, 6));
         let meta = |index| SnapshotMeta { index: Index(index), term: Term(1), ..SnapshotMeta::default() };

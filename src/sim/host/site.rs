@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_read_and_turned_back() {
+    fn host_clock_reading_converts_back_to_world_time() {
         for (offset, ppm) in [(0, 0), (5_000_000_000, 0), (77, 500), (1 << 40, -500)] {
             let clock = HostClock { offset, ppm, lost: 0 };
             for nanos in [0, 1, 999, 1_000_000_007, 86_400_000_000_000] {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_lead_back_to_their_sites() {
+    fn addresses_map_back_to_their_hosts() {
         assert_eq!((0..9).map(|host| site_of(&address(host)).unwrap()).collect::<Vec<_>>(), (0..9).collect::<Vec<_>>());
         assert!(["", "10.0.0.0:4647", "10.0.0.x:4647", "10.0.0.1:4646"].iter().all(|text| site_of(text).is_none()));
         assert_ne!(replica_id(0), replica_id(1));

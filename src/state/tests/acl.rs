@@ -124,7 +124,7 @@ fn a_token_is_written_and_found() {
 }
 
 #[test]
-fn a_known_token_keeps_its_secret_and_its_beginning() {
+fn token_update_keeps_its_secret_and_creation_time() {
     let mut world = World::of([upsert(&[token("a")])]);
     let first = Arc::clone(world.state.token("a").unwrap());
     let asked = AclToken {
@@ -207,7 +207,7 @@ fn tokens_end_at_their_time_and_not_before() {
 }
 
 #[test]
-fn the_first_token_is_made_once() {
+fn acl_bootstrap_repeats_only_with_the_reset_index() {
     let mut world = World::default();
     assert_eq!(
         refusal(world.apply(bootstrap("a", 7))),
@@ -239,7 +239,7 @@ fn the_first_token_is_made_once() {
 }
 
 #[test]
-fn policies_come_and_go() {
+fn policies_are_upserted_and_deleted() {
     let read = "namespace \"default\" { variables { path \"*\" { capabilities = [\"read\"] } } }";
     let mut world = World::of([upsert(&[token("a")])]);
     let applied = world.apply(policy("p", read));
@@ -266,7 +266,7 @@ fn policies_come_and_go() {
 }
 
 #[test]
-fn roles_have_names_of_their_own() {
+fn role_names_are_unique() {
     let mut world = World::default();
     let upsert = |roles: &[AclRole]| Command::AclUpsertRoles { roles: roles.to_vec() };
     let applied = world.apply(upsert(&[role("2", "two"), role("1", "one")]));
@@ -291,7 +291,7 @@ fn roles_have_names_of_their_own() {
 }
 
 #[test]
-fn a_token_is_told_as_the_peers_tell_it() {
+fn token_event_matches_nomad() {
     let link = AclRoleLink { id: "r".into(), name: "a \"role\"".into() };
     let written = AclToken {
         roles: Some(vec![link]),
@@ -324,7 +324,7 @@ fn a_token_is_told_as_the_peers_tell_it() {
 }
 
 #[test]
-fn a_policy_is_told_as_the_peers_tell_it() {
+fn policy_event_matches_nomad() {
     let applied = World::default().apply(policy("p", "node { policy = \"read\" }"));
     let shown: Value = serde_json::from_str(&applied.events[0].payload.json()).unwrap();
     let hash = &shown["ACLPolicy"]["Hash"];
@@ -363,7 +363,7 @@ fn restored(state: &State) -> State {
 }
 
 #[test]
-fn a_snapshot_keeps_all_of_it() {
+fn acl_tables_survive_a_snapshot() {
     let mut world = World::of([
         bootstrap("m", 0),
         upsert(&[token("a"), ending("b", 30), ending("c", 20)]),
@@ -390,7 +390,7 @@ fn a_snapshot_keeps_all_of_it() {
 }
 
 #[test]
-fn rows_that_cannot_be_are_refused() {
+fn invalid_snapshot_rows_are_refused() {
     use crate::state::section::tag::{ACL_BOOTSTRAP, NAMESPACES, POLICIES, ROLES, TOKENS};
     let tokens = |accessors: &[&str]| accessors.iter().map(|accessor| token(accessor).to_bytes()).collect::<Vec<_>>();
     let named = |name: &str| Namespace { name: name.into(), ..Namespace::default() }.to_bytes();

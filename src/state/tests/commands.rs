@@ -39,7 +39,7 @@ fn a_new_node_gets_the_defaults() {
 }
 
 #[test]
-fn a_new_node_keeps_what_it_says_of_itself() {
+fn new_node_keeps_the_fields_that_its_agent_sent() {
     let said = sent("a").status("ready").with("NodePool", "gpu".to_owned()).with("NodeClass", "big".to_owned());
     let said = said.with("SchedulingEligibility", "ineligible".to_owned());
     let said = said.with("IdentitySigningKeyID", "k".to_owned()).with("StatusDescription", "d".to_owned());
@@ -50,7 +50,7 @@ fn a_new_node_keeps_what_it_says_of_itself() {
 }
 
 #[test]
-fn what_the_server_owns_does_not_come_from_agents() {
+fn registration_ignores_server_owned_fields() {
     let said = sent("a").with("CreateIndex", 77u64).with("ModifyIndex", 77u64).with("StatusUpdatedAt", 7i64);
     let said = said.with("LastMissedHeartbeatIndex", 7u64).with("Events", vec![NodeEvent::default()]);
     let said = said.with("DrainStrategy", DrainStrategy::default()).with("ComputedClass", "mine".to_owned());
@@ -59,7 +59,7 @@ fn what_the_server_owns_does_not_come_from_agents() {
 }
 
 #[test]
-fn a_known_node_keeps_what_the_server_owns() {
+fn reregistration_keeps_server_owned_fields() {
     let missed = NodeEvent { message: "Node heartbeat missed".into(), ..NodeEvent::default() };
     let down = Command::NodeUpdateStatus {
         node_id: "a".into(),
@@ -112,7 +112,7 @@ fn only_old_agents_register_their_status() {
 }
 
 #[test]
-fn registrations_that_are_refused() {
+fn invalid_registrations_are_refused() {
     let mut world = World::of([sent("a").command()]);
     let mut stranger = sent("a");
     stranger.secret = "secret-b".into();
@@ -149,7 +149,7 @@ fn registrations_that_are_refused() {
 }
 
 #[test]
-fn classes_are_alike_but_for_what_is_unique() {
+fn computed_class_ignores_unique_attributes() {
     let class = |said: Sent| World::of([said.command()]).state.nodes_from("").next().unwrap().computed_class.clone();
     let plain = class(sent("a"));
     assert_eq!(class(sent("b")), plain, "id, secret and unique attributes do not count");
@@ -192,7 +192,7 @@ fn a_heartbeat_that_changes_the_status_is_written() {
 }
 
 #[test]
-fn a_heartbeat_brings_an_event_a_time_and_a_key() {
+fn status_update_stores_its_event_time_and_signing_key() {
     let update = |expected: Option<u64>, key: &str| Command::NodeUpdateStatus {
         node_id: "a".into(),
         status: "down".into(),
@@ -213,7 +213,7 @@ fn a_heartbeat_brings_an_event_a_time_and_a_key() {
 }
 
 #[test]
-fn heartbeats_that_are_refused() {
+fn heartbeat_with_unknown_node_or_status_is_refused() {
     let mut world = World::of([sent("a").command()]);
     // Agents register again when they read these words.
     assert_eq!(world.refuse(heartbeat("b", "ready")), "node not found");
@@ -221,7 +221,7 @@ fn heartbeats_that_are_refused() {
 }
 
 #[test]
-fn nodes_go_all_or_none() {
+fn deregistration_removes_all_nodes_or_none() {
     let mut world = World::of(["a", "b", "c"].map(|id| sent(id).command()));
     assert_eq!(world.refuse(deregister(&["a", "x"])), "node not found");
     assert_eq!(world.refuse(deregister(&[])), "missing node IDs for client deregistration");
@@ -279,7 +279,7 @@ fn emitted_events_leave_the_node_unchanged() {
 }
 
 #[test]
-fn events_beyond_the_tenth_go() {
+fn node_keeps_only_its_last_ten_events() {
     let mut world = World::of([sent("a").command()]);
     for round in 0..12 {
         world.apply(emit("a", &[&format!("round {round}")]));
@@ -292,7 +292,7 @@ fn events_beyond_the_tenth_go() {
 }
 
 #[test]
-fn emitted_events_that_are_refused() {
+fn emitting_no_events_or_for_an_unknown_node_is_refused() {
     let mut world = World::of([sent("a").command()]);
     assert_eq!(world.refuse(Command::NodeEmitEvents { events: BTreeMap::new() }), "no node events given");
     assert_eq!(world.refuse(emit("a", &[])), "no node events given for node \"a\"");
@@ -318,7 +318,7 @@ fn signing_keys_are_added_once() {
 }
 
 #[test]
-fn noop_and_time_move_on() {
+fn noop_advances_the_index_and_time_never_goes_back() {
     let mut world = World::default();
     assert_eq!(world.state.allocs_index(), Index(0));
     assert_eq!(world.apply(Command::Noop), Applied::default());

@@ -63,7 +63,7 @@ fn a_running_drain_is_changed() {
 }
 
 #[test]
-fn a_drain_is_called_off() {
+fn drain_can_be_cancelled() {
     for mark_eligible in [false, true] {
         let mut world = World::of([sent("a").command(), drain("a", strategy(0), true)]);
         assert!(!world.node("a").eligible, "a strategy is stronger than the mark");
@@ -80,7 +80,7 @@ fn a_drain_is_called_off() {
 }
 
 #[test]
-fn no_drain_to_call_off() {
+fn cancelling_without_a_drain_changes_only_eligibility() {
     let mut world = World::of([sent("a").command(), eligibility("a", "ineligible")]);
     let before = messages(world.node("a")).len();
     world.apply(drain("a", None, false));

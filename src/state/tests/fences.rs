@@ -6,7 +6,7 @@ use crate::state::var::VarOutcome;
 use crate::state::var::fences::{Fences, MAX_FENCES, MAX_NAMESPACES};
 
 #[test]
-fn whoever_was_overtaken_is_refused() {
+fn write_with_stale_fence_conflicts() {
     let mut world = World::default();
     let first = world.ok(acquire("a", ID)).unwrap().fence;
     world.apply(Command::LockBreak { namespace: "default".into(), path: "a".into() });
@@ -104,7 +104,7 @@ fn the_fullest_namespace_forgets_first() {
 }
 
 #[test]
-fn the_floor_refuses_what_was_forgotten() {
+fn fence_below_the_floor_conflicts() {
     let mut world = World::default();
     world.state.vars.fences.raise_floor(20);
     assert_eq!(world.write(fenced(19, set("a"))), VarOutcome::Conflict(None));

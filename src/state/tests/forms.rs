@@ -54,7 +54,7 @@ fn registered(node: Vec<u8>) -> (State, Applied) {
 }
 
 #[test]
-fn a_node_is_answered_as_a_real_server_answers() {
+fn node_reply_matches_nomad() {
     let (mut state, _) = registered(first_node(&recorded(REGISTER, "c2s")));
     let time_unix_nanos = state.time_unix_nanos();
     let entry = Entry { time_unix_nanos, session: None, command: heartbeat(&nodes(&state)[0].id, "ready") };
@@ -80,7 +80,7 @@ fn a_node_is_answered_as_a_real_server_answers() {
 }
 
 #[test]
-fn an_event_tells_what_a_real_server_tells() {
+fn node_event_matches_nomad() {
     let recorded = recorded(STREAM, "s2c");
     let text = String::from_utf8_lossy(&recorded);
     let begin = text.find("{\"Node\":{").unwrap();
@@ -153,7 +153,7 @@ fn an_old_agents_drain_field_follows_the_strategy() {
 }
 
 #[test]
-fn times_are_told_as_text() {
+fn node_times_render_as_rfc_3339() {
     let mut world = World::of([sent("a").command()]);
     let strategy = DrainStrategy { deadline: 1_000_000_000, ..DrainStrategy::default() };
     let applied = world.apply(drain("a", Some(strategy), false));

@@ -59,7 +59,7 @@ fn refused(why: &str) -> ApplyResult {
 const GONE: &str = "RPC Error:: 409,attempting to modify locked variable";
 
 #[test]
-fn a_lock_is_taken_and_given_back() {
+fn lock_is_acquired_and_released() {
     let mut world = World::default();
     world.after(1, all([set("a")]));
     let applied = world.after(2, all([VarOp { sealed: None, ..acquire("a", ID) }]));
@@ -92,7 +92,7 @@ fn a_lock_is_taken_and_given_back() {
 }
 
 #[test]
-fn its_holder_takes_it_again() {
+fn holder_reacquires_its_lock_with_the_same_fence() {
     let mut world = World::default();
     world.after(1, all([acquire("a", ID)]));
     let again = VarOp { sealed: Some(sealed("k1", "x")), ttl: 20 * SECOND, owner: "me".into(), ..acquire("a", ID) };
@@ -128,7 +128,7 @@ fn a_renewal_moves_the_deadline_and_nothing_else() {
 }
 
 #[test]
-fn in_its_delay_it_is_held() {
+fn lock_stays_held_during_its_delay() {
     let mut world = World::default();
     world.after(1, all([acquire("a", ID)]));
     for (op, expected) in [
@@ -143,7 +143,7 @@ fn in_its_delay_it_is_held() {
 }
 
 #[test]
-fn time_ends_the_lock_that_is_named() {
+fn expiry_releases_only_the_named_lock_when_due() {
     // R8.3
     let mut world = World::default();
     world.after(1, all([acquire("a", ID), acquire("b", ID), VarOp { ttl: 12 * SECOND, ..acquire("c", ID) }]));
@@ -182,7 +182,7 @@ fn a_renewal_that_came_first_keeps_the_lock() {
 }
 
 #[test]
-fn leaders_give_one_grace() {
+fn repeated_elections_grant_one_grace_per_renewal() {
     // R8.3: five elections add one grace at most, until the holder renews.
     let mut world = World::default();
     world.after(1, all([acquire("a", ID), VarOp { ttl: 60 * SECOND, ..acquire("long", ID) }, set("free")]));
@@ -217,7 +217,7 @@ fn an_operator_breaks_a_lock() {
 }
 
 #[test]
-fn times_beyond_all_do_no_harm() {
+fn extreme_lock_times_do_not_overflow() {
     let mut world = World::default();
     let endless = VarOp { ttl: i64::MAX, lock_delay: i64::MAX, ..acquire("a", ID) };
     world.ok(endless);

@@ -6,7 +6,7 @@ use super::*;
 use crate::wire::entry::var::VarOp;
 
 #[test]
-fn namespaces_come_and_go_but_for_default() {
+fn namespaces_except_default_can_be_created_and_deleted() {
     let mut world = World::default();
     let names = |state: &State| state.namespaces_from("").map(|one| one.name.clone()).collect::<Vec<_>>();
     for state in [&State::new(), &world.state] {
@@ -42,7 +42,7 @@ fn namespaces_come_and_go_but_for_default() {
 }
 
 #[test]
-fn a_namespace_with_variables_stays() {
+fn namespace_with_variables_cannot_be_deleted() {
     let mut world = World::of([namespace("dev"), namespace("ops")]);
     let in_dev = |op: VarOp| VarOp { namespace: "dev".into(), ..op };
     world.apply(all([in_dev(set("a"))]));

@@ -76,7 +76,7 @@ fn configurations_are_compared_and_set() {
 }
 
 #[test]
-fn keys_come_and_go_and_the_newest_stays() {
+fn keys_can_be_deleted_except_the_active_one() {
     let mut world = World::of([signing_key("a"), root_key("b", false), root_key("c", true)]);
     let keys = |state: &State| -> Vec<_> {
         let said = |key: &Arc<SigningKey>| (key.key_id.clone(), key.create_index, key.modify_index, key.rekey);
@@ -185,7 +185,7 @@ fn a_snapshot_takes_the_place_of_the_state() {
 }
 
 #[test]
-fn an_older_snapshot_of_the_same_state_brings_it_back() {
+fn restoring_an_older_snapshot_undoes_later_writes() {
     let mut world = low();
     let saved = world.state.clone();
     world.apply(deregister(&["b"]));
@@ -199,7 +199,7 @@ fn an_older_snapshot_of_the_same_state_brings_it_back() {
 }
 
 #[test]
-fn a_restore_that_is_not_whole_changes_nothing() {
+fn incomplete_restore_changes_nothing() {
     let saved = bytes(&high());
     let good = restore_of(5, &saved, 800);
     let (begin, end) = (good[0].clone(), good[good.len() - 1].clone());

@@ -99,7 +99,7 @@ fn a_one_time_token_is_taken_once_and_before_its_end() {
 }
 
 #[test]
-fn rows_for_other_readers_are_whole_and_tell_no_secret() {
+fn nomad_rows_are_well_formed_and_contain_no_secrets() {
     let state = full().state;
     let mut kinds = Vec::new();
     for row in nomad_rows::write(&state) {

@@ -210,7 +210,7 @@ fn sections_that_are_wrong_are_refused() {
 }
 
 #[test]
-fn values_of_a_later_build_are_passed_over() {
+fn fields_from_a_newer_build_are_skipped() {
     let row = |row: Vec<u8>| [&[row[0] + 1], &row[1..], &[0x92, 1, 2]].concat();
     let rows = [row(var_row("n", "a")), row(fence_row("n\0b", 4))];
     let state = with_sections(&[(1, 2, 1), (2, 0, 1)], &rows).unwrap();

@@ -79,7 +79,7 @@ fn refused(result: ApplyResult) -> String {
 
 // R2.22, R2.24
 #[test]
-fn a_write_that_comes_again_is_answered_and_not_applied() {
+fn retried_write_is_answered_and_not_reapplied() {
     let mut rig = Rig::new();
     let (one, other) = (rig.open(), rig.open());
     assert_ne!(one, other);
@@ -106,7 +106,7 @@ fn a_write_that_comes_again_is_answered_and_not_applied() {
 
 // R2.25
 #[test]
-fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
+fn acknowledged_write_is_forgotten_and_never_reapplied() {
     let mut rig = Rig::new();
     let id = rig.open();
     for sequence in 1..=10 {
@@ -128,7 +128,7 @@ fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
 
 // R2.26
 #[test]
-fn over_a_bound_one_session_is_refused_and_others_are_not() {
+fn session_over_its_limit_is_refused_without_affecting_others() {
     let mut rig = Rig::new();
     let (full, other) = (rig.open(), rig.open());
     for sequence in 1..=MAX_ANSWERS as u64 {
@@ -242,7 +242,7 @@ fn sessions_and_answers_are_in_snapshots() {
 
 // Items that are large are not kept twice; small ones are where the answer needs them.
 #[test]
-fn what_is_kept_of_a_conflict_is_small() {
+fn stored_conflict_omits_large_items() {
     let mut rig = Rig::new();
     let id = rig.open();
     let mut large = write(VarOpKind::Set, "large", 0);

@@ -45,7 +45,7 @@ fn chunk_at(chunks: &[usize], offset: usize) -> usize {
 }
 
 #[test]
-fn pieces_of_any_size_make_the_state() {
+fn snapshot_is_read_from_pieces_of_any_size() {
     let state = large();
     let written = bytes(&state);
     for size in [1, 19, 4096, CHUNK_BYTES, CHUNK_BYTES + 24, 3 * CHUNK_BYTES + 1, written.len()] {
@@ -56,7 +56,7 @@ fn pieces_of_any_size_make_the_state() {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn snapshot_round_trips() {
     for state in [State::new(), small(), large()] {
         let written = bytes(&state);
         let again = read(&written).unwrap();
@@ -100,7 +100,7 @@ fn any_changed_byte_is_found() {
 }
 
 #[test]
-fn any_end_but_the_right_one_is_found() {
+fn truncated_or_extended_snapshot_is_refused() {
     let written = bytes(&small());
     for end in 0..written.len() {
         assert_eq!(read(&written[..end]).err(), Some(SnapshotError::Truncated), "{end}");
@@ -110,7 +110,7 @@ fn any_end_but_the_right_one_is_found() {
 }
 
 #[test]
-fn chunks_are_not_mixed() {
+fn reordered_or_foreign_chunks_are_refused() {
     let chunks: Vec<Vec<u8>> = write(&large()).collect();
     let mut swapped = chunks.clone();
     swapped.swap(1, 2);
@@ -137,7 +137,7 @@ fn another_version_is_named() {
 }
 
 #[test]
-fn the_digest_tells_states_apart() {
+fn digest_differs_between_states() {
     let state = small();
     assert_eq!(state.digest(), small().digest());
     let mut other = state.clone();

@@ -263,7 +263,7 @@ fn amount(state: &State, account: &str) -> (i64, u64) {
 
 proptest! {
     #[test]
-    fn the_state_does_what_the_model_does(steps in prop::collection::vec((command(), 0i64..8), 0..60)) {
+    fn variable_state_matches_the_model(steps in prop::collection::vec((command(), 0i64..8), 0..60)) {
         let (mut world, mut model, mut now) = (World::default(), Model::default(), START);
         for (command, seconds) in steps {
             now += seconds * SECOND;

@@ -113,7 +113,7 @@ enum Then {
 }
 
 #[test]
-fn every_row_of_the_notes() {
+fn each_operation_has_the_expected_outcome_in_each_lock_state() {
     use Then::*;
     // At 1 `a` is written, at 2 `held` is locked, at 3 and 4 `freed` was locked and given back.
     let cases = [
@@ -202,7 +202,7 @@ fn every_row_of_the_notes() {
 }
 
 #[test]
-fn a_write_keeps_when_the_variable_was_made() {
+fn update_keeps_create_index_and_time() {
     let mut world = World::default();
     world.ok(set("a"));
     let var = world.ok(VarOp { sealed: Some(sealed("k2", "other")), ..set("a") }).unwrap();
@@ -246,7 +246,7 @@ fn namespaces_and_paths_are_in_order() {
 }
 
 #[test]
-fn all_or_nothing() {
+fn transaction_applies_all_operations_or_none() {
     // R8.29
     let start = World::of([all([set("a")]), all([acquire("held", ID)])]);
     let skipped = || VarOutcome::Skipped;
@@ -294,7 +294,7 @@ impl World {
 }
 
 #[test]
-fn events_tell_no_secret() {
+fn variable_events_contain_no_items_or_lock_ids() {
     let mut world = World::default();
     let json = |applied: &Applied| -> serde_json::Value {
         let event = &applied.events[0];
@@ -331,7 +331,7 @@ fn events_tell_no_secret() {
 }
 
 #[test]
-fn sealing_keys_are_counted() {
+fn encryption_key_usage_is_tracked() {
     let mut world = World::default();
     let under_key = |key: &str, path: &str| VarOp { sealed: Some(sealed(key, "x")), ..set(path) };
     let used = |world: &World| ["k1", "k2", "k3"].map(|key| world.state.is_key_used(key));
@@ -358,7 +358,7 @@ fn sealing_keys_are_counted() {
 }
 
 #[test]
-fn resealing_is_no_change() {
+fn reencryption_changes_only_the_ciphertext() {
     let mut world = World::of([all([set("a")]), all([acquire("b", ID)]), all([set("c")])]);
     let (index, before) = (world.state.vars_index(), rows(&world.state));
     let item = |path: &str, modify_index: u64| ReencryptedVar {

@@ -34,7 +34,7 @@ fn keys_of_different_things_differ() {
 }
 
 #[test]
-fn a_prefix_tells_its_length() {
+fn prefix_key_reports_its_length() {
     for (prefix, bytes) in [("", 0), ("a", 1), ("a/b/", 4), ("ü", 2), (&*"x".repeat(128), 128)] {
         assert_eq!(WatchKey::vars_under("default", prefix).prefix_bytes(), Some(bytes), "{prefix}");
     }
@@ -46,7 +46,7 @@ fn a_prefix_tells_its_length() {
 }
 
 #[test]
-fn whatever_was_touched_is_not_empty() {
+fn touched_set_is_empty_only_without_changes() {
     assert!(Touched::default().is_empty());
     assert!(!Touched::from([WatchKey::acl()]).is_empty());
     assert!(!Touched { vars: smallvec::smallvec![("default".into(), "a".into())], ..Touched::default() }.is_empty());
@@ -56,7 +56,7 @@ fn whatever_was_touched_is_not_empty() {
 
 proptest! {
     #[test]
-    fn names_lead_to_keys_of_their_own(a in "[a-z/]{0,20}", b in "[a-z/]{0,20}") {
+    fn different_names_give_different_watch_keys(a in "[a-z/]{0,20}", b in "[a-z/]{0,20}") {
         prop_assert_eq!(a == b, WatchKey::var("default", &a) == WatchKey::var("default", &b));
         prop_assert_eq!(a == b, WatchKey::vars_under("*", &a) == WatchKey::vars_under("*", &b));
         prop_assert_eq!(a == b, WatchKey::node(&a) == WatchKey::node(&b));

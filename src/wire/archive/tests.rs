@@ -56,7 +56,7 @@ fn refused(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn what_was_packed_is_unpacked_and_always_the_same() {
+fn archive_round_trips_and_is_deterministic() {
     for size in [0, 1, 511, 512, 513, 70_000, 3 * PIECE_BYTES] {
         let state: Vec<u8> = (0..size).map(|at| (at * at / 7) as u8).collect();
         let bytes = packed(&state);
@@ -70,7 +70,7 @@ fn what_was_packed_is_unpacked_and_always_the_same() {
 }
 
 #[test]
-fn other_readers_find_what_they_look_for() {
+fn archive_has_the_metadata_and_checksums_that_other_tools_expect() {
     let mut plain = Vec::new();
     GzDecoder::new(&packed(b"state")[..]).read_to_end(&mut plain).unwrap();
     // The names of Raft's own snapshots, and numbers where their readers want numbers.
@@ -118,7 +118,7 @@ fn every_cut_and_every_addition_is_found() {
 }
 
 #[test]
-fn files_are_the_three_and_as_summed() {
+fn archive_needs_its_three_files_with_matching_checksums() {
     let state = b"state".as_slice();
     // As the first format had it.
     let first = Meta { version: VERSION, format: FIRST_FORMAT.to_owned(), size: 5, ..meta() };
@@ -153,7 +153,7 @@ fn files_are_the_three_and_as_summed() {
 }
 
 #[test]
-fn a_foreign_snapshot_is_told_so() {
+fn foreign_snapshot_is_refused_with_the_reason() {
     let nomads =
         br#"{"Version":1,"ID":"2-15-1","Index":15,"Term":2,"Peers":"kQ==","Configuration":{"Servers":[]},"Size":5}"#;
     assert_eq!(
@@ -181,7 +181,7 @@ fn rows_for_others_are_passed_over_and_a_cut_row_is_found() {
 }
 
 #[test]
-fn headers_that_lie_are_refused_before_anything_is_held() {
+fn false_header_sizes_are_refused_before_allocation() {
     // A state that says to be as long as can be, of which nothing follows.
     let mut bomb = header(STATE, MAX_STATE_BYTES).to_vec();
     assert_eq!(refused(&gzip(&bomb)), "failed to read snapshot file: unexpected EOF");
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn any_state_comes_back(state in proptest::collection::vec(any::<u8>(), 0..3000)) {
+    fn arbitrary_state_round_trips(state in proptest::collection::vec(any::<u8>(), 0..3000)) {
         prop_assert_eq!(read(&packed(&state)).unwrap().1, state);
     }
 }

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_none() {
+    fn invalid_go_time_is_none_and_extremes_saturate() {
         let mut zoned = go_time(5).0;
         zoned[13..].copy_from_slice(&[0, 0x78]);
         assert_eq!(go_time_unix_nanos(&zoned), Some(5), "a zone changes how it is told, not when it is");

@@ -263,7 +263,7 @@ fn entry() -> impl Strategy<Value = Entry> {
 
 proptest! {
     #[test]
-    fn what_was_written_is_read(entry in entry()) {
+    fn entries_round_trip(entry in entry()) {
         let bytes = entry.encode();
         prop_assert_eq!(&Entry::decode(&bytes).unwrap(), &entry);
         prop_assert_eq!(Entry::version_and_tag(&bytes).unwrap(), (ENTRY_VERSION, entry.command.tag_and_len().0));
@@ -283,7 +283,7 @@ proptest! {
 }
 
 #[test]
-fn an_entry_has_these_bytes() {
+fn entry_encoding_is_stable() {
     let stamp = SessionStamp { session: 7, sequence: 300, acknowledged_below: 3, ..SessionStamp::default() };
     let command = Command::NodeDrainComplete { node_id: "n".into() };
     let entry = Entry { time_unix_nanos: 5, session: Some(stamp), command };
@@ -293,7 +293,7 @@ fn an_entry_has_these_bytes() {
 }
 
 #[test]
-fn a_write_to_a_variable_has_these_bytes() {
+fn variable_write_encoding_is_stable() {
     let op =
         VarOp { kind: VarOpKind::Cas, namespace: "n".into(), path: "p".into(), check_index: 7, ..VarOp::default() };
     let command = Command::VarApply(VarApply { ops: vec![op] });
@@ -309,7 +309,7 @@ fn a_write_to_a_variable_has_these_bytes() {
 }
 
 #[test]
-fn kinds_of_writes_have_words() {
+fn operation_kind_names_round_trip() {
     for word in ["set", "cas", "delete", "delete-cas", "lock-acquire", "lock-release"] {
         assert_eq!(VarOpKind::from_word(word).map(VarOpKind::as_word), Some(word));
     }
@@ -319,7 +319,7 @@ fn kinds_of_writes_have_words() {
 }
 
 #[test]
-fn what_is_not_known_is_named() {
+fn unknown_version_or_command_is_named_in_the_error() {
     for (bytes, pos, what) in [
         (&[0x94, 2, 0, 0xc0, 0][..], 1, "unknown entry version"),
         (&[0x94, 1, 0, 0xc0, 99], 4, "unknown command tag"),
@@ -337,7 +337,7 @@ fn what_is_not_known_is_named() {
 }
 
 #[test]
-fn a_later_field_is_passed_over() {
+fn fields_from_a_newer_build_are_skipped() {
     let bytes = [0x97, 1, 0, 0x94, 1, 2, 3, 0x91, 9, 5, 0xa1, b'n', 0x81, 1, 2, 0xc3];
     let entry = Entry::decode(&bytes).unwrap();
     assert_eq!(entry.command, Command::NodeDrainComplete { node_id: "n".into() });

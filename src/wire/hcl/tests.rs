@@ -24,7 +24,7 @@ fn value(value: &Value) -> String {
 }
 
 #[test]
-fn texts_are_trees() {
+fn hcl_and_json_parse_to_the_expected_trees() {
     for (text, tree) in [
         ("", ""),
         (" \t\r\n# a comment\n// another\n/* and\none more */ /**/", ""),
@@ -57,7 +57,7 @@ fn texts_are_trees() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn syntax_errors_give_their_position() {
     for (text, error) in [
         ("a", "At 1:2: expected: IDENT | STRING | ASSIGN | LBRACE got: EOF"),
         ("a = ", "At 1:5: Unknown token: a value is expected"),
@@ -114,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn likely_text_is_read_or_refused(
+    fn arbitrary_token_sequences_never_panic(
         parts in prop::collection::vec(prop::sample::select(vec![
             "a", "b", " ", "\n", "=", "{", "}", "[", "]", ",", "\"", "\\", "<<E", "<<-E", "E", "#", "//", "/*", "*/",
             "1", "-", "0x", ".", "true", "é", ":", "null", "\r",

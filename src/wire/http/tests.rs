@@ -30,7 +30,7 @@ fn heads_are_read() {
 }
 
 #[test]
-fn the_end_of_a_head_is_found_wherever_the_last_look_stopped() {
+fn head_end_is_found_from_any_resume_offset() {
     for (text, end) in [("a\r\n\r\nb", Some(5)), ("a\n\nb", Some(3)), ("a\n\r\n", Some(4)), ("a\r\nb\r\n", None)] {
         for from in 0..=text.len().min(end.unwrap_or(text.len())) {
             if from < 2 || end.is_none_or(|end| from < end) {
@@ -157,7 +157,7 @@ fn a_value_cannot_begin_a_field() {
 
 proptest! {
     #[test]
-    fn no_bytes_harm_the_readers(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn http_parsers_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = parse_request_head(&bytes);
         let _ = head_end(&bytes, 0);
         let mut body = Vec::new();
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_sent_in_chunks_is_read_again(
+    fn chunked_bodies_round_trip(
         pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 0..8),
         cut in any::<proptest::sample::Index>(),
     ) {

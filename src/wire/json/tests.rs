@@ -13,7 +13,7 @@ fn plain(value: &[u8]) -> String {
 }
 
 #[test]
-fn durations_are_told_as_go_does() {
+fn go_duration_text_matches_go() {
     for (nanos, text) in [
         (0, "0s"),
         (7, "7ns"),
@@ -104,7 +104,7 @@ fn times_are_known_by_name_and_shape() {
 }
 
 #[test]
-fn what_owners_wrote_is_shown_as_they_wrote_it() {
+fn user_supplied_maps_render_verbatim() {
     let mut e = Encoder::new();
     e.map(2);
     for field in ["Meta", "Other"] {
@@ -125,7 +125,7 @@ fn what_owners_wrote_is_shown_as_they_wrote_it() {
 }
 
 #[test]
-fn durations_are_words_and_nil_fields_are_left_out_where_a_style_says_so() {
+fn style_controls_duration_strings_and_omission_of_nil_fields() {
     let style = JsonStyle { durations: &["TTL"], omitted: &["A"], ..JsonStyle::PUBLIC };
     let shown = |value: &[u8]| {
         let mut out = String::new();
@@ -175,7 +175,7 @@ fn pretty_text_is_indented_by_four_and_ends_its_line() {
 }
 
 #[test]
-fn what_is_no_value_is_an_error() {
+fn invalid_msgpack_is_an_error() {
     let deep = vec![0x91; MAX_JSON_DEPTH + 1];
     let deep = [deep, vec![0xc0]].concat();
     for value in [&b""[..], b"\xc1", b"\xd4\x01\x02", b"\x81\x80\x01", b"\x92\x01", b"\x01\x02", &deep] {

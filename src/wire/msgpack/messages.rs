@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_too_large_is_refused_before_it_is_there() {
+    fn oversized_message_is_refused_by_its_declared_length() {
         let mut messages = Messages::default();
         messages.push(&[0xdb, 0, 1, 0, 0]);
         assert!(messages.next(1000).is_err());

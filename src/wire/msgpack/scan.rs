@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn dripped_input_is_looked_at_once() {
+    fn incremental_input_is_scanned_once() {
         let mut e = Encoder::new();
         e.array(2);
         e.array(1000);

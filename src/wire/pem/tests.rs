@@ -121,7 +121,7 @@ fn a_bundle_never_loses_an_authority() {
 }
 
 #[test]
-fn other_forms_are_named_with_what_converts_them() {
+fn other_formats_are_refused_with_a_conversion_command() {
     let key = KeyPair::generate().unwrap();
     let (pem, certificate) = authority("one");
     let (one, octets) = (der(0x02, &[&[1]]), der(0x04, &[&[7; 40]]));
@@ -163,7 +163,7 @@ fn pieces(pem: &str) -> Vec<String> {
 }
 
 #[test]
-fn nothing_of_a_spoilt_key_is_said() {
+fn errors_never_quote_a_damaged_key() {
     let pem = KeyPair::generate().unwrap().serialize_pem();
     let body = pem.lines().nth(1).unwrap().to_owned();
     let mut spoilt: Vec<Vec<u8>> = [

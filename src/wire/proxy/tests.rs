@@ -44,7 +44,7 @@ fn client(bytes: &[u8]) -> Option<SocketAddr> {
 
 // R8.12
 #[test]
-fn the_client_is_who_the_balancer_says() {
+fn client_address_comes_from_the_proxy_header() {
     let some = |text: &str| Some(text.parse().unwrap());
     let ipv6 = |ip: Ipv6Addr| [&ip.octets()[..], &Ipv6Addr::LOCALHOST.octets(), &[0x1f, 0x90, 0x12, 0x27]].concat();
     assert_eq!(client(&header(0x21, 0x11, &ipv4_block())), some("192.0.2.7:8080"));
@@ -58,7 +58,7 @@ fn the_client_is_who_the_balancer_says() {
 }
 
 #[test]
-fn the_socket_s_address_stands_where_there_is_no_other() {
+fn header_without_a_tcp_address_keeps_the_socket_address() {
     for bytes in [
         header(0x20, 0x00, &[]),
         // LOCAL counts whatever else is there.
@@ -76,7 +76,7 @@ fn the_socket_s_address_stands_where_there_is_no_other() {
 }
 
 #[test]
-fn everything_else_is_refused_with_its_reason() {
+fn invalid_headers_are_refused_with_their_reason() {
     let v4 = ipv4_block();
     let mut wrong_sum = summed(0x11, &v4);
     wrong_sum[16] ^= 1;
@@ -110,7 +110,7 @@ fn everything_else_is_refused_with_its_reason() {
 }
 
 #[test]
-fn what_is_wrong_is_told_by_the_byte_that_is() {
+fn header_error_is_reported_at_the_first_invalid_byte() {
     let bytes = header(0x51, 0x11, &ipv4_block());
     let mut reader = ProxyReader::default();
     for (at, byte) in bytes.iter().enumerate().take(12) {

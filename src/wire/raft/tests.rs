@@ -194,7 +194,7 @@ fn after_hello(array: &[u8]) -> Result<Vec<RaftFrame>, FrameError> {
 }
 
 #[test]
-fn what_is_no_frame_is_refused_with_tag_and_byte() {
+fn invalid_frame_error_gives_tag_and_offset() {
     let hello_bytes = bytes_of(&[hello()]).len() as u64;
     for (array, tag, at, what) in [
         (&b"\x91\x63"[..], Some(99), 2, "unknown tag"),
@@ -234,7 +234,7 @@ fn lengths_are_refused_as_soon_as_they_are_there() {
 }
 
 #[test]
-fn values_of_a_newer_build_are_passed_over() {
+fn fields_from_a_newer_build_are_skipped() {
     let ack = RaftFrame::SnapshotAck { transfer: 1, next: 2, window: 3 };
     let newer = b"\x96\x07\x01\x02\x03\x82\xa1a\xc0\xa1b\x91\x01\xa3new";
     assert_eq!(after_hello(newer).unwrap()[1], ack);
@@ -252,7 +252,7 @@ fn values_of_a_newer_build_are_passed_over() {
 
 // A server of 0.1 says eight things of itself, and passes over a ninth.
 #[test]
-fn beats_of_the_build_before_are_understood() {
+fn heartbeats_from_an_older_build_are_decoded() {
     let old = b"\x92\x04\x98\x01\x02\x03\x04\x05\xc2\x06\xa1d";
     let beat = Beat {
         wall: 0,
@@ -306,7 +306,7 @@ fn sizes_have_caps() {
 }
 
 #[test]
-fn keys_show_nothing_of_themselves() {
+fn debug_output_hides_key_bytes() {
     let frame = RaftFrame::Key { key_id: "k".into(), secret: KeyFile(b"very secret".to_vec()) };
     assert!(!format!("{frame:?}").contains("118") && !format!("{frame:?}").contains("secret\""), "{frame:?}");
 }
@@ -333,7 +333,7 @@ proptest! {
     }
 
     #[test]
-    fn harmed_frames_never_panic(frame in frame(), at in any::<usize>(), with in any::<u8>(), step in 1..50usize) {
+    fn corrupted_frames_never_panic(frame in frame(), at in any::<usize>(), with in any::<u8>(), step in 1..50usize) {
         let mut bytes = bytes_of(&[hello(), frame]);
         let len = bytes.len();
         bytes[at % len] = with;

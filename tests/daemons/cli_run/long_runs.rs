@@ -22,7 +22,7 @@ fn terminate(pid: u32) {
 }
 
 #[test]
-fn cron_has_no_terminal_and_no_environment() {
+fn lock_runs_without_a_terminal_or_environment() {
     let daemon = fresh();
     let mut cron = Command::new("/usr/bin/setsid");
     cron.env_clear().stdin(Stdio::null()).args(["--wait", HOLDFAST, "--address", &daemon.rpc.to_string()]);

@@ -61,7 +61,7 @@ fn a_failed_write_and_a_failed_or_hung_command_are_repeated() {
 }
 
 #[test]
-fn mistakes_end_the_watch_at_its_start() {
+fn invalid_arguments_fail_the_watch_at_its_start() {
     let daemon = fresh();
     put(&daemon, "app", &["k=one"]);
     let at = |name: &str| daemon.setup.folder().join(name).to_str().unwrap().to_owned();

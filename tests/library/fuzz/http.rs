@@ -12,7 +12,7 @@ use crate::rig::hostile::fuzz::fuzz;
 use crate::rig::hostile::mutate::http_requests;
 
 #[test]
-fn http_heads_and_chunks() {
+fn http_parsers_survive_fuzzing() {
     let mut samples = http_requests();
     samples.push(b"4\r\nabcd\r\n1;x=\"y\"\r\ne\r\n0\r\nTrailer: a\r\n\r\nGET / HTTP/1.1\r\n\r\n".to_vec());
     samples.push(b"ffffffffffffffff\r\n".to_vec());

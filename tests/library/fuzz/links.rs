@@ -31,7 +31,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn raft_frames() {
+fn raft_frame_decoder_survives_fuzzing() {
     fuzz("raft frames", &samples(), |input| {
         let Some((&how, bytes)) = input.split_first() else { return };
         let mut frames = Frames::default();
@@ -61,7 +61,7 @@ fn raft_frames() {
 }
 
 #[test]
-fn dialled_connections() {
+fn dialled_connections_survive_fuzzing() {
     let mut samples = samples();
     samples.extend(super::samples());
     fuzz("dialled connections", &samples, |input| {

@@ -73,7 +73,7 @@ fn messages() -> Vec<Vec<u8>> {
 
 // R1.17 to R1.42, R7.13: whatever a peer says, whole and byte by byte.
 #[test]
-fn connections() {
+fn accepted_connections_survive_fuzzing() {
     let mut samples = samples();
     samples.extend(http_requests());
     fuzz("connections", &samples, |input| {
@@ -148,7 +148,7 @@ fn serve(conn: &mut Conn, now: Instant, turn: usize) {
 
 // R1.42
 #[test]
-fn mux_sessions() {
+fn mux_sessions_survive_fuzzing() {
     let limits = MuxLimits { window_bytes: 4096, max_streams: 32, accept_backlog: 8, ..MuxLimits::default() };
     // Without the connection's first byte the frames begin.
     let samples: Vec<Vec<u8>> = samples().into_iter().map(|sample| sample[1..].to_vec()).collect();
@@ -176,7 +176,7 @@ fn mux_sessions() {
 }
 
 #[test]
-fn msgpack_values() {
+fn msgpack_decoder_survives_fuzzing() {
     fuzz("msgpack values", &messages(), |input| {
         for cap in [64, 16 << 20] {
             let whole = Scanner::default().scan(input, cap);
@@ -209,7 +209,7 @@ fn msgpack_values() {
 }
 
 #[test]
-fn rpc_heads_and_routing_fields() {
+fn rpc_head_and_routing_decoders_survive_fuzzing() {
     fuzz("rpc heads", &messages(), |input| {
         let _ = rpc::decode_request_head(input);
         let _ = rpc::decode_reply_head(input);
@@ -219,7 +219,7 @@ fn rpc_heads_and_routing_fields() {
 }
 
 #[test]
-fn streaming_messages() {
+fn streaming_message_decoders_survive_fuzzing() {
     fuzz("streaming messages", &messages(), |input| {
         let _ = StreamingHeader::from_bytes(input);
         let _ = StreamingAck::from_bytes(input);
@@ -250,7 +250,7 @@ fn proxy_headers() -> Vec<Vec<u8>> {
 
 // R8.12: in one piece and in small ones; of what is too long nothing is kept.
 #[test]
-fn headers_of_balancers() {
+fn proxy_header_reader_survives_fuzzing() {
     fuzz("proxy headers", &proxy_headers(), |input| {
         let whole = ProxyReader::default().take(&mut &input[..]);
         let (mut reader, mut found) = (ProxyReader::default(), Ok(None));
@@ -296,7 +296,7 @@ fn entries() -> Vec<Vec<u8>> {
 
 /// An entry that is read is applied too: a log may hold what an older or newer build let in.
 #[test]
-fn entries_of_the_log() {
+fn log_entry_decoder_survives_fuzzing() {
     let begin = state_with_nodes();
     fuzz("entries", &entries(), |input| {
         let _ = Entry::version_and_tag(input);
@@ -314,7 +314,7 @@ fn entries_of_the_log() {
 }
 
 #[test]
-fn snapshots() {
+fn snapshot_reader_survives_fuzzing() {
     let samples: Vec<Vec<u8>> =
         [State::new(), state_with_nodes()].iter().map(|state| snapshot::write(state).flatten().collect()).collect();
     fuzz("snapshots", &samples, |input| {
@@ -327,7 +327,7 @@ fn snapshots() {
 }
 
 #[test]
-fn configurations() {
+fn configuration_parser_survives_fuzzing() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/holdfastd.toml");
     let sample = std::fs::read(path).unwrap();
     // The sample's keys are comments: with and without their marks.
@@ -345,7 +345,7 @@ fn configurations() {
 
 /// Filters (go-bexpr), run over a list of nodes.
 #[test]
-fn filters() {
+fn filters_survive_fuzzing() {
     let samples: Vec<Vec<u8>> = [
         "Status == \"ready\"",
         "Attributes[\"mark\"] != `2` and not (Name matches \"no.*\" or ID contains \"-\")",
@@ -377,7 +377,7 @@ fn filters() {
 
 /// Node identities (JSON Web Tokens), shown as a token by somebody who says to be a node.
 #[test]
-fn identities() {
+fn fuzzed_identities_do_not_authenticate() {
     let state = state_with_nodes();
     let mut ctx = ctx();
     let random = ring::rand::SystemRandom::new();
@@ -415,7 +415,7 @@ fn identities() {
 
 /// The handlers of all methods with harmed bodies; what they propose is applied.
 #[test]
-fn handlers() {
+fn handlers_survive_fuzzing() {
     let (begin, ctx, caller) = (state_with_nodes(), ctx(), server::caller());
     let mut samples = messages();
     samples.push(nodes::register(1, 2, 10).to_bytes());
@@ -452,7 +452,7 @@ fn handlers() {
 
 /// A whole server without sockets: several connections at once, writes applied, jobs run, time passing.
 #[test]
-fn a_whole_server() {
+fn server_survives_fuzzing() {
     let mut samples: Vec<Vec<u8>> = samples();
     samples.extend(http_requests());
     for body in [nodes::register(3, 1, 10).to_bytes(), nodes::update_status(3, "ready").to_bytes()] {
@@ -472,7 +472,7 @@ fn a_whole_server() {
 
 // R7.13: the text of a policy is read whole or refused, and what it says can be asked and shown.
 #[test]
-fn policies() {
+fn policy_parser_survives_fuzzing() {
     let hcl = r#"
         # A comment, // another, /* and one more */
         namespace "dev-*" {
@@ -503,7 +503,7 @@ fn policies() {
 
 // R1.10, R6.24: a peer that breaks with an answer unwritten does not hold up the end.
 #[test]
-fn a_broken_peer_does_not_hold_up_the_end() {
+fn broken_peer_does_not_delay_shutdown() {
     for ping in [
         &b"\x01\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping\x80"[..],
         b"\x06\x00\x02\x00\x01\x00\x00\x00\x00\x00\x00\x00\x07",

@@ -99,7 +99,7 @@ fn requests_become_calls() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn invalid_acl_requests_get_their_status_and_message() {
     check_refused(&[
         ("GET /v1/acl/bootstrap", "", 405, "Invalid method"),
         ("PUT /v1/acl/policies", "", 405, "Invalid method"),
@@ -155,7 +155,7 @@ fn token() -> AclToken {
 const TOKEN: &str = r#"{"ExpirationTTL":"1h0m0s","AccessorID":"a1","SecretID":"s1","Name":"t","Type":"client","Policies":["p","q"],"Roles":[{"ID":"i","Name":"r"}],"Global":true,"Hash":"YWJj","CreateTime":"2026-01-02T03:04:05Z","ExpirationTime":"2026-01-02T04:04:05Z","CreateIndex":11,"ModifyIndex":12}"#;
 
 #[test]
-fn tokens_are_shown_whole_to_whoever_may_see_them() {
+fn token_replies_render_with_all_fields() {
     let one = SingleAclTokenResponse { token: Some(token()), meta: meta() };
     assert_eq!(answered("GET /v1/acl/token/a1", "", &one), json_shown(200, TOKEN, &READ));
     let none = SingleAclTokenResponse { token: None, meta: meta() };
@@ -213,7 +213,7 @@ fn lists_of_tokens_have_no_secrets() {
 }
 
 #[test]
-fn policies_and_roles_look_as_the_notes_show_them() {
+fn policies_and_roles_render_as_in_nomad() {
     let stub =
         AclPolicyListStub { name: "p".to_owned(), hash: Raw((&b"\xa3abc"[..]).into()), ..AclPolicyListStub::default() };
     let list = AclPolicyListResponse { policies: vec![stub], meta: meta() };
@@ -260,7 +260,7 @@ fn policies_and_roles_look_as_the_notes_show_them() {
 }
 
 #[test]
-fn namespaces_look_as_the_peers_do() {
+fn namespaces_render_as_in_nomad() {
     let namespace = Namespace {
         name: "default".to_owned(),
         description: "Default shared namespace".to_owned(),

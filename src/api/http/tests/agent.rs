@@ -54,7 +54,7 @@ fn requests_become_calls() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn invalid_agent_requests_get_their_status_and_message() {
     let client = r#"{"client":{"ok":false,"message":"client not enabled"}}"#;
     let index = "Unable to parse index: strconv.Atoi: parsing \"x\": invalid syntax";
     let topic = "Invalid topic query: error parsing topics: Invalid key value pair for topic, topic: a:b:c";
@@ -97,7 +97,7 @@ fn what_is_wrong_is_said() {
 }
 
 #[test]
-fn streams_say_what_they_become() {
+fn stream_and_metrics_requests_select_their_output_format() {
     for (line, body) in [
         ("GET /v1/event/stream", StreamBody::Events),
         ("GET /v1/agent/monitor", StreamBody::MonitorJson),
@@ -185,7 +185,7 @@ fn members_have_addresses_as_text() {
 }
 
 #[test]
-fn an_agent_says_what_clients_read_of_it() {
+fn agent_self_has_the_fields_that_clients_read() {
     let config = r#"{"Region":"west","Datacenter":"dc7","NodeName":"hf1","AdvertiseAddrs":{"RPC":"[::1]:4647"},"Version":{"Version":"2.0.5"},"ACL":{"Enabled":true}}"#;
     let response =
         AgentSelfResponse { config_json: config.to_owned(), stats_json: r#"{"nomad":{"leader":"true"}}"#.to_owned() };
@@ -232,7 +232,7 @@ fn public_keys_are_a_key_set() {
 }
 
 #[test]
-fn connections_are_shown_whole() {
+fn connections_reply_renders_list_and_total() {
     let response = ConnectionsResponse { connections: vec![], total: 5 };
     let shown = answered("GET /v1/holdfast/connections", "", &response);
     assert_eq!(shown, json_shown(200, r#"{"Connections":[],"Total":5}"#, &[]));

@@ -20,7 +20,7 @@ fn options(query: &str) -> Result<QueryOptions, (u16, String)> {
 }
 
 #[test]
-fn parameters_are_read_as_the_peers_read_them() {
+fn query_parameters_parse_as_in_nomad() {
     let own = || QueryOptions {
         region: "west".to_owned(),
         namespace: "default".to_owned(),
@@ -92,7 +92,7 @@ fn tokens_come_in_headers_only() {
 }
 
 #[test]
-fn who_comes_with_a_browser_learns_where_he_is() {
+fn root_page_links_to_served_routes() {
     let Plan::Reply(reply) = plan_of("GET /?x=y", "") else { panic!("no reply") };
     let page = String::from_utf8(reply.body).unwrap();
     assert_eq!(reply.status, 200);
@@ -148,7 +148,7 @@ fn paths_are_cleaned_by_a_redirect() {
 }
 
 #[test]
-fn what_is_not_there_and_what_is_not_served_are_told_apart() {
+fn unknown_and_unsupported_paths_get_different_replies() {
     check_refused(&[
         ("GET /v2/vars", "", 404, "no such path; the nearest served path is /v1/vars"),
         ("GET /v1/varr/app/db", "", 404, "no such path; the nearest served path is /v1/var/app/db"),
@@ -227,7 +227,7 @@ fn errors_get_the_status_that_clients_expect() {
 
 // R8.7.
 #[test]
-fn who_finds_no_leader_is_told_when_to_ask_again() {
+fn no_leader_error_has_a_retry_after_header() {
     let mut seen = BTreeSet::new();
     for nth in 0..20 {
         let line = format!("GET /v1/var/a{nth}");
@@ -261,7 +261,7 @@ fn stream_errors_are_whole_answers() {
 }
 
 #[test]
-fn answers_can_be_packed_and_pretty_when_asked() {
+fn replies_are_compressed_or_pretty_printed_on_request() {
     for (value, packed) in [
         ("gzip", true),
         ("deflate, gzip;q=0.5", true),
@@ -285,7 +285,7 @@ fn answers_can_be_packed_and_pretty_when_asked() {
 }
 
 #[test]
-fn other_origins_are_let_in_where_the_peer_lets_them_in() {
+fn cors_is_allowed_where_nomad_allows_it() {
     let from = |line: &str, headers: &[(&str, &str)]| {
         let mut request = request(line, "");
         request.headers.extend(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
@@ -382,7 +382,7 @@ fn bodies_are_read_as_go_reads_them() {
 }
 
 #[test]
-fn what_has_no_shape_is_kept_as_it_is() {
+fn json_without_a_schema_is_preserved_up_to_the_depth_limit() {
     let body = br#"{"Capabilities":{"SecretID":"x","a":[1,-2,1.5,true,null,"t",{"z":{},"y":18446744073709551615}]}}"#;
     let namespace: Namespace = decode(shapes::NAMESPACE, body).unwrap();
     let mut out = String::new();
@@ -453,12 +453,12 @@ fn durations_have_a_sign() {
 
 proptest! {
     #[test]
-    fn no_text_harms_the_readers(text in ".{0,40}") {
+    fn time_and_duration_parsers_never_panic(text in ".{0,40}") {
         let _ = (go_time_of(&text), go_duration(&text));
     }
 
     #[test]
-    fn times_are_read_back(seconds in -62_135_596_800i64..253_402_300_800, nanos in 0u32..1_000_000_000) {
+    fn times_round_trip(seconds in -62_135_596_800i64..253_402_300_800, nanos in 0u32..1_000_000_000) {
         let text = crate::base::time::format_rfc3339(seconds, nanos);
         prop_assert_eq!(go_time_of(&text).and_then(|bytes| go_time_text(&bytes)), Some(text));
     }

@@ -18,7 +18,7 @@ fn check(line: &str, body: &str, name: &str) {
 }
 
 #[test]
-fn a_guard_in_a_query_is_a_number_once_or_not_there() {
+fn query_guard_must_be_a_single_number_or_absent() {
     let writes = [
         ("PUT /v1/var/a", ITEMS, &["cas", "fence"][..]),
         ("POST /v1/var/a", ITEMS, &["cas", "fence"]),
@@ -58,7 +58,7 @@ fn a_guard_is_refused_where_none_is_taken() {
 }
 
 #[test]
-fn what_says_where_is_written_is_there_once_and_known() {
+fn write_with_miscased_or_conflicting_parameters_is_refused() {
     for query in
         ["Namespace=b", "REGION=b", "Lock-Acquire", "Keep-Items", "namespace=a&namespace=b", "region=a&region=b"]
     {
@@ -97,7 +97,7 @@ fn a_fence_in_the_body_guards_a_write_of_items() {
 }
 
 #[test]
-fn a_guard_in_a_body_is_of_its_type_and_there_once() {
+fn body_guard_must_be_well_typed_and_unique() {
     let bad = [r#""5""#, "null", "-1", "5.0", "18446744073709551616", "true", "[5]", "{}"];
     for (line, before, name, after) in [
         ("PUT /v1/var/a", r#"{"Items":{"k":"v"},"#, "ModifyIndex", "}"),
@@ -125,7 +125,7 @@ fn a_guard_in_a_body_is_of_its_type_and_there_once() {
 }
 
 #[test]
-fn several_writes_hold_nothing_that_is_not_known() {
+fn transaction_with_unknown_fields_is_refused() {
     let with =
         |op: &str, var: &str, top: &str| format!(r#"{{"Ops":[{{"Op":"set","Var":{{"Path":"a"{var}}}{op}}}]{top}}}"#);
     let line = "PUT /v1/holdfast/txn";

@@ -295,7 +295,7 @@ fn every_view() -> Vec<RenderOptions> {
 }
 
 #[test]
-fn any_reply_and_any_error_is_shown() {
+fn every_view_renders_any_reply_or_error() {
     for view in every_view() {
         for pretty in [false, true] {
             let view = RenderOptions { pretty, ..view };
@@ -351,7 +351,7 @@ fn body_bytes() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn no_request_harms(
+    fn arbitrary_requests_get_a_valid_plan(
         method in prop_oneof![prop::sample::select(vec!["GET", "PUT", "POST", "DELETE", "OPTIONS", "HEAD"]).prop_map(str::to_owned), ".{0,8}"],
         path in path(),
         query in query(),
@@ -375,13 +375,13 @@ proptest! {
     }
 
     #[test]
-    fn no_reply_harms(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0x80u8..0xa4], 0..60), nth: prop::sample::Index) {
+    fn rendering_arbitrary_reply_bytes_never_panics(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0x80u8..0xa4], 0..60), nth: prop::sample::Index) {
         let views = every_view();
         let _ = render(nth.get(&views), &ReplyResult::Body(Arc::from(bytes)));
     }
 
     #[test]
-    fn stream_errors_have_a_status_of_errors(code: i64, text: String) {
+    fn stream_errors_have_a_4xx_or_5xx_status(code: i64, text: String) {
         prop_assert!((400..=599).contains(&render_stream_error(code, &text).status));
     }
 }

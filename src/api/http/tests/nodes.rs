@@ -101,7 +101,7 @@ fn requests_become_calls() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn invalid_node_requests_get_their_status_and_message() {
     let bad_bool = "Failed to parse node list fields: Failed to parse value of \"resources\" (maybe) as a bool: \
                     strconv.ParseBool: parsing \"maybe\": invalid syntax";
     let no_node = "No local Node and node_id not provided";
@@ -132,7 +132,7 @@ fn what_is_wrong_is_said() {
 }
 
 #[test]
-fn nodes_are_listed_without_what_was_not_asked_for() {
+fn node_list_omits_unrequested_fields() {
     let node = NodeListItem { id: "abc".to_owned(), name: "n".to_owned(), ..NodeListItem::default() };
     let asked = NodeListItem { attributes: Some([("os.name".to_owned(), "x".to_owned())].into()), ..node.clone() };
     let response = NodeListResponse { nodes: vec![node, asked], meta: meta() };
@@ -213,7 +213,7 @@ fn changes_of_a_node_answer_with_their_index() {
 }
 
 #[test]
-fn what_a_node_answers_is_passed_on() {
+fn node_replies_and_errors_are_passed_through() {
     let stats = with("HostStats", b"\x82\xa6Uptime\x05\xa3CPU\x90");
     let line = "GET /v1/client/stats?node_id=abc";
     assert_eq!(answered(line, "", &stats), json_shown(200, r#"{"CPU":[],"Uptime":5}"#, &[]));

@@ -90,7 +90,7 @@ fn lists_pass_their_parameters_on() {
 }
 
 #[test]
-fn what_cannot_be_answered_truly_gets_501() {
+fn unsupported_requests_get_501() {
     let facts = HttpInfo {
         region: "west".into(),
         visitors: Arc::default(),

@@ -92,7 +92,7 @@ fn requests_become_calls() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn invalid_operator_requests_get_their_status_and_message() {
     let by_address = "Removing a peer by address is not supported in the current raft protocol version";
     let cas = "Error parsing cas value: strconv.ParseUint: parsing \"x\": invalid syntax";
     let transfer = |query: &str| format!("PUT /v1/operator/raft/transfer-leadership?{query}");
@@ -162,7 +162,7 @@ fn raft_is_shown_without_an_index_header() {
 }
 
 #[test]
-fn autopilot_has_durations_in_words() {
+fn autopilot_durations_render_as_strings() {
     let config = AutopilotConfig {
         cleanup_dead_servers: true,
         server_stabilization_time: 10_000_000_000,
@@ -181,7 +181,7 @@ fn autopilot_has_durations_in_words() {
 }
 
 #[test]
-fn a_sick_cluster_is_429() {
+fn unhealthy_cluster_gets_429() {
     let server = ServerHealth {
         id: ID.to_owned(),
         name: "srv1.global".to_owned(),
@@ -216,7 +216,7 @@ fn a_sick_cluster_is_429() {
 }
 
 #[test]
-fn the_scheduler_is_shown_though_there_is_none() {
+fn scheduler_configuration_renders_as_json() {
     let response = SchedulerConfigurationResponse { scheduler_config: None, meta: meta() };
     let json = r#"{"Index":7,"KnownLeader":true,"LastContact":1500000000,"NextToken":"","SchedulerConfig":null}"#;
     assert_eq!(answered("GET /v1/operator/scheduler/configuration", "", &response), json_shown(200, json, &READ));
@@ -227,7 +227,7 @@ fn the_scheduler_is_shown_though_there_is_none() {
 }
 
 #[test]
-fn keys_are_named_and_never_shown() {
+fn keyring_replies_render_only_key_metadata() {
     let key = RootKeyMeta {
         key_id: "k".to_owned(),
         algorithm: "aes256-gcm".to_owned(),
@@ -247,7 +247,7 @@ fn keys_are_named_and_never_shown() {
 }
 
 #[test]
-fn a_search_is_answered_with_all_of_it() {
+fn search_reply_includes_query_metadata() {
     let response = SearchResponse {
         matches: [("vars".to_owned(), vec!["a/b".to_owned()])].into(),
         truncations: [("vars".to_owned(), false)].into(),

@@ -99,7 +99,7 @@ fn pages_of_other_origins_get_no_permission_without_acls() {
 }
 
 #[test]
-fn some_questions_are_after_the_servers_health() {
+fn health_check_requests_are_recognized() {
     for (line, is_one) in [
         ("GET /v1/agent/health?type=server", true),
         ("GET /v1/status/leader", true),

@@ -49,7 +49,7 @@ fn stamp(sequence: u64, acknowledged_below: u64) -> WriteStamp {
 }
 
 #[test]
-fn what_is_no_request_about_a_session_is_refused() {
+fn invalid_session_requests_are_refused() {
     check_refused(&[
         ("GET /v1/holdfast/session", "", 405, "Invalid method"),
         ("GET /v1/holdfast/session/7", "", 405, "Invalid method"),
@@ -240,7 +240,7 @@ fn no_key_is_printed() {
 
 proptest! {
     #[test]
-    fn what_an_owner_shows_is_read_back(id in 1u64.., key: [u8; 16], sequence in 1u64.., seen: u64) {
+    fn session_headers_round_trip(id in 1u64.., key: [u8; 16], sequence in 1u64.., seen: u64) {
         let key = SessionKey(key.to_vec());
         let headers = [
             (SESSION.to_owned(), format!("{id}:{}", key.to_hex())),
@@ -256,7 +256,7 @@ proptest! {
 
     /// For any header values, a write either gets the session ID and sequence number that they state, or is refused.
     #[test]
-    fn no_header_harms_and_none_is_lost(
+    fn arbitrary_session_headers_are_honoured_or_refused(
         values in prop::collection::vec((0usize..4, prop_oneof!["[0-9]{0,21}", "[0-9]{1,3}:[0-9a-fA-F]{30,34}", ".{0,40}"]), 0..5),
         nth: prop::sample::Index,
     ) {

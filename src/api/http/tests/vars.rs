@@ -102,7 +102,7 @@ fn requests_become_calls() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn invalid_variable_requests_get_their_status_and_message() {
     let invalid = |what: &str| format!("can not parse {what}: strconv.ParseUint: parsing \"abc\": invalid syntax");
     let (cas, fence) = (invalid("cas").leak(), invalid("fence").leak());
     check_refused(&[
@@ -158,7 +158,7 @@ fn variable() -> Variable {
 const VARIABLE: &str = r#"{"CreateIndex":11,"CreateTime":1795261300539945900,"Items":{"k":"v"},"Lock":{"TTL":"15s","LockDelay":"15s","ID":"i"},"ModifyIndex":11,"ModifyTime":1795261300539945901,"Namespace":"default","Path":"a/b"}"#;
 
 #[test]
-fn a_variable_is_shown_as_the_notes_show_it() {
+fn variable_renders_as_in_nomad() {
     let response = VariablesReadResponse { data: Some(variable()), meta: meta() };
     assert_eq!(answered("GET /v1/var/a/b", "", &response), json_shown(200, VARIABLE, &READ));
     let missing = VariablesReadResponse { data: None, meta: meta() };
@@ -175,7 +175,7 @@ fn a_variable_is_shown_as_the_notes_show_it() {
 }
 
 #[test]
-fn what_owners_keep_in_a_variable_is_shown_as_it_is() {
+fn variable_items_render_verbatim() {
     let time = String::from_utf8(vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]).unwrap();
     let items = [("SecretID", "shown"), ("Time", &*time), ("Hash", "abc"), ("TTL", "1"), ("q\"<", "\n\u{e4}&")];
     let items = items.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -236,7 +236,7 @@ fn applied(request: (&str, &str), response: &VariablesApplyResponse) -> Shown {
 }
 
 #[test]
-fn writes_answer_what_was_written() {
+fn write_reply_has_the_written_variable() {
     let ok = VariablesApplyResponse {
         result: "ok".to_owned(),
         input: Some(Variable::default()),
@@ -258,7 +258,7 @@ fn writes_answer_what_was_written() {
 }
 
 #[test]
-fn conflicts_answer_what_stood_in_the_way() {
+fn conflict_reply_is_409_with_the_conflicting_variable() {
     let conflict = |var: Variable| VariablesApplyResponse {
         result: "conflict".to_owned(),
         conflict: Some(var),
@@ -306,7 +306,7 @@ fn renewals_have_no_index() {
 
 // R8.10.
 #[test]
-fn locks_are_shown_with_durations_in_words() {
+fn lock_durations_render_as_strings() {
     let lock = LockStub {
         namespace: "default".to_owned(),
         path: "a".to_owned(),
@@ -332,7 +332,7 @@ fn locks_are_shown_with_durations_in_words() {
 
 // R8.29.
 #[test]
-fn several_writes_are_answered_one_by_one() {
+fn transaction_reply_has_a_result_per_operation() {
     let result = |result: &str, conflict| TxnResult { result: result.to_owned(), conflict, output: None };
     let request = ("PUT /v1/holdfast/txn", r#"{"Ops":[]}"#);
     let ok = TxnResponse { result: "ok".to_owned(), results: vec![result("ok", None)], meta: WriteMeta { index: 9 } };

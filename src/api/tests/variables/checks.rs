@@ -5,7 +5,7 @@ use crate::api::tests::*;
 use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesReadResponse};
 
 #[test]
-fn what_is_not_well_formed_is_refused_in_the_words_of_the_peers() {
+fn malformed_writes_get_nomads_error_texts() {
     let wild = "can not target wildcard (\"*\")namespace";
     let reserved = "\"nomad\" is a reserved top-level directory path, but you may write variables to \"nomad/jobs\", \
                     \"nomad/job-templates\", \"nomad/sentinel\", or below";
@@ -99,7 +99,7 @@ fn what_is_not_well_formed_is_refused_in_the_words_of_the_peers() {
 
 /// The first thing that is wrong is named.
 #[test]
-fn checks_have_an_order() {
+fn validation_reports_the_first_error() {
     let mut world = world();
     let mut request = changed(write("set", ""), |var| {
         (var.namespace, var.items, var.lock) =
@@ -123,7 +123,7 @@ fn checks_have_an_order() {
 }
 
 #[test]
-fn these_are_well_formed() {
+fn valid_edge_case_writes_are_accepted() {
     let mut world = world();
     let value = "x".repeat(65_532);
     let rows = [

@@ -84,7 +84,7 @@ fn a_page_token_leads_to_nothing_outside_the_prefix() {
 }
 
 #[test]
-fn lists_hold_what_lies_under_a_prefix() {
+fn list_returns_the_variables_under_a_prefix() {
     let mut world = world();
     let empty: VariablesListResponse = list(&mut world, &QueryOptions::default()).body();
     assert_eq!((empty.data.len(), empty.meta.index), (0, 1));
@@ -193,7 +193,7 @@ proptest! {
 
     /// Pages of any size, in either order and of any part, put together are the whole list.
     #[test]
-    fn pages_together_are_the_list(
+    fn concatenated_pages_equal_the_full_list(
         places in prop::collection::btree_set(("[a-c]", "[a-c/]{1,3}"), 0..20),
         per_page in 1..6_i32,
         reverse: bool,

@@ -102,7 +102,7 @@ pub(super) fn finish_as(
 }
 
 #[test]
-fn a_variable_lives() {
+fn variable_is_created_read_updated_and_deleted() {
     let mut world = world();
     let made = applied(&mut world, &write("set", "app/x"));
     let (input, output) = (made.input.clone().unwrap(), made.output.clone().unwrap());
@@ -157,7 +157,7 @@ fn a_variable_lives() {
 }
 
 #[test]
-fn the_namespace_is_the_variables_or_the_requests() {
+fn variable_namespace_overrides_the_request_namespace() {
     let mut world = world();
     for (of_var, of_request, namespace) in
         [("", "", "default"), ("", "n1", "n1"), ("n2", "n1", "n2"), ("no such", "", "no such")]
@@ -217,14 +217,14 @@ fn conflicts_show_what_the_caller_may_see() {
 
 /// A writer reads its own write, also without the right to read.
 #[test]
-fn a_writer_sees_what_it_wrote() {
+fn write_reply_has_the_items_without_read_permission() {
     let mut world = world();
     let reply = finish_as(&mut world, &write("set", "p"), |of| (of.may_read, of.management) = (false, false));
     assert_eq!(reply.output.unwrap().items, items(&[("k", "v")]));
 }
 
 #[test]
-fn results_that_are_no_answer_are_an_error() {
+fn unexpected_apply_results_become_errors() {
     let mut world = world();
     set(&mut world, "", "p");
     let of = VarFinish {
@@ -290,7 +290,7 @@ fn a_read_waits_for_its_variable() {
 
 /// Variables are written by hand: as the structs that clients read them with.
 #[test]
-fn what_is_written_by_hand_is_what_clients_read() {
+fn hand_written_encoding_matches_the_client_structs() {
     let held = VarLock { id: ID.into(), ttl: 1 << 40, delay: 3, owner: "o".into(), ..VarLock::default() };
     let mut var = Var {
         namespace: "n".into(),

@@ -73,7 +73,7 @@ fn allowed(world: &mut World, call: impl Fn(&mut World, &str) -> CallResult) -> 
 }
 
 #[test]
-fn each_method_wants_its_right() {
+fn each_variable_method_requires_its_permission() {
     let mut world = guarded();
     for (op, parts) in [
         ("set", &["app", "wo"][..]),
@@ -123,7 +123,7 @@ fn each_method_wants_its_right() {
 
 /// Rights are asked for before anything is said of the variable or of the arguments.
 #[test]
-fn whoever_may_not_learns_nothing() {
+fn permission_is_checked_before_arguments_and_existence() {
     let mut world = guarded();
     for path in ["no/x", "no/missing", "no path!", ""] {
         assert_eq!(apply(&mut world, &by(TOKEN, write("set", path))).error(), "Permission denied", "{path}");
@@ -136,7 +136,7 @@ fn whoever_may_not_learns_nothing() {
 }
 
 #[test]
-fn lists_leave_out_what_may_not_be_seen() {
+fn lists_omit_variables_without_permission() {
     let mut world = guarded();
     let listed = |world: &mut World, query: QueryOptions| -> VariablesListResponse {
         world.call_bytes("Variables.List", &query.to_bytes()).body()
@@ -165,7 +165,7 @@ fn lists_leave_out_what_may_not_be_seen() {
 }
 
 #[test]
-fn what_is_shown_depends_on_who_asks() {
+fn items_and_lock_ids_are_redacted_by_permission() {
     let mut world = guarded();
     let read = |world: &mut World, secret: &str| -> VariablesReadResponse {
         let args = VariablesReadRequest { path: "app/x".to_owned(), query: query(secret) };
@@ -197,7 +197,7 @@ fn what_is_shown_depends_on_who_asks() {
 
 /// People are told an accessor, never a secret.
 #[test]
-fn a_holder_is_called_by_its_accessor() {
+fn lock_owner_is_the_token_accessor() {
     let mut world = guarded();
     assert_eq!(applied(&mut world, &by(TOKEN, write("lock-acquire", "app/new"))).result, "ok");
     let held = world.state.var("default", "app/new").unwrap().lock.clone().unwrap();

@@ -17,7 +17,7 @@ fn cas(path: &str, index: u64, value: u64) -> VariablesApplyRequest {
 
 /// R8.29
 #[test]
-fn several_writes_happen_or_none() {
+fn transaction_applies_all_writes_or_none() {
     let mut world = world();
     let reply: TxnResponse = txn(&mut world, vec![cas("a", 0, 5), write("set", "b"), write("delete", "c")]).body();
     assert_eq!((reply.result.as_str(), reply.meta.index, reply.results.len()), ("ok", 1, 3));
@@ -36,7 +36,7 @@ fn several_writes_happen_or_none() {
 }
 
 #[test]
-fn several_writes_are_checked_each() {
+fn transaction_validates_each_operation() {
     let mut world = world();
     let twice = vec![write("set", "a"), write("set", "b"), write("delete", "a")];
     let many = (0..65).map(|nth| write("set", &format!("p{nth}"))).collect();

@@ -43,7 +43,7 @@ fn found(findings: &Findings) -> [u64; 6] {
 
 // R2.34: what is right is accepted, with unknown outcomes either way.
 #[test]
-fn histories_that_are_right_are_accepted() {
+fn correct_histories_are_accepted() {
     let a = || append("a", 0, (1, 2), 5);
     for history in [
         vec![],
@@ -75,7 +75,7 @@ fn histories_that_are_right_are_accepted() {
 
 // R2.34: each kind of harm is told by its name.
 #[test]
-fn planted_harm_is_found() {
+fn injected_violations_are_found() {
     let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
     for (history, expected) in [
         // Lost, when it was acknowledged and when it was only seen.
@@ -133,7 +133,7 @@ fn probe(consistency: Consistency, read: Record) -> Record {
 
 // R2.34
 #[test]
-fn each_kind_of_read_is_judged_by_its_own_guarantee() {
+fn each_kind_of_read_is_checked_against_its_own_guarantee() {
     let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
     let last = || read("list", "a b", (20, 21), 6);
     for (value, index) in [("", 0), ("a", 5)] {
@@ -175,7 +175,7 @@ fn a_stale_read_returns_a_committed_state_of_any_age() {
 }
 
 #[test]
-fn what_nobody_read_back_is_not_proven() {
+fn unread_write_leaves_the_check_incomplete() {
     let findings = check(&[append("a", 0, (1, 4), 5), read("list", "a", (2, 3), 5)]);
     assert_eq!((findings.unread, findings.is_broken(), findings.is_whole()), (1, false, false));
 }
@@ -356,7 +356,7 @@ type Process = (Option<(Record, bool)>, BTreeMap<String, u64>);
 proptest! {
     // R2.34: whatever a cluster that is right does is accepted, and each harm that is done to it afterwards is found.
     #[test]
-    fn what_the_model_does_is_accepted_and_harm_to_it_is_not(seed: u64, calls in 1u64..150, lists in 1u64..4) {
+    fn model_histories_pass_and_their_mutants_fail(seed: u64, calls in 1u64..150, lists in 1u64..4) {
         let records = Model::run(seed, calls, lists, 10);
         let findings = check(&records);
         prop_assert_eq!(found(&findings), [0; 6], "{:?} of {:#?}", findings.examples, records);
@@ -388,7 +388,7 @@ proptest! {
 }
 
 #[test]
-fn a_hundred_thousand_calls_are_judged() {
+fn history_of_a_hundred_thousand_calls_is_checked() {
     let records = Model::run(7, 100_000, 40, 5);
     let findings = check(&records);
     assert_eq!((findings.calls, found(&findings)), (100_000, [0; 6]), "{:?}", findings.examples);
@@ -396,7 +396,7 @@ fn a_hundred_thousand_calls_are_judged() {
 }
 
 #[test]
-fn orders_without_number_are_given_up() {
+fn history_with_too_many_orderings_is_undecided() {
     // Any of these writes may be there or not, in any order, and what is read fits none of them.
     let mut history: Vec<Record> =
         (0..40).map(|nth| unknown(Record { base: None, ..append(&format!("e{nth}"), 0, (1, 2), 0) })).collect();

@@ -103,7 +103,7 @@ fn only_a_new_cluster_may_apply_a_write_of_a_session_again() {
 }
 
 #[test]
-fn many_restores_of_vaguely_dated_snapshots_are_judged() {
+fn many_restores_of_vaguely_dated_snapshots_are_accepted() {
     // Each round appends 20 elements, and a restore then removes all but the first.
     let (mut history, mut kept) = (Vec::new(), Vec::new());
     for round in 0..40 {

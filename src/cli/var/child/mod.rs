@@ -444,7 +444,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_what_shells_say() {
+    fn exit_status_follows_the_shell_convention() {
         for (raw, status) in [(0, 0), (7 << 8, 7), (255 << 8, 255), (9, 137), (15, 143)] {
             assert_eq!(status_of(ExitStatus::from_raw(raw)), status);
         }

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ids_follow_the_name_of_the_program() {
+    fn proc_stat_ids_parse_after_any_program_name() {
         let ids = |stat: &[u8]| Ids::parse(stat).map(|ids| [ids.process, ids.parent, ids.group, ids.session]);
         assert_eq!(ids(b"7 (a) S 1 (\xff) R 4 5 6 0 -1"), Some([7, 4, 5, 6]));
         assert_eq!((ids(b"2 (sh) S 0 0 0"), ids(b"")), (Some([2, 0, 0, 0]), None));

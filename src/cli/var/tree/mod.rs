@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_ends_at_a_slash() {
+    fn tree_prefix_matches_whole_path_segments() {
         let paths = ["/app/db", "app", "app-2", "app/db", "apple"];
         for (typed, exists_as_typed, inside) in [
             ("app", false, &["app", "app/db"][..]),

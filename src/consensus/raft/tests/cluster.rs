@@ -344,7 +344,7 @@ impl World {
 }
 
 #[test]
-fn they_are_founded_by_an_input_and_hold_a_lease() {
+fn bootstrapped_cluster_elects_a_leader_that_holds_a_lease() {
     let mut world = World::new(1, 3, cluster_limits());
     let leader = world.elect();
     world.run(Duration::from_millis(300));
@@ -363,7 +363,7 @@ fn they_are_founded_by_an_input_and_hold_a_lease() {
 
 // R2.18, R7.1 to R7.4
 #[test]
-fn what_was_said_holds_in_any_weather() {
+fn reported_outcomes_hold_under_random_faults() {
     for seed in 0..60 {
         let limits = Limits { snapshot_entries: 20, ..cluster_limits() };
         let mut world = World::new(seed, if seed % 3 == 0 { 5 } else { 3 }, limits);
@@ -401,7 +401,7 @@ fn what_was_said_holds_in_any_weather() {
 }
 
 #[test]
-fn members_come_and_go() {
+fn members_are_added_promoted_and_removed() {
     for seed in 0..10 {
         let mut world = World::new(seed, 3, Limits { snapshot_entries: 10, ..cluster_limits() });
         let leader = world.elect();
@@ -491,7 +491,7 @@ fn a_leader_on_a_stalled_disk_steps_down() {
 
 // A machine that was suspended with a write on its way: all of the process stood still, not the disk alone.
 #[test]
-fn a_standstill_is_no_stall_of_the_disk() {
+fn process_pause_is_not_treated_as_a_disk_stall() {
     let (mut world, leader, pending) = with_a_stalled_disk();
     world.now += Duration::from_secs(60);
     world.run(Duration::from_millis(100));
@@ -500,7 +500,7 @@ fn a_standstill_is_no_stall_of_the_disk() {
 
 /// No message from a peer may crash the process.
 #[test]
-fn no_message_of_a_peer_is_believed_blindly() {
+fn arbitrary_peer_messages_never_panic() {
     let mut world = World::new(5, 3, cluster_limits());
     world.elect();
     let mut rng = Rng::from_seed(9);

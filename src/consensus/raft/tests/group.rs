@@ -95,7 +95,7 @@ fn others(of: u64) -> Vec<u64> {
 }
 
 #[test]
-fn three_agree_and_runs_replay() {
+fn three_replicas_agree_deterministically() {
     let run = || {
         let mut group = Group::start();
         assert!(group.rigs[0].replica.poll_timeout().is_some(), "a group of several ticks");
@@ -116,7 +116,7 @@ fn three_agree_and_runs_replay() {
 }
 
 #[test]
-fn all_are_told_where_the_leader_is_reached() {
+fn all_replicas_learn_the_leaders_address() {
     let mut group = Group::start();
     let leader = group.elect(&[1, 2, 3]);
     assert!(group.rigs.iter().all(|rig| rig.replica.leadership().address.is_empty()));
@@ -219,7 +219,7 @@ fn a_proposal_that_outlived_its_leadership_succeeded() {
 
 // R2.14, R2.18
 #[test]
-fn what_nothing_settles_is_unknown_after_a_bounded_wait() {
+fn unresolved_proposal_becomes_unknown_after_a_bounded_wait() {
     let mut group = Group::start();
     let old = group.elect(&[1, 2, 3]);
     group.cut = vec![group.rigs[old].replica.id.0];

@@ -283,7 +283,7 @@ fn a_leader_goes_on_during_a_slow_write_of_its_own_and_after_it() {
 
 // R8.4
 #[test]
-fn a_leader_whose_disk_stands_still_steps_down_and_ends() {
+fn leader_with_a_stalled_disk_steps_down_and_exits() {
     let (running, log) = steps_down_and_gives_up("log");
     running.thread.join().unwrap();
     log.hang(false);
@@ -312,7 +312,7 @@ fn steps_down_and_gives_up(writer: &str) -> (Running, HangingLog) {
 
 // R8.23
 #[test]
-fn what_waited_too_long_is_rejected_and_not_written() {
+fn expired_proposal_is_rejected_and_not_written() {
     let bootstrap = Some(vec![ReplicaId(1)]);
     let replica = RaftReplica::new(ReplicaId(1), 1, limits(), Recovered::default(), bootstrap, Instant::ZERO);
     let running = start(Box::new(replica.unwrap()), Box::new(HangingLog::default()), 0);
@@ -377,7 +377,7 @@ impl Replica for Recorder {
 
 // R8.23: a flood of writes holds up no message by more than one batch
 #[test]
-fn messages_are_looked_at_between_batches_of_a_flood() {
+fn messages_are_handled_between_batches_of_a_write_flood() {
     flood(&proposal(0).command, 1500, MAX_GATHERED);
     flood(&Command::NodeRegister { node: Raw(vec![0; 1 << 20].into()) }, 1, 4);
 }

@@ -144,7 +144,7 @@ fn a_thousand_proposals_of_several_senders_are_there_after_a_restart() {
 }
 
 #[test]
-fn it_ends_when_nobody_is_left_to_ask() {
+fn consensus_thread_exits_when_its_senders_are_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let running = start_in(folder.path());
     drop(running.commands);
@@ -152,7 +152,7 @@ fn it_ends_when_nobody_is_left_to_ask() {
 }
 
 #[test]
-fn what_comes_after_a_stop_is_answered() {
+fn only_proposals_before_a_stop_are_applied() {
     let folder = tempfile::tempdir().unwrap();
     let running = start_in(folder.path());
     for command in [
@@ -224,7 +224,7 @@ fn a_snapshot_that_cannot_be_written_ends_the_thread_with_its_path() {
 }
 
 #[test]
-fn a_panic_is_told_before_the_thread_ends() {
+fn consensus_thread_panic_sends_a_fatal_notice() {
     struct Broken;
     impl Log for Broken {
         fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {

@@ -137,7 +137,7 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
 
 // R8.20
 #[test]
-fn a_lone_server_loses_nothing_by_it() {
+fn recovery_of_a_single_server_keeps_its_state() {
     let (folder, own) = folder(&[]);
     let found = plan(folder.path()).unwrap();
     assert!(found.dropped.is_empty() && found.warnings.is_empty());
@@ -150,7 +150,7 @@ fn a_lone_server_loses_nothing_by_it() {
 }
 
 #[test]
-fn what_is_no_folder_of_a_server_is_left_alone() {
+fn recovery_refuses_a_directory_without_server_data() {
     let empty = tempfile::tempdir().unwrap();
     assert!(plan(empty.path()).unwrap_err().contains("is not the data directory of a server"));
     assert_eq!(fs::read_dir(empty.path()).unwrap().count(), 0);

@@ -73,7 +73,7 @@ fn perform(step: Step, connection: &mut Connection) -> Result<Came, Error> {
 
 // R5.4, R5.30
 #[test]
-fn whatever_meets_nothing_of_an_old_epoch_follows_one_of_a_new_one() {
+fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
     let server = Postgres::start();
     let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
     let steps = [Step::Append, Step::Refresh, Step::TakeOver];
@@ -149,7 +149,7 @@ fn entries_that_are_there_are_not_written_twice() {
 
 // R5.29
 #[test]
-fn a_database_that_lost_entries_is_not_gone_on_with() {
+fn database_that_lost_entries_is_detected() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
     let me = statements(1);
@@ -234,7 +234,7 @@ fn a_log_that_was_damaged_by_hand_is_found_out() {
 }
 
 #[test]
-fn no_word_repeats_a_password() {
+fn connect_errors_never_contain_the_password() {
     for url in ["postgres://u:hunter2@127.0.0.1:1/x", "postgres://u:hunter2@[bad", "postgres://u:hun%zzter2@h:port/x"] {
         let Err(why) = Connection::open(url, Duration::from_secs(2)) else { panic!("connected") };
         assert!(!why.to_string().contains("hun"), "{why}");

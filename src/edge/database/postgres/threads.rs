@@ -408,7 +408,7 @@ mod tests {
 
     // R5.15
     #[test]
-    fn waiting_is_told_ever_more_seldom() {
+    fn retries_are_logged_at_growing_intervals() {
         let told: Vec<u64> = (0..2500).filter(|tries| is_logged(*tries)).collect();
         assert_eq!(told, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 2000]);
     }

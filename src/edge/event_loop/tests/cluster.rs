@@ -39,7 +39,7 @@ fn wait_for(rig: &Rig, what: &str) -> String {
 }
 
 #[test]
-fn what_is_to_be_kept_is_on_disk_when_that_is_told() {
+fn cluster_file_is_on_disk_when_its_write_is_confirmed() {
     let folder = tempfile::tempdir().unwrap();
     let rig = rig(folder.path());
     for name in ["one", "two"] {
@@ -52,7 +52,7 @@ fn what_is_to_be_kept_is_on_disk_when_that_is_told() {
 }
 
 #[test]
-fn keys_are_given_and_taken() {
+fn key_files_are_stored_and_read_back() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let made = Keyring::new(other.path()).load_or_make(None).unwrap();
     let key_id = made.key_id().to_owned();
@@ -71,7 +71,7 @@ fn keys_are_given_and_taken() {
 }
 
 #[test]
-fn a_state_goes_out_and_comes_in_as_chunks() {
+fn snapshot_is_sent_and_received_in_chunks() {
     let folder = tempfile::tempdir().unwrap();
     let rig = rig(folder.path());
     let state = Arc::new(State::new());
@@ -98,7 +98,7 @@ fn a_state_goes_out_and_comes_in_as_chunks() {
 
 // R8.23
 #[test]
-fn the_consensus_thread_is_told_in_order() {
+fn consensus_inputs_arrive_in_order() {
     let mut parts = RigParts::new();
     let (lane, inputs) = ConsensusChannel::new();
     parts.parts.hands.consensus = lane;
@@ -120,7 +120,7 @@ fn the_consensus_thread_is_told_in_order() {
 
 // R8.17
 #[test]
-fn a_disk_short_of_room_is_told_of_again_without_a_cause() {
+fn low_disk_space_is_polled_without_other_input() {
     let folder = tempfile::tempdir().unwrap();
     let mut parts = RigParts::new();
     // More than any disk has: it stays short.

@@ -94,7 +94,7 @@ fn names_are_resolved() {
 }
 
 #[test]
-fn failures_are_told_in_the_words_of_go() {
+fn failed_dials_report_go_error_texts() {
     let rig = Rig::start();
     let closed = closed_port();
     dial(&rig, 1, &closed.to_string(), LONG);
@@ -110,7 +110,7 @@ fn failures_are_told_in_the_words_of_go() {
 
 // R1.76
 #[test]
-fn a_dial_that_nobody_answers_ends_in_time_and_holds_up_nobody() {
+fn unanswered_dial_times_out() {
     let rig = Rig::start();
     let (_listener, _fillers, address) = black_hole();
     dial(&rig, 1, &address.to_string(), Duration::from_millis(50));

@@ -33,7 +33,7 @@ fn echo(stream: &mut TcpStream, bytes: &[u8]) {
 }
 
 #[test]
-fn bytes_come_back_and_ends_are_told() {
+fn bytes_are_echoed_and_eof_is_reported() {
     let rig = Rig::start();
     let (mut stream, conn) = rig.connect();
     echo(&mut stream, b"hello");
@@ -94,7 +94,7 @@ fn bytes_that_were_read_ahead_are_dropped_if_their_connection_is_closed_first() 
 
 // R6.8, R6.9
 #[test]
-fn a_peer_that_never_reads_holds_up_nobody() {
+fn peer_that_never_reads_blocks_no_other_connection() {
     let rig = Rig::start();
     let (mut slow, conn) = rig.connect();
     let (mut other, _) = rig.connect();
@@ -111,7 +111,7 @@ fn a_peer_that_never_reads_holds_up_nobody() {
 }
 
 #[test]
-fn reading_stops_and_goes_on() {
+fn reading_can_be_paused_and_resumed() {
     let rig = Rig::start();
     let (mut stream, conn) = rig.connect();
     let (mut other, _) = rig.connect();
@@ -129,7 +129,7 @@ fn reading_stops_and_goes_on() {
 }
 
 #[test]
-fn a_socket_that_breaks_is_told_also_while_it_is_not_read() {
+fn socket_failure_is_reported_while_reading_is_paused() {
     let rig = Rig::start();
     let (mut stream, conn) = rig.connect();
     echo(&mut stream, b"x");
@@ -199,7 +199,7 @@ fn an_abort_is_a_reset_and_a_plain_close_an_end() {
 }
 
 #[test]
-fn nobody_is_accepted_any_more_once_that_is_asked() {
+fn stop_accepting_refuses_only_new_connections() {
     let rig = Rig::start();
     let (mut stream, _) = rig.connect();
     rig.perform(Output::StopAccepting);
@@ -224,7 +224,7 @@ fn the_last_bytes_are_written_before_the_end() {
 }
 
 #[test]
-fn a_thousand_connections() {
+fn thousand_concurrent_connections_are_served() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();
     let rig = Rig::start();
@@ -243,7 +243,7 @@ fn a_thousand_connections() {
 }
 
 #[test]
-fn a_full_way_to_consensus_is_answered_once_nothing_can_wait() {
+fn proposal_is_refused_when_the_consensus_queue_is_full() {
     use crate::base::id::CallId;
     use crate::consensus::Proposal;
     let rig = Rig::start();

@@ -40,7 +40,7 @@ fn newest(folder: &Path) -> PathBuf {
 }
 
 #[test]
-fn each_step_is_there_when_opened_again() {
+fn each_log_operation_survives_reopening() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = RaftEngineLog::open(folder.path()).unwrap();
     assert_eq!(log.entries_after(Index(0)), Ok(vec![]));

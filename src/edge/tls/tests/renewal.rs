@@ -86,7 +86,7 @@ fn https_alone_refuses_a_certificate_that_cannot_listen_or_is_not_valid_yet() {
 }
 
 #[test]
-fn only_the_path_in_use_counts() {
+fn expiry_counts_only_for_the_chain_in_use() {
     let (old_root, root, issuing) = (Ca::new("old root"), Ca::new("root"), Ca::new("issuing"));
     let leaf = issuing.leaf(SERVER, 1);
     let (between, cross) = (root.certify("issuing", &issuing, 2034), old_root.certify("root", &root, 2025));

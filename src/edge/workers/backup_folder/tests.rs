@@ -70,7 +70,7 @@ fn mode(path: &Path) -> u32 {
 
 // R8.16
 #[test]
-fn as_many_as_are_kept_stay_and_what_is_not_ours_is_not_touched() {
+fn retention_keeps_the_configured_count_and_ignores_other_files() {
     let rig = Rig::new();
     let empty = rig.look();
     assert_eq!(empty, BackupReport { looked: true, ..BackupReport::default() });
@@ -111,7 +111,7 @@ fn as_many_as_are_kept_stay_and_what_is_not_ours_is_not_touched() {
 
 // R8.16
 #[test]
-fn a_damaged_one_is_told_and_no_good_one_is_removed_for_it() {
+fn damaged_backup_is_reported_and_displaces_no_good_one() {
     let rig = Rig::new();
     (0..3).for_each(|nth| drop(rig.take(nth * 60)));
     let names = ["031500", "031600", "031700", "031800", "031900", "032000"].map(|time| rig.name(time));
@@ -137,7 +137,7 @@ fn a_damaged_one_is_told_and_no_good_one_is_removed_for_it() {
 }
 
 #[test]
-fn what_a_dead_process_left_is_removed() {
+fn unfinished_backup_file_is_removed() {
     let rig = Rig::new();
     rig.take(0);
     let left = format!("{}{UNFINISHED}", rig.name("031600"));
@@ -171,7 +171,7 @@ fn a_backup_dated_next_year_is_not_fresh_and_does_not_date_later_ones() {
 }
 
 #[test]
-fn what_cannot_be_written_is_told_with_its_path_and_leaves_nothing() {
+fn failed_backup_names_its_path_and_leaves_no_file() {
     let rig = Rig::new();
     rig.take(0);
     // A folder in the place of the file that would be written: the same for whoever runs this.
@@ -195,7 +195,7 @@ fn what_cannot_be_written_is_told_with_its_path_and_leaves_nothing() {
 
 // R8.17
 #[test]
-fn the_last_room_is_not_taken() {
+fn backup_is_refused_below_the_free_space_floor() {
     let mut rig = Rig::new();
     rig.take(0);
     rig.backups.floor_bytes = 1 << 60;

@@ -28,7 +28,7 @@ fn dead(server: ServerEntry) -> ServerEntry {
 
 // R8.17
 #[test]
-fn a_disk_is_short_until_there_is_a_tenth_more() {
+fn low_space_clears_at_ten_percent_above_the_floor() {
     let mut short = false;
     for (free, expected) in [(5000, false), (999, true), (1050, true), (1100, false), (1000, false), (0, true)] {
         short = is_short(short, free, LEAST);
@@ -39,7 +39,7 @@ fn a_disk_is_short_until_there_is_a_tenth_more() {
 
 // R8.17
 #[test]
-fn the_one_with_room_that_is_farthest_along_leads_next() {
+fn most_current_server_with_free_space_leads_next() {
     let old = ServerEntry { disk: None, ..voter(3, 0, 8) };
     let learner = ServerEntry { voter: false, ..voter(4, 9000, 9) };
     type Case = (&'static str, Vec<ServerEntry>, Option<u64>);
@@ -62,7 +62,7 @@ fn the_one_with_room_that_is_farthest_along_leads_next() {
 
 // R8.17
 #[test]
-fn writes_need_a_majority_with_room() {
+fn writes_need_a_majority_with_free_space() {
     type Case = (&'static str, Vec<ServerEntry>, Option<&'static str>);
     let cases: Vec<Case> = vec![
         ("all have room", vec![voter(1, 9000, 1), voter(2, 9000, 1), voter(3, 9000, 1)], None),
@@ -88,7 +88,7 @@ fn writes_need_a_majority_with_room() {
 
 // R8.17
 #[test]
-fn a_leader_without_room_refuses_until_another_can_lead() {
+fn leader_low_on_space_refuses_writes_until_another_can_lead() {
     let mut space = SpaceMonitor::default();
     let look = |space: &mut SpaceMonitor, now: u64, all: &[ServerEntry]| {
         let (own, now) = (ReplicaId(1), Instant::ZERO + Duration::from_secs(now));
@@ -163,7 +163,7 @@ fn a_restore_needs_twice_its_size_on_the_leader_and_a_majority() {
 
 // R8.17
 #[test]
-fn a_server_that_catches_up_keeps_room_for_the_leaders_snapshot_unless_it_is_needed() {
+fn lagging_server_reserves_space_for_the_leaders_snapshot_unless_it_is_needed() {
     let large = |server| ServerEntry { disk: Some(reading(9000, 3500)), ..server };
     let no_vote = |server| ServerEntry { voter: false, ..server };
     let (own, leader) = (voter(1, 4000, 0), large(voter(2, 0, 9)));

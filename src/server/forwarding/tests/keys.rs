@@ -54,7 +54,7 @@ fn a_query_that_wakes_before_the_key_ring_is_there_is_served_by_the_leader() {
 }
 
 #[test]
-fn a_read_waits_for_the_key_ring_while_nobody_leads() {
+fn read_waits_for_the_key_ring_while_there_is_no_leader() {
     // The next leader has it.
     let mut rig = with_a_variable(None);
     let conn = read_variable(&mut rig, 0);

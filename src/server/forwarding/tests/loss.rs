@@ -35,7 +35,7 @@ fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
 }
 
 #[test]
-fn who_waits_for_a_change_outlives_any_number_of_servers() {
+fn blocking_query_survives_repeated_server_losses() {
     // R1.99, R4.14: one that ends each server as soon as it comes is given up.
     for (stay, rounds, is_told) in [(Duration::from_secs(2), 8, false), (Duration::from_millis(5), 100, true)] {
         let mut rig = follower(2);
@@ -96,7 +96,7 @@ fn calls_that_were_lost_twice_share_the_connection_that_was_made_for_one() {
 
 // R8.28: a lock's waiter that is sent on is sent with what is left of its time, not with all of it again.
 #[test]
-fn who_waits_for_a_lock_waits_no_longer_because_the_leader_changes() {
+fn leader_change_does_not_extend_a_lock_wait() {
     let mut rig = follower(2);
     let (second, third) = (connect(&mut rig, SECOND), connect(&mut rig, THIRD));
     let request = VariablesApplyRequest {

@@ -198,7 +198,7 @@ fn a_read_goes_to_the_next_leader_and_a_write_that_was_sent_is_of_unknown_outcom
 }
 
 #[test]
-fn a_call_at_a_silent_leader_is_taken_back_when_another_leads() {
+fn leader_change_moves_a_pending_read_and_times_out_a_pending_write() {
     // R1.67: a read goes there; a write has the hold timeout left, and no answer is given twice.
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
@@ -214,7 +214,7 @@ fn a_call_at_a_silent_leader_is_taken_back_when_another_leads() {
 }
 
 #[test]
-fn who_cannot_reach_the_leader_is_held_and_then_told() {
+fn call_is_held_and_then_fails_if_the_leader_is_unreachable() {
     // R1.68, R1.69, R1.72
     for leader in [None, Some(2), Some(77)] {
         let mut rig = follower(2);
@@ -234,7 +234,7 @@ fn who_cannot_reach_the_leader_is_held_and_then_told() {
 }
 
 #[test]
-fn a_deposed_or_sleeping_leader_serves_nothing_by_itself() {
+fn leader_without_a_lease_serves_no_consistent_reads() {
     // R1.66, R1.72: without a lease nothing says that nobody else leads.
     let mut rig = rig_with(settings());
     rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO)]));
@@ -271,7 +271,7 @@ fn queries_parked_at_a_deposed_leader_go_to_the_new_one() {
 
 // R1.89: a paused leader wakes up to changes that it has not told yet, and learns only then that another leads.
 #[test]
-fn what_changed_before_a_pause_is_not_told_after_it() {
+fn paused_leader_does_not_answer_queries_from_its_old_state() {
     let mut rig = rig_with(settings());
     let query = QueryOptions {
         region: "global".to_owned(),
@@ -403,7 +403,7 @@ fn a_consistent_read_waits_until_this_replica_has_caught_up() {
 }
 
 #[test]
-fn what_a_key_is_missing_for_is_read_at_the_leader() {
+fn read_with_a_missing_key_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
     let query = QueryOptions { region: "global".to_owned(), allow_stale: true, ..QueryOptions::default() };
@@ -427,7 +427,7 @@ fn what_a_key_is_missing_for_is_read_at_the_leader() {
 }
 
 #[test]
-fn idle_connections_are_given_back() {
+fn idle_outbound_connections_are_closed() {
     // R1.77
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
@@ -437,7 +437,7 @@ fn idle_connections_are_given_back() {
 }
 
 #[test]
-fn a_snapshot_is_the_leaders_whoever_is_asked() {
+fn snapshot_request_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
     let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
     let conn = rig.stream("Operator.SnapshotSave", &options);
@@ -483,7 +483,7 @@ fn a_forwarded_snapshot_waits_until_the_new_leader_is_ready() {
 }
 
 #[test]
-fn a_connection_that_is_given_back_has_a_line() {
+fn closing_an_idle_connection_is_logged() {
     // R3.13
     let mut rig = follower(2);
     connect(&mut rig, SECOND);

@@ -56,7 +56,7 @@ fn places(rig: &Rig) -> Vec<WriteStamp> {
 
 // R2.31, R2.32
 #[test]
-fn a_write_that_was_lost_goes_to_the_new_leader_with_the_same_place() {
+fn lost_write_is_resent_to_the_new_leader_with_the_same_stamp() {
     let mut rig = with_session(70);
     let conn = write(&mut rig);
     let place = places(&rig);
@@ -94,7 +94,7 @@ fn only_a_write_that_is_sent_again_is_marked_as_resent() {
 
 // R1.67, R2.31: a stamped write at a leader that is silent is taken to the next one at once.
 #[test]
-fn a_write_at_a_silent_leader_is_taken_back() {
+fn stamped_write_moves_from_a_silent_leader_to_the_next() {
     let mut rig = with_session(70);
     let conn = write(&mut rig);
     let place = places(&rig);
@@ -106,7 +106,7 @@ fn a_write_at_a_silent_leader_is_taken_back() {
 
 // R2.12, R2.28
 #[test]
-fn whatever_an_earlier_try_may_have_done_is_said_to_be_unknown() {
+fn failed_retry_of_a_possibly_applied_write_has_an_unknown_outcome() {
     // Nobody leads any more.
     let mut rig = with_session(70);
     let conn = write(&mut rig);
@@ -137,7 +137,7 @@ fn whatever_an_earlier_try_may_have_done_is_said_to_be_unknown() {
 
 // R2.28, R2.32
 #[test]
-fn a_write_that_meets_an_old_session_gets_a_place_in_a_new_one() {
+fn write_in_an_expired_session_is_stamped_in_a_new_one() {
     let mut rig = with_session(70);
     let conn = write(&mut rig);
     answer(&mut rig, Err("session expired"));
@@ -165,7 +165,7 @@ fn a_resent_write_that_a_session_from_before_the_conversion_refuses_gets_a_new_n
 
 // R2.31: a server that has run no handler since it began is given one all the same.
 #[test]
-fn a_server_that_has_just_begun_names_its_cluster() {
+fn new_server_sends_its_cluster_id_when_opening_a_session() {
     let mut settings = settings();
     settings.cluster.cluster_id = "the one cluster".to_owned();
     let mut rig = rig_with(settings);
@@ -179,7 +179,7 @@ fn a_server_that_has_just_begun_names_its_cluster() {
 
 // R2.31: a refusal that is about the moment is none: the write waits, and goes with a place.
 #[test]
-fn a_write_waits_until_a_session_is_to_be_had() {
+fn write_waits_for_a_session_through_temporary_refusals() {
     let mut rig = stamping_follower(2);
     connect(&mut rig, SECOND);
     let conn = write(&mut rig);
@@ -223,7 +223,7 @@ fn the_next_leader_is_asked_for_a_session_at_once() {
 
 // A write at the leader itself has a place before it is proposed: it may outlive that leadership.
 #[test]
-fn a_leader_gives_its_own_writes_places_from_the_first_on() {
+fn leader_stamps_its_own_writes_from_the_first() {
     let mut rig = leader_of(3);
     let conn = write(&mut rig);
     assert!(!rig.heard(conn).is_empty());
@@ -301,7 +301,7 @@ fn a_leader_without_sessions_is_sent_plain_writes() {
 
 // R2.25: a slow write has filled the session.
 #[test]
-fn a_write_that_meets_a_full_session_gets_a_place_in_a_new_one() {
+fn write_in_a_full_session_is_stamped_in_a_new_one() {
     let mut rig = with_session(70);
     let conn = write(&mut rig);
     // The refusal comes later than the hold timeout.

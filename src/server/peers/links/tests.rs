@@ -54,7 +54,7 @@ fn a_link_without_an_answer_is_closed_and_dialled_anew() {
 
 // R8.23
 #[test]
-fn a_link_that_is_too_busy_for_beats_is_answered_all_the_same() {
+fn busy_link_is_answered_without_heartbeats() {
     let mut links = links();
     assert!(links.on_accepted(at(0), ConnId(7)));
     assert!(links.answers(at(250), ConnId(7), true));
@@ -81,7 +81,7 @@ fn two_addresses_of_one_server_make_one_link() {
 }
 
 #[test]
-fn whoever_connects_says_who_it_is_in_time() {
+fn incoming_links_have_a_handshake_timeout_and_a_cap() {
     let mut links = links();
     assert!(links.on_accepted(at(0), ConnId(1)));
     assert_eq!(links.due(at(9_999)), []);

@@ -26,7 +26,7 @@ impl LinkSender for Recorder {
 }
 
 #[test]
-fn a_receiver_without_room_refuses_and_is_offered_a_snapshot_again_within_seconds() {
+fn receiver_without_space_refuses_and_is_offered_a_snapshot_again_within_seconds() {
     let (mut sender, mut receiver) = (Transfers::default(), Transfers::default());
     let (mut there, mut back, mut now) = (Recorder::default(), Recorder::default(), Instant::ZERO);
     let offer = || RaftMessage { from: 1, to: 2, ..RaftMessage::default() };

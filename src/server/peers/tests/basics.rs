@@ -8,7 +8,7 @@ use crate::consensus::{self, raft};
 use crate::server::io::{ClusterFile, Input};
 
 #[test]
-fn three_servers_found_elect_and_share_a_key() {
+fn three_servers_bootstrap_elect_and_share_a_key() {
     let (world, leader) = cluster();
     let address = &world.hosts[leader].settings.advertise_rpc;
     for n in 0..3 {
@@ -63,7 +63,7 @@ fn a_leader_that_stops_hands_over_first() {
 }
 
 #[test]
-fn a_file_of_the_cluster_is_kept() {
+fn bootstrap_persists_the_cluster_file_on_every_server() {
     let (world, _) = cluster();
     let ids: Vec<String> = world.hosts.iter().take(3).map(|host| host.settings.cluster.cluster_id.clone()).collect();
     assert!(!ids[0].is_empty() && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -115,7 +115,7 @@ fn a_server_that_was_removed_learns_it_and_stays_away() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_there_is_room() {
+fn full_disk_refuses_writes_until_space_is_freed() {
     // R8.17
     use crate::server::io::ProcessStats;
     let mut world = World::new(1, 1);

@@ -49,7 +49,7 @@ fn an_operator_removes_a_follower_and_the_leader() {
 }
 
 #[test]
-fn an_operator_names_who_leads_next() {
+fn operator_transfers_leadership_to_a_named_server() {
     let (mut world, leader) = cluster();
     for to in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let now = world.leader().unwrap();
@@ -109,7 +109,7 @@ fn a_server_joins_while_writes_go_on() {
 
 // R8.32: never below a majority of what the cluster began with
 #[test]
-fn a_dead_server_is_removed_only_while_the_rest_can_do_without() {
+fn dead_server_is_removed_only_if_enough_voters_remain() {
     let mut world = World::new(5, 5);
     (0..5).for_each(|n| world.start(n, 1 << 40));
     world.run(Duration::from_secs(5));

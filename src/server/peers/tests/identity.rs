@@ -193,7 +193,7 @@ fn an_original_that_dials_a_cluster_of_copies_is_not_taken_in() {
 }
 
 #[test]
-fn a_wiped_server_that_founds_a_cluster_at_its_former_address_says_so() {
+fn wiped_server_that_bootstraps_at_its_former_address_reports_it() {
     let (mut world, [_, wiped, _]) = started(3);
     world.wipe(wiped);
     let settings = &mut world.hosts[wiped].settings;
@@ -280,7 +280,7 @@ fn nothing_is_replaced_without_a_quorum() {
 }
 
 #[test]
-fn a_new_server_at_the_address_of_one_that_is_down_replaces_nobody() {
+fn new_server_at_the_address_of_a_down_member_does_not_replace_it() {
     let (mut world, leader) = cluster();
     let down = (leader + 1) % 3;
     world.kill(down);
@@ -292,7 +292,7 @@ fn a_new_server_at_the_address_of_one_that_is_down_replaces_nobody() {
 }
 
 #[test]
-fn a_follower_that_was_put_back_catches_up_under_the_same_leader() {
+fn rolled_back_follower_catches_up_under_the_same_leader() {
     for snapshot_entries in [NO_SNAPSHOTS, 10] {
         let mut world = World::new(3, 3);
         (0..3).for_each(|n| world.start(n, snapshot_entries));
@@ -312,7 +312,7 @@ fn a_follower_that_was_put_back_catches_up_under_the_same_leader() {
 }
 
 #[test]
-fn a_member_that_was_put_back_elects_nobody_who_lacks_what_it_acknowledged() {
+fn rolled_back_member_elects_no_server_that_lacks_acknowledged_entries() {
     let (mut world, [leader, put_back, behind]) = started(3);
     let earlier = world.hosts[put_back].disk.clone();
     world.kill(behind);
@@ -337,7 +337,7 @@ fn a_member_that_was_put_back_elects_nobody_who_lacks_what_it_acknowledged() {
 }
 
 #[test]
-fn servers_found_and_join_through_one_name_that_lists_each_first() {
+fn servers_bootstrap_and_join_through_one_name_that_lists_each_first() {
     let mut world = World::new(5, 4);
     for host in &mut world.hosts {
         host.settings.join = vec![super::SERVICE.to_owned()];

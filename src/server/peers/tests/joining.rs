@@ -9,7 +9,7 @@ fn voters(world: &World, n: usize) -> usize {
 }
 
 #[test]
-fn a_server_that_shows_no_secret_gets_nothing_and_is_told_what_to_do() {
+fn server_without_the_secret_is_refused_and_logs_the_remedy() {
     let (mut world, leader) = cluster();
     world.start(3, 1 << 40);
     world.run(Duration::from_secs(600));
@@ -30,7 +30,7 @@ fn a_server_that_shows_no_secret_gets_nothing_and_is_told_what_to_do() {
 }
 
 #[test]
-fn a_server_of_one_stays_alone_until_an_operator_says_so() {
+fn single_server_admits_another_only_with_its_secret() {
     let mut world = World::new(2, 1);
     world.hosts[1].settings.bootstrap_expect = 2;
     world.start(0, 1 << 40);
@@ -49,7 +49,7 @@ fn a_server_of_one_stays_alone_until_an_operator_says_so() {
 }
 
 #[test]
-fn those_who_looked_on_while_others_founded_do_not_join_by_that() {
+fn witnessing_a_bootstrap_does_not_make_a_server_a_member() {
     let mut world = World::new(4, 3);
     (0..4).for_each(|n| world.start(n, 1 << 40));
     world.run(Duration::from_secs(30));
@@ -62,7 +62,7 @@ fn those_who_looked_on_while_others_founded_do_not_join_by_that() {
 }
 
 #[test]
-fn founders_that_were_given_a_secret_use_it_and_take_in_nobody_without() {
+fn bootstrap_uses_a_configured_secret_and_requires_it_for_joins() {
     let mut world = World::new(5, 3);
     world.hosts[0].settings.belonging.kept.secret.0 = vec![9; 32];
     (1..4).for_each(|n| world.give_secret(0, n));

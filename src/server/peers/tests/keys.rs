@@ -65,7 +65,7 @@ fn no_key_is_made_without_a_majority() {
 }
 
 #[test]
-fn a_server_that_was_away_asks_for_what_it_lacks() {
+fn returning_server_fetches_its_missing_keys() {
     let (mut world, leader) = cluster();
     let away = (leader + 1) % 3;
     world.kill(away);
@@ -107,7 +107,7 @@ fn a_leader_that_lost_its_keys_gets_them_before_it_serves() {
 }
 
 #[test]
-fn a_key_that_is_nowhere_is_replaced_after_a_while() {
+fn key_lost_on_all_servers_is_replaced_after_a_timeout() {
     let (mut world, leader) = cluster();
     let lost = newest(&world, leader);
     (0..3).for_each(|n| world.kill(n));
@@ -127,7 +127,7 @@ fn a_key_that_is_nowhere_is_replaced_after_a_while() {
 }
 
 #[test]
-fn a_disk_that_is_full_is_asked_for_another_key_once() {
+fn replacement_key_is_requested_once_on_a_full_disk() {
     let (mut world, leader) = cluster();
     (0..3).for_each(|n| world.kill(n));
     for host in &mut world.hosts {

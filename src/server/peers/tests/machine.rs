@@ -319,7 +319,7 @@ impl Host {
 }
 
 #[test]
-fn servers_that_can_all_talk_found_one_cluster() {
+fn connected_servers_bootstrap_one_cluster() {
     // R8.30
     for seed in 0..24 {
         for count in [2, 3, 5] {
@@ -362,7 +362,7 @@ fn part_of_a_frame_keeps_a_link_open_and_is_answered() {
 }
 
 #[test]
-fn restarts_between_promise_and_founding_change_nothing() {
+fn restarts_during_bootstrap_still_yield_one_cluster() {
     for seed in 0..40 {
         let mut net = Net::new(3, 3, seed);
         net.loss = 10;
@@ -384,7 +384,7 @@ fn restarts_between_promise_and_founding_change_nothing() {
 }
 
 #[test]
-fn two_halves_with_a_shared_server_found_at_most_one() {
+fn two_halves_with_a_shared_server_bootstrap_at_most_one_cluster() {
     // 0 and 1 see only 2; 3 and 4 see only 2.
     for seed in 0..30 {
         let mut net = Net::new(5, 3, seed);
@@ -439,7 +439,7 @@ fn overlapping_promises_do_not_wait_for_each_other_for_ever() {
 }
 
 #[test]
-fn fewer_than_half_of_those_that_are_named_found_nothing() {
+fn bootstrap_needs_a_majority_of_the_named_servers() {
     let mut net = Net::new(4, 2, 1);
     (0..4).for_each(|n| net.start(n));
     net.run(Duration::from_secs(20));
@@ -448,7 +448,7 @@ fn fewer_than_half_of_those_that_are_named_found_nothing() {
 }
 
 #[test]
-fn a_late_server_takes_the_cluster_over_and_a_stranger_is_refused() {
+fn late_server_adopts_the_cluster_id_and_a_foreign_one_is_refused() {
     let mut net = Net::new(4, 3, 3);
     net.hosts.iter_mut().for_each(|host| host.settings.belonging.given = KeyFile(vec![1; 32]));
     (0..3).for_each(|n| net.start(n));
@@ -469,7 +469,7 @@ fn a_late_server_takes_the_cluster_over_and_a_stranger_is_refused() {
 }
 
 #[test]
-fn operators_are_told_who_is_missing() {
+fn pending_bootstrap_logs_the_missing_servers() {
     let mut net = Net::new(3, 3, 1);
     (0..2).for_each(|n| net.start(n));
     net.run(Duration::from_secs(4));
@@ -481,7 +481,7 @@ fn operators_are_told_who_is_missing() {
 }
 
 #[test]
-fn servers_that_all_moved_find_each_other_by_what_is_configured() {
+fn moved_servers_reconnect_through_configured_addresses() {
     // R8.19: the configuration names the new addresses; what was remembered is of the past.
     let mut net = Net::new(3, 3, 1);
     (0..3).for_each(|n| net.start(n));

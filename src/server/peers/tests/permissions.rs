@@ -282,7 +282,7 @@ fn the_page_names_the_calls_of_every_path() {
 }
 
 #[test]
-fn the_page_names_what_nomad_asks_for() {
+fn manual_lists_the_permissions_that_nomad_requires() {
     let rows = methods::rows().into_iter().filter(|row| !row.nomad.is_empty());
     let table: String = rows.map(|row| format!("{:<36}{}\n", row.name, row.nomad)).collect();
     check("NOMAD", &table);

@@ -21,7 +21,7 @@ fn status(world: &mut World, n: usize, target: &str) -> String {
 }
 
 #[test]
-fn one_server_without_acls_opens_nothing() {
+fn one_server_with_acls_off_does_not_bypass_the_clusters_acls() {
     let mut world = World::new(3, 3);
     (1..3).for_each(|n| world.hosts[n].settings.acl_enabled = true);
     (0..3).for_each(|n| world.start(n, 1 << 40));

@@ -60,7 +60,7 @@ fn a_snapshot_goes_on_where_a_lost_link_left_off() {
 }
 
 #[test]
-fn a_receiver_that_begins_anew_gets_all_of_it() {
+fn restarted_receiver_gets_the_snapshot_from_its_first_chunk() {
     let (mut world, leader) = joining();
     world.give_secret(leader, 3);
     world.start(3, 20);
@@ -76,7 +76,7 @@ fn a_receiver_that_begins_anew_gets_all_of_it() {
 }
 
 #[test]
-fn the_next_leader_sends_what_the_last_one_did_not() {
+fn next_leader_sends_the_snapshot_after_an_interrupted_transfer() {
     let (mut world, leader) = joining();
     world.give_secret(leader, 3);
     world.start(3, 20);
@@ -92,7 +92,7 @@ fn the_next_leader_sends_what_the_last_one_did_not() {
 }
 
 #[test]
-fn a_receiver_that_is_gone_holds_nothing_up() {
+fn transfer_to_an_unreachable_receiver_is_dropped_and_retried() {
     let (mut world, leader) = joining();
     world.give_secret(leader, 3);
     world.start(3, 20);

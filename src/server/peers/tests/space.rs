@@ -48,7 +48,7 @@ const ROTATE: (&str, &str) = ("PUT", "/v1/operator/keyring/rotate");
 
 // R8.17
 #[test]
-fn a_leader_without_room_hands_over_and_no_write_notices() {
+fn leader_low_on_space_hands_over_without_failing_a_write() {
     let (mut world, leader) = cluster();
     world.has_free(leader, 900);
     let answer = world.answer(leader, WRITE.0, WRITE.1);
@@ -94,7 +94,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
 
 // R8.17
 #[test]
-fn a_server_without_room_is_not_elected_while_another_can_lead() {
+fn server_low_on_space_is_not_elected_while_another_can_lead() {
     for which in [1, 2] {
         let (mut world, leader) = cluster();
         let (short, other) = ((leader + which) % 3, (leader + 3 - which) % 3);
@@ -109,7 +109,7 @@ fn a_server_without_room_is_not_elected_while_another_can_lead() {
 
 // R8.17
 #[test]
-fn without_any_room_one_leads_and_refuses_writes() {
+fn cluster_low_on_space_keeps_a_leader_and_refuses_writes() {
     let (mut world, _) = cluster();
     (0..3).for_each(|n| world.has_free(n, 100));
     world.run(Duration::from_secs(20));
@@ -152,7 +152,7 @@ fn a_follower_on_a_full_disk_takes_no_entries_and_catches_up() {
 
 // R8.17
 #[test]
-fn a_follower_without_room_is_sent_no_snapshot_until_it_has_some() {
+fn follower_gets_no_snapshot_until_it_has_free_space() {
     let (mut world, leader) = cluster_with(20);
     let full = (leader + 1) % 3;
     world.kill(full);
@@ -197,7 +197,7 @@ fn every_server_reports_that_the_leader_refuses_writes() {
 }
 
 #[test]
-fn the_status_says_what_the_process_ended_of() {
+fn service_status_names_the_fatal_error() {
     let mut world = World::new(1, 1);
     world.start(0, 1 << 40);
     let why = "writing /data/raft/1: No space left on device (os error 28)";

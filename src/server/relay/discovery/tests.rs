@@ -27,7 +27,7 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
 }
 
 #[test]
-fn who_has_answered_is_asked_for_its_next_table() {
+fn server_that_replied_is_watched_for_its_next_table() {
     let mut scout = scout();
     let now = Instant::ZERO;
     let _other = scout.pop_due(now, &[]);
@@ -49,7 +49,7 @@ fn a_lone_server_is_asked_once() {
 
 // A relay that begins while one server runs, and one whose only witness is cut off from the others.
 #[test]
-fn who_is_said_to_be_silent_is_asked_when_no_other_is_left() {
+fn server_reported_silent_is_tried_last() {
     let server = |address: &str, is_alive| Neighbour {
         address: address.into(),
         id: address.to_owned(),
@@ -68,7 +68,7 @@ fn who_is_said_to_be_silent_is_asked_when_no_other_is_left() {
 }
 
 #[test]
-fn an_older_table_is_no_news() {
+fn outdated_server_table_is_ignored() {
     let table = |term, leader: &str| ServersResponse { term, leader: leader.to_owned(), ..Default::default() };
     let mut scout = scout();
     assert!(scout.is_news(&table(0, "")));

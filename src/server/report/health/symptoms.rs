@@ -435,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_reported_from_three_quarters_of_what_a_backup_holds() {
+    fn state_is_reported_at_three_quarters_of_the_backup_size_limit() {
         assert!(large_state(MAX_STATE_BYTES / 4 * 3 - 1).is_none());
         let condition = large_state(MAX_STATE_BYTES / 4 * 3).unwrap();
         assert!(condition.cause.contains("about 75%"), "{condition:?}");

@@ -53,7 +53,7 @@ fn a_touch_during_a_run_is_never_lost() {
 }
 
 #[test]
-fn leaving_tells_who_moved_and_empties_the_tables() {
+fn leave_returns_the_moved_waiter_and_empties_the_tables() {
     // R1.97
     let mut parked = Parked::default();
     let key = WatchKey::nodes();
@@ -118,7 +118,7 @@ fn a_prefix_touched_before_it_is_parked_is_not_lost() {
 
 // R1.95
 #[test]
-fn a_restored_state_wakes_everybody() {
+fn restore_wakes_all_parked_queries() {
     let mut parked = Parked::default();
     let keys = [WatchKey::node("a"), WatchKey::vars_under("*", "x"), WatchKey::namespaces()];
     let groups: Vec<Key> = (0..)

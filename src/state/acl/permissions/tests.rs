@@ -55,7 +55,7 @@ fn capabilities_imply_others() {
 type Choice<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str);
 
 #[test]
-fn one_rule_is_chosen() {
+fn most_specific_rule_alone_applies() {
     let cases: &[Choice<'_>] = &[
         // A wildcard is any run of characters, `/` too, and none.
         (&[("default", "app/* read")], "app/a/b", "lrL"),
@@ -109,7 +109,7 @@ fn one_rule_is_chosen() {
 }
 
 #[test]
-fn a_namespaces_policy_gives_no_variables() {
+fn namespace_policy_grants_no_variable_access() {
     for word in ["read", "write"] {
         let acl = acl(&[&format!("namespace \"default\" {{ policy = \"{word}\" }}")]);
         assert_eq!(allowed(&acl, "default", "p"), "");
@@ -118,7 +118,7 @@ fn a_namespaces_policy_gives_no_variables() {
 }
 
 #[test]
-fn variable_rules_stand_in_namespaces() {
+fn variable_rules_apply_only_in_matching_namespaces() {
     let acl = acl(&[&variables("dev-*", "p read"), &variables("prod", "* deny; q write")]);
     for (namespace, stands) in
         [("dev-1", true), ("dev-", true), ("prod", true), ("*", true), ("dev", false), ("prod2", false), ("", false)]
@@ -154,7 +154,7 @@ fn namespaces_are_seen_with_any_capability() {
 }
 
 #[test]
-fn the_larger_word_counts_and_deny_most() {
+fn higher_policy_level_wins_and_deny_overrides_all() {
     for (words, read, write) in [
         (&[][..], false, false),
         (&["scale"], false, false),
@@ -202,7 +202,7 @@ fn operators_have_capabilities() {
 }
 
 #[test]
-fn management_may_do_everything_and_nobody_nothing() {
+fn management_acl_allows_everything_and_empty_acl_nothing() {
     let everything = Acl::everything();
     let nothing = Acl::default();
     for (acl, expected) in [(&everything, true), (&nothing, false)] {
@@ -227,7 +227,7 @@ fn management_may_do_everything_and_nobody_nothing() {
 const VERDICTS: &str = include_str!("../../../../tests/vectors/acl_verdicts.json");
 
 #[test]
-fn nothing_is_more_open_than_at_the_peer() {
+fn no_policy_grants_more_than_in_nomad() {
     let recorded: Value = serde_json::from_str(VERDICTS).unwrap();
     let (mut asked, mut stricter) = (0, 0);
     for case in recorded["cases"].as_array().unwrap() {
@@ -326,7 +326,7 @@ proptest! {
     }
 
     #[test]
-    fn the_rule_is_the_one_found_by_reading_all(
+    fn rule_lookup_agrees_with_a_full_scan(
         rules in prop::collection::vec(("[ab*]{1,3}", "[ab*]{1,4}", prop::sample::select(vec![
             VarCapability::List, VarCapability::Write, VarCapability::Destroy,
         ]), 0usize..3), 0..10),

@@ -19,7 +19,7 @@ fn bare(text: &str) -> Result<Rules, String> {
 }
 
 #[test]
-fn a_policy_is_shown_as_the_peers_show_it() {
+fn policy_renders_as_in_nomad() {
     let text = r#"
         # The team's own.
         namespace "dev-*" {
@@ -78,7 +78,7 @@ fn a_policy_is_shown_as_the_peers_show_it() {
 }
 
 #[test]
-fn an_empty_policy_says_nothing() {
+fn empty_policy_has_no_rules() {
     let shown = rules_json("");
     assert_eq!(shown["Raw"], "");
     assert!(shown.as_object().unwrap().iter().all(|(key, value)| key == "Raw" || value.is_null()));
@@ -86,7 +86,7 @@ fn an_empty_policy_says_nothing() {
 }
 
 #[test]
-fn words_stand_for_capabilities() {
+fn policy_levels_expand_to_capabilities() {
     let of = |text: &str, pointer: &str| {
         let shown = rules_json(text);
         let list = shown.pointer(pointer).unwrap().as_array().cloned().unwrap_or_default();
@@ -126,7 +126,7 @@ fn words_stand_for_capabilities() {
 }
 
 #[test]
-fn what_is_refused_is_refused_with_these_words() {
+fn invalid_policies_get_the_expected_error_texts() {
     let long = "n".repeat(129);
     for (text, error) in [
         ("  ", "Invalid policy:   "),
@@ -184,7 +184,7 @@ fn what_is_refused_is_refused_with_these_words() {
 
 /// A misspelt `deny` would deny nothing.
 #[test]
-fn a_key_that_is_not_known_is_told_with_its_line_and_the_nearest() {
+fn unknown_key_error_gives_the_line_and_nearest_key() {
     let path = |body: &str| format!("namespace \"a\" {{\n  variables {{\n    path \"p\" {{ {body} }}\n  }}\n}}");
     for (text, error) in [
         (path("capabilites = [\"deny\"]"), "line 3: \"capabilites\": unknown key; the nearest known one is capabilities"),
@@ -262,7 +262,7 @@ fn a_stored_policy_is_read_as_far_as_it_can_be() {
 }
 
 #[test]
-fn ways_to_write_the_same() {
+fn equivalent_syntaxes_parse_to_the_same_policy() {
     let first = bare("namespace \"a\" { policy = \"read\" capabilities = [\"read-fs\"] } node { policy = \"read\" }");
     assert!(first.is_ok());
     for text in [
@@ -361,7 +361,7 @@ impl Written {
 
 proptest! {
     #[test]
-    fn both_forms_mean_the_same(written in written()) {
+    fn hcl_and_json_policies_are_equivalent(written in written()) {
         let hcl = bare(&written.hcl());
         prop_assert!(hcl.is_ok(), "{}: {:?}", written.hcl(), hcl);
         prop_assert_eq!(hcl, bare(&written.json()));

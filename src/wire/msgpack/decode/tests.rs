@@ -64,7 +64,7 @@ fn errors_are_worded_as_the_go_codec_words_them() {
 }
 
 #[test]
-fn counts_are_held_against_what_is_there() {
+fn element_count_beyond_the_input_is_refused() {
     for bytes in [&b"\xdd\xff\xff\xff\xff\x01"[..], b"\x92\x01", b"\xdc\x00\x02\x01"] {
         assert!(Decoder::new(bytes).array().is_err(), "{bytes:02x?}");
     }
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_written_is_read_back(unsigned: u64, signed: i64, float: f64, text: String, raw: Vec<u8>) {
+    fn values_round_trip(unsigned: u64, signed: i64, float: f64, text: String, raw: Vec<u8>) {
         let mut e = Encoder::new();
         e.array(5);
         e.u64(unsigned);

@@ -12,7 +12,7 @@ const TIMEOUT_NOW: u8 = 14;
 
 // The lease (Raft dissertation 6.4.1) against the right to campaign that a hand-over gives away (3.10)
 #[test]
-fn a_right_to_campaign_that_comes_late_takes_no_lease() {
+fn late_timeout_now_message_does_not_break_the_lease() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3, cluster_limits());
         let leader = world.elect();

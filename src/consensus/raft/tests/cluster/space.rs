@@ -23,7 +23,7 @@ impl World {
 
 // R8.17
 #[test]
-fn the_one_with_room_is_elected() {
+fn replica_with_free_space_is_elected() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3, cluster_limits());
         let leader = world.elect();
@@ -38,7 +38,7 @@ fn the_one_with_room_is_elected() {
 
 // R8.17: nobody waits for a log that cannot win
 #[test]
-fn the_one_without_room_leads_when_only_its_log_has_all() {
+fn replica_low_on_space_leads_if_only_its_log_is_complete() {
     for seed in 0..10 {
         let mut world = World::new(seed, 3, cluster_limits());
         let leader = world.elect();
@@ -58,7 +58,7 @@ fn the_one_without_room_leads_when_only_its_log_has_all() {
 
 // R8.17
 #[test]
-fn without_any_room_somebody_leads_as_soon_as_ever() {
+fn election_is_not_delayed_when_all_replicas_are_low_on_space() {
     for seed in 0..10 {
         let mut world = World::new(seed, 3, cluster_limits());
         let leader = world.elect();
@@ -71,7 +71,7 @@ fn without_any_room_somebody_leads_as_soon_as_ever() {
 
 // R8.17
 #[test]
-fn who_stops_hands_over_to_the_one_with_room() {
+fn stopping_leader_hands_over_to_a_replica_with_free_space() {
     for seed in 0..10 {
         let mut world = World::new(seed, 3, cluster_limits());
         let leader = world.elect();

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_connection_is_judged_by_its_code_in_any_language() {
+    fn connect_error_is_classified_by_sqlstate_in_any_language() {
         let said = |line: &str| Error::of_connecting(&format!("failed: {line}\nLOCATION:  f, postmaster.c:1\n"));
         let starting = said("FATAL:  57P03: das Datenbanksystem startet");
         assert_eq!(starting.to_string(), "failed: FATAL: das Datenbanksystem startet (SQLSTATE 57P03)");

@@ -69,7 +69,7 @@ fn servers_are_replaced_in_any_order_and_then_have_a_secret() {
 }
 
 #[test]
-fn a_member_that_was_away_hears_the_secret_and_a_stranger_with_its_name_does_not() {
+fn returning_member_gets_the_secret_and_an_impostor_does_not() {
     let mut net = old_cluster(7);
     (0..3).for_each(|n| net.kill(n));
     (0..3).for_each(|n| net.hosts[n].is_old = false);
@@ -97,7 +97,7 @@ fn a_member_that_was_away_hears_the_secret_and_a_stranger_with_its_name_does_not
 }
 
 #[test]
-fn what_was_shown_on_one_link_is_worth_nothing_on_another() {
+fn secret_proof_cannot_be_replayed_on_another_link() {
     let given = |n: usize| {
         let mut settings = Net::new(3, 3, 1).hosts.remove(n).settings;
         settings.belonging.given = KeyFile(vec![1; 32]);
@@ -127,7 +127,7 @@ fn what_was_shown_on_one_link_is_worth_nothing_on_another() {
 }
 
 #[test]
-fn a_secret_that_was_changed_is_worth_nothing_where_a_file_still_has_it() {
+fn rotated_secret_is_refused_although_a_file_still_has_it() {
     let proofs = |n: usize, kept: SecretFile| {
         let mut settings = Net::new(3, 3, 1).hosts.remove(n).settings;
         settings.belonging = ClusterSecrets { kept, given: KeyFile(vec![1; 32]) };

@@ -248,14 +248,6 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("edge/workers/resolver.rs", ""),
     // The decoder's public error type names its cause by a constant, which quotes no input.
     ("", ".what == "),
-    // Known violations: these errors arrive without a kind of their own. Add none.
-    ("server/forwarding/calls.rs", "== REPLY_TOO_LARGE"),
-    ("server/forwarding/routing.rs", "== HEARTBEAT_NOT_RESET"),
-    ("server/relay/agent/registration.rs", "(NODE_HELD)"),
-    ("server/relay/agent/registration.rs", "(NO_PATH)"),
-    ("server/relay/agent/registration.rs", "(PERMISSION_DENIED)"),
-    ("server/report/health/outages.rs", "entry of "),
-    ("server/streams/moving.rs", "== NO_LEADER"),
     // These phrases are not errors.
     ("base/secret.rs", "PRIVATE KEY"),
     ("wire/pem", "label"),

@@ -33,7 +33,7 @@ use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::{ErrorKind, unknown_method};
-use crate::wire::msgpack::Msg;
+use crate::wire::msgpack::{Decoder, Kind, Msg};
 
 use self::replacement::Replacement;
 use crate::server::context::ServerContext;
@@ -67,7 +67,7 @@ const NAME_BYTES_MAX: usize = 128;
 #[derive(Debug, Default)]
 struct ServerWatch {
     /// The server being asked and the ID of the outbound call, while a query is in flight.
-    asked: Option<(Arc<str>, Option<Ticket>)>,
+    in_flight: Option<(Arc<str>, Option<Ticket>)>,
     /// The server that was asked last.
     server: Arc<str>,
     /// The mark of that server's last table; 0 if it has sent none, or if the watch is to move on.
@@ -115,6 +115,8 @@ pub(in crate::server) struct Discovery {
     pub(in crate::server) leader: Arc<str>,
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
+    /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
+    nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
@@ -138,6 +140,11 @@ impl Discovery {
     /// Whether the servers report that they have no leader.
     pub(in crate::server) fn lacks_leader(&self) -> bool {
         self.leader.is_empty()
+    }
+
+    /// Whether the server at this address is known to be Nomad's.
+    pub(in crate::server) fn is_nomad(&self, address: &str, servers: &Servers) -> bool {
+        self.nomad_addresses.contains(address) || (servers.are_nomad && self.is_known_address(address))
     }
 
     /// Returns a stub for a method that is unknown here, so that a relay can forward it.
@@ -170,7 +177,7 @@ impl Discovery {
 
     /// Returns the time at which the next query or search for late answers is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        let due = |watch: &ServerWatch| watch.asked.is_none().then_some(watch.next_at);
+        let due = |watch: &ServerWatch| watch.in_flight.is_none().then_some(watch.next_at);
         self.watches.iter().filter_map(due).chain(self.check_at).min()
     }
 
@@ -184,7 +191,7 @@ impl Discovery {
     /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
     fn candidates(&self, watch: &ServerWatch, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
         let is_free = |address: &&Arc<str>| {
-            !self.watches.iter().any(|watch| watch.asked.as_ref().is_some_and(|(at, _)| at == *address))
+            !self.watches.iter().any(|watch| watch.in_flight.as_ref().is_some_and(|(at, _)| at == *address))
         };
         let of_table = |is_alive: bool| -> BTreeSet<Arc<str>> {
             let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
@@ -205,7 +212,7 @@ impl Discovery {
     /// Begins the query of the next watch that is due. Returns the watch, the server to ask, and the mark of that
     /// server's last table.
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
-        let is_due = |watch: &ServerWatch| watch.asked.is_none() && watch.next_at <= now;
+        let is_due = |watch: &ServerWatch| watch.in_flight.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
         let free = self.candidates(&self.watches[nth], known);
         let watch = &mut self.watches[nth];
@@ -220,14 +227,14 @@ impl Discovery {
             };
             watch.server = Arc::clone(next);
         }
-        watch.asked = Some((Arc::clone(&watch.server), None));
+        watch.in_flight = Some((Arc::clone(&watch.server), None));
         Some((nth, Arc::clone(&watch.server), watch.mark))
     }
 
     /// Ends a watch's query and schedules the next: after the given delay, or with backoff if `after` is `None`.
     fn end(&mut self, now: Instant, nth: usize, after: Option<Duration>) {
         let Some(watch) = self.watches.get_mut(nth) else { return };
-        watch.asked = None;
+        watch.in_flight = None;
         watch.is_answered = after.is_some();
         match after {
             Some(wait) => (watch.next_at, watch.backoff) = (now + wait, Backoff::default()),
@@ -245,7 +252,7 @@ impl Discovery {
     }
 
     /// Records a server's table in its watch, and returns whether to adopt it.
-    fn judge(&mut self, nth: usize, table: &ServersResponse) -> bool {
+    fn record_table(&mut self, nth: usize, table: &ServersResponse) -> bool {
         let is_unchanged = self.watches[nth].mark == table.mark;
         let has_leader = !table.leader.is_empty();
         // Terms begin again in a cluster that is rebuilt from a backup. A deposed leader is soon forgotten, so one that
@@ -260,9 +267,7 @@ impl Discovery {
         }
         is_current
     }
-}
 
-impl Discovery {
     /// Handles a server's reply to a table query, or its failure. Returns the servers if the table is current.
     pub(super) fn on_table(
         &mut self,
@@ -275,26 +280,37 @@ impl Discovery {
         self.note_contact(now, known);
         let body = match result {
             Ok(body) => body,
-            // Both watches may have asked before either was answered.
             Err(refusal)
                 if refusal.kind == ErrorKind::UnknownMethod
                     && unknown_method(&refusal.text).is_some_and(|(name, _)| name.starts_with("Holdfast")) =>
             {
-                if !std::mem::replace(&mut known.are_nomad, true) {
-                    outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
+                self.nomad_addresses.insert(Arc::clone(to));
+                // Once a cluster is known, only the table that replaces it changes the kind of the servers.
+                if self.listed.is_empty() {
+                    set_nomad(known, true, outputs, to);
                 }
-                self.end(now, nth, Some(Duration::ZERO));
+                self.end(now, nth, self.listed.is_empty().then_some(Duration::ZERO));
                 return None;
             }
             Err(refusal) => {
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
                 outputs.log_limited(now, Cause::Dialled, Level::Warn, text);
+                self.nomad_addresses.remove(to);
                 self.end(now, nth, None);
                 return None;
             }
         };
-        if known.are_nomad {
-            let peers = nomad_peers(&body).filter(|peers| self.admits(now, outputs, to, peers));
+        let is_nomad = !matches!(Decoder::new(&body).kind(), Ok(Kind::Map));
+        let mut admits = |table: &[Neighbour]| {
+            let is_admitted = self.admits(now, outputs, to, table, is_nomad == known.are_nomad);
+            if is_admitted {
+                self.nomad_addresses.clear();
+                set_nomad(known, is_nomad, outputs, to);
+            }
+            is_admitted
+        };
+        if is_nomad {
+            let peers = nomad_peers(&body).filter(|peers| admits(peers));
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
             if peers.is_some() {
                 self.watches[nth].misses = 0;
@@ -302,10 +318,10 @@ impl Discovery {
             return peers;
         }
         let table = ServersResponse::from_bytes(&body).ok().map(|table| (neighbours(&table), table));
-        let table = table.filter(|(servers, _)| self.admits(now, outputs, to, servers));
+        let table = table.filter(|(servers, _)| admits(servers));
         self.end(now, nth, table.is_some().then_some(AFTER_NEWS));
         let (servers, table) = table?;
-        if !self.judge(nth, &table) {
+        if !self.record_table(nth, &table) {
             return None;
         }
         let is_other = *self.leader != *table.leader;
@@ -314,6 +330,13 @@ impl Discovery {
             outputs.log(Level::Info, format!("leader of the servers: leader={:?} term={}", table.leader, table.term));
         }
         Some(servers)
+    }
+}
+
+/// Records whether the relay's servers are Nomad's, as the server `to` has shown.
+fn set_nomad(servers: &mut Servers, is_nomad: bool, outputs: &mut Outputs, to: &str) {
+    if !std::mem::replace(&mut servers.are_nomad, is_nomad) && is_nomad {
+        outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
     }
 }
 
@@ -352,14 +375,14 @@ impl Discovery {
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
         let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
-        let outgoing = if forwarding.fronts_nomad() {
+        let outgoing = if self.is_nomad(&to, &forwarding.servers) {
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
         };
         let deadline = self.watches[nth].limit().map(|limit| Deadline::at(cx.now + limit));
         let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing, deadline);
-        self.watches[nth].asked = Some((to, Some(ticket)));
+        self.watches[nth].in_flight = Some((to, Some(ticket)));
         true
     }
 
@@ -368,11 +391,11 @@ impl Discovery {
         &mut self,
         cx: &mut ServerContext<'_>,
         forwarding: &mut Forwarding,
-        asked: (usize, &Arc<str>),
+        watch: (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> bool {
         let leader = Arc::clone(&self.leader);
-        let listed = self.on_table(cx.now, cx.outputs, &mut forwarding.servers, asked, result);
+        let listed = self.on_table(cx.now, cx.outputs, &mut forwarding.servers, watch, result);
         if self.leader != leader {
             forwarding.leader_changed();
         }
@@ -392,7 +415,7 @@ impl Discovery {
         }
         for nth in 0..WATCHES {
             let watch = &mut self.watches[nth];
-            match &watch.asked {
+            match &watch.in_flight {
                 // Nomad's servers answer at once, so two that disagree would be asked without a pause.
                 None if forwarding.fronts_nomad() => {}
                 // The new table may have a server for this idle watch.

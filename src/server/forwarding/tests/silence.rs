@@ -39,9 +39,12 @@ impl Cluster {
 
     /// Returns a server's answer to a call, or `None` if it gives none yet.
     fn answer(&self, purpose: &Purpose, to: &str, passed_to: &str) -> Option<Result<Vec<u8>, &'static str>> {
+        let server = &self.rig.server;
         Some(Ok(match purpose {
             _ if self.frozen.contains(&to) => return None,
-            Purpose::Table(_) if self.is_nomad && !self.rig.server.forwarding.servers.are_nomad => {
+            Purpose::Table(_)
+                if self.is_nomad && !server.relay.as_ref()?.discovery.is_nomad(to, &server.forwarding.servers) =>
+            {
                 return Some(Err("rpc: can't find service Holdfast.Servers"));
             }
             Purpose::Table(_) if self.is_nomad => {

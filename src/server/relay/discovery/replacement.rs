@@ -2,7 +2,7 @@
 //!
 //! Such a table is from another cluster, which would grant the locks that are held in the known one. The relay follows
 //! it only once the known cluster is gone, and only if the operator has put it in that cluster's place: behind an
-//! address that led to the known cluster, or by a change of `relay.servers`.
+//! address that led to the known cluster, or at one that a change of `relay.servers` has named for it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,15 +19,16 @@ use crate::server::outputs::Outputs;
 /// Time for which no server of the known cluster must have answered before the relay follows another cluster.
 const GONE_AFTER: Duration = Duration::from_secs(20);
 
-/// The facts that decide whether another cluster may replace the known one.
+/// The state that decides whether another cluster may replace the known one.
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
     /// The last time at which a server of the known cluster was known to answer.
     contact_at: Instant,
     /// The configured addresses at which the known cluster has answered. Its table may spell them differently.
     reached_at: BTreeSet<Arc<str>>,
-    /// Whether `relay.servers` has changed, and has not led to the known cluster since.
-    is_reconfigured: bool,
+    /// The addresses that a change of `relay.servers` has named in the known cluster's place: all of a list without that
+    /// cluster, or those that were added during its outage.
+    successors: BTreeSet<Arc<str>>,
     /// Whether a table of another cluster was refused since the last one was admitted.
     has_refused: bool,
 }
@@ -37,9 +38,11 @@ impl Discovery {
     pub(in crate::server) fn set_configured(&mut self, addresses: &[String], servers: &Servers) {
         let addresses: Vec<Arc<str>> = addresses.iter().map(|address| address.as_str().into()).collect();
         if BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&self.configured) {
-            self.configured = addresses;
+            let previous = std::mem::replace(&mut self.configured, addresses);
             self.replacement.reached_at.retain(|address| self.configured.contains(address));
-            self.replacement.is_reconfigured = !self.reaches_a_server(servers) || !self.is_known_cluster_configured();
+            let (is_dropped, is_down) = (!self.is_known_cluster_configured(), !self.reaches_a_server(servers));
+            let successors = self.configured.iter().filter(|one| is_dropped || (is_down && !previous.contains(one)));
+            self.replacement.successors = successors.cloned().collect();
         }
     }
 
@@ -48,7 +51,7 @@ impl Discovery {
         self.replacement.has_refused
     }
 
-    fn is_known_address(&self, address: &str) -> bool {
+    pub(super) fn is_known_address(&self, address: &str) -> bool {
         self.replacement.reached_at.contains(address) || self.listed.iter().any(|server| *server.address == *address)
     }
 
@@ -63,18 +66,26 @@ impl Discovery {
         }
     }
 
-    /// Returns whether the relay may use the table that the server `to` has sent.
-    pub(super) fn admits(&mut self, now: Instant, outputs: &mut Outputs, to: &Arc<str>, table: &[Neighbour]) -> bool {
+    /// Returns whether the relay may use the table that the server `to` has sent. `is_same_kind` is false if only
+    /// one of that server and the known cluster is Nomad's.
+    pub(super) fn admits(
+        &mut self,
+        now: Instant,
+        outputs: &mut Outputs,
+        to: &Arc<str>,
+        table: &[Neighbour],
+        is_same_kind: bool,
+    ) -> bool {
         let is_same = |one: &Neighbour, other: &Neighbour| {
             one.address == other.address || (!one.id.is_empty() && one.id == other.id)
         };
-        let is_known = |server: &Neighbour| self.listed.iter().any(|known| is_same(known, server));
+        let is_known = |server: &Neighbour| is_same_kind && self.listed.iter().any(|known| is_same(known, server));
         if !self.listed.is_empty() && !table.iter().any(is_known) {
-            let is_meant = self.replacement.is_reconfigured || self.is_known_address(to);
+            let is_meant = self.replacement.successors.contains(to) || self.is_known_address(to);
             if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
                 let until = match is_meant {
                     true => format!("the present one has been gone for {GONE_AFTER:?}"),
-                    false => "relay.servers is changed or the relay restarts".to_owned(),
+                    false => "relay.servers lists only that cluster or the relay restarts".to_owned(),
                 };
                 let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
                 outputs.log_limited(now, Cause::OtherCluster, Level::Warn, text);
@@ -88,7 +99,9 @@ impl Discovery {
         if self.configured.contains(to) {
             self.replacement.reached_at.insert(Arc::clone(to));
         }
-        self.replacement.is_reconfigured &= !self.is_known_cluster_configured();
+        if self.is_known_cluster_configured() {
+            self.replacement.successors.clear();
+        }
         (self.replacement.contact_at, self.replacement.has_refused) = (now, false);
         true
     }

@@ -5,46 +5,46 @@ use crate::base::metric::Metrics;
 use crate::server::relay::role::RelayRole;
 use crate::server::tests::rig::settings;
 
-fn scout() -> Discovery {
+fn configured() -> Discovery {
     let servers = ["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
     Discovery::new(&servers)
 }
 
 #[test]
 fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
-    let mut scout = scout();
+    let mut discovery = configured();
     let now = Instant::ZERO;
-    let one = scout.pop_due(now, &[]);
-    let other = scout.pop_due(now, &[]);
+    let one = discovery.pop_due(now, &[]);
+    let other = discovery.pop_due(now, &[]);
     assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
-    assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, None));
-    assert!(scout.watches.iter().all(|watch| watch.limit() == Some(REPLY_LIMIT)));
-    scout.end(now, 0, None);
-    assert!(scout.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
-    let again = scout.pop_due(now + RETRY_MIN, &[]);
+    assert_eq!((discovery.pop_due(now, &[]), discovery.next()), (None, None));
+    assert!(discovery.watches.iter().all(|watch| watch.limit() == Some(REPLY_LIMIT)));
+    discovery.end(now, 0, None);
+    assert!(discovery.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
+    let again = discovery.pop_due(now + RETRY_MIN, &[]);
     assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
     assert!(RelayRole::new(now, &settings()).is_none());
 }
 
 #[test]
 fn server_that_replied_is_watched_for_its_next_table() {
-    let mut scout = scout();
+    let mut discovery = configured();
     let now = Instant::ZERO;
-    let _other = scout.pop_due(now, &[]);
+    let _other = discovery.pop_due(now, &[]);
     for mark in 0..5 {
-        let Some((nth, to, known)) = scout.pop_due(now, &[]) else { panic!("nobody is asked") };
+        let Some((nth, to, known)) = discovery.pop_due(now, &[]) else { panic!("nobody is asked") };
         assert!(mark == 0 || (&*to, mark) == ("b:1", known), "{to} {mark}");
-        scout.end(now, nth, Some(Duration::ZERO));
-        scout.watches[nth].mark = mark + 1;
+        discovery.end(now, nth, Some(Duration::ZERO));
+        discovery.watches[nth].mark = mark + 1;
     }
 }
 
 #[test]
 fn a_lone_server_is_asked_once() {
-    let mut scout = Discovery::new(&["a:1".to_owned()]);
-    assert!(scout.pop_due(Instant::ZERO, &[]).is_some());
-    assert_eq!(scout.pop_due(Instant::ZERO, &[]), None);
-    assert_eq!(scout.watches[1].next_at, Instant::ZERO + LOOK_AGAIN);
+    let mut discovery = Discovery::new(&["a:1".to_owned()]);
+    assert!(discovery.pop_due(Instant::ZERO, &[]).is_some());
+    assert_eq!(discovery.pop_due(Instant::ZERO, &[]), None);
+    assert_eq!(discovery.watches[1].next_at, Instant::ZERO + LOOK_AGAIN);
 }
 
 // A relay that begins while one server runs, and one whose only witness is cut off from the others.
@@ -57,24 +57,24 @@ fn server_reported_silent_is_tried_last() {
         leads: false,
         is_alive,
     };
-    let mut scout = scout();
-    let mut asked = |known: &[Neighbour]| {
-        let due = scout.pop_due(Instant::ZERO, known);
+    let mut discovery = configured();
+    let mut next_server = |known: &[Neighbour]| {
+        let due = discovery.pop_due(Instant::ZERO, known);
         due.map(|(_, to, _)| to.to_string())
     };
-    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("a:1"));
-    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("b:1"));
-    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]), None);
+    assert_eq!(next_server(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("a:1"));
+    assert_eq!(next_server(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("b:1"));
+    assert_eq!(next_server(&[server("a:1", true), server("b:1", false)]), None);
 }
 
 #[test]
 fn outdated_server_table_is_ignored() {
     let table = |term, leader: &str| ServersResponse { term, leader: leader.to_owned(), ..Default::default() };
-    let mut scout = scout();
-    assert!(scout.is_news(&table(0, "")));
-    (scout.term, scout.leader) = (5, "a:1".into());
+    let mut discovery = configured();
+    assert!(discovery.is_news(&table(0, "")));
+    (discovery.term, discovery.leader) = (5, "a:1".into());
     for (term, leader, is_news) in [(4, "b:1", false), (5, "", false), (5, "a:1", true), (6, "", true)] {
-        assert_eq!(scout.is_news(&table(term, leader)), is_news, "{term} {leader}");
+        assert_eq!(discovery.is_news(&table(term, leader)), is_news, "{term} {leader}");
     }
 }
 
@@ -83,6 +83,8 @@ fn outdated_server_table_is_ignored() {
 enum Server {
     Dead,
     Stalled,
+    /// A cluster of one Nomad server.
+    Nomad,
     Answers(ServersResponse),
 }
 
@@ -94,9 +96,11 @@ fn answers(term: u64, leader: &str, alive: &str) -> Server {
 }
 
 /// A relay's discovery among the servers `a` to `e`.
+#[derive(Default)]
 struct Rig {
     discovery: Discovery,
     table: Vec<Neighbour>,
+    servers: Servers,
     now: Instant,
     /// For each watch, the time at which its server stops holding the query.
     held_until: [Option<Instant>; WATCHES],
@@ -108,9 +112,7 @@ struct Rig {
 impl Rig {
     /// Returns a relay that has adopted the table of these servers.
     fn knowing(servers: &[Server]) -> Rig {
-        let (table, held_until) = (Vec::new(), [None; WATCHES]);
-        let mut rig =
-            Rig { discovery: scout(), table, now: Instant::ZERO, held_until, deadlines: [None; WATCHES], queries: 0 };
+        let mut rig = Rig { discovery: configured(), ..Rig::default() };
         rig.run(1, servers);
         assert!(!rig.table.is_empty());
         rig
@@ -128,17 +130,21 @@ impl Rig {
             }
             for nth in 0..WATCHES {
                 let watch = &self.discovery.watches[nth];
-                let Some((to, _)) = watch.asked.clone() else { continue };
+                let Some((to, _)) = watch.in_flight.clone() else { continue };
                 let is_held = self.held_until[nth].is_none_or(|until| self.now < until);
                 let result = match servers.get(usize::from(to.as_bytes()[0] - b'a')) {
                     _ if self.deadlines[nth].is_some_and(|at| at <= self.now) => Err("no answer in time".into()),
                     None | Some(Server::Dead) => Err("connection refused".into()),
                     Some(Server::Stalled) => continue,
+                    Some(_) if self.discovery.is_nomad(&to, &self.servers) => {
+                        Ok(vec![to.to_string()].to_bytes().into())
+                    }
+                    Some(Server::Nomad) => Err("rpc: can't find service Holdfast.Servers".into()),
                     Some(Server::Answers(table)) if table.mark == watch.mark && is_held => continue,
                     Some(Server::Answers(table)) => Ok(table.to_bytes().into()),
                 };
                 if let Some(table) =
-                    self.discovery.on_table(self.now, &mut outputs, &mut Servers::default(), (nth, &to), result)
+                    self.discovery.on_table(self.now, &mut outputs, &mut self.servers, (nth, &to), result)
                 {
                     self.discovery.listed.clone_from(&table);
                     self.table = table;
@@ -238,6 +244,9 @@ fn an_outage_does_not_move_a_relay_to_another_cluster() {
     servers[..3].fill(Server::Dead);
     assert_eq!(rig.run(60, &servers), "a:1");
     configure(&mut rig, "fba");
+    assert_eq!(rig.run(60, &servers), "a:1");
+    // Nor does a change that only happens to keep the other cluster's address.
+    configure(&mut rig, "acf");
     assert_eq!(rig.run(600, &servers), "a:1");
     assert!(rig.discovery.refuses_another_cluster());
     servers[..3].fill(answers(6, "b:1", "abc"));
@@ -255,6 +264,7 @@ fn another_cluster_is_followed_after_a_change_of_the_configuration() {
         servers[..3].fill(Server::Dead);
         assert_eq!(rig.run(15, &servers), "a:1", "a short outage of all servers");
         if !is_before_outage {
+            configure(&mut rig, "a");
             configure(&mut rig, "af");
         }
         assert_eq!(rig.run(35, &servers), "f:1");
@@ -271,4 +281,19 @@ fn another_cluster_at_a_known_address_is_followed_once_the_known_one_is_gone() {
     assert_eq!(rig.run(120, &servers), "", "a lasting loss of the quorum");
     servers[0] = Server::Dead;
     assert_eq!(rig.run(35, &servers), "f:1");
+}
+
+#[test]
+fn the_servers_count_as_nomads_only_while_a_nomad_cluster_is_followed() {
+    let (mut rig, mut servers) = beside_another_cluster();
+    servers.fill(Server::Dead);
+    servers[5] = Server::Nomad;
+    rig.run(120, &servers);
+    assert!(rig.discovery.refuses_another_cluster() && !rig.servers.are_nomad);
+    configure(&mut rig, "f");
+    rig.run(60, &servers);
+    assert!(rig.servers.are_nomad && rig.table.len() == 1);
+
+    let rig = Rig::knowing(&[Server::Nomad, answers(5, "b:1", "b")]);
+    assert_eq!((&*rig.discovery.leader, rig.servers.are_nomad), ("b:1", false));
 }

@@ -265,6 +265,7 @@ impl State {
             Command::AclUpsertPolicies { policies } => self.acl.upsert_policies(at, policies),
             Command::AclDeletePolicies { names } => self.acl.delete_policies(at, names),
             Command::AclUpsertRoles { roles } => self.acl.upsert_roles(at, roles),
+            Command::AclWriteRoles { roles } => self.acl.write_roles(at, roles),
             Command::AclDeleteRoles { ids } => self.acl.delete_roles(at, ids),
             Command::OneTimeTokenUpsert { token } => self.acl.one_time.upsert(at, token),
             Command::OneTimeTokenTake { secret_id } => self.acl.one_time.take(at, secret_id),

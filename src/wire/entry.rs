@@ -371,6 +371,11 @@ commands! {
         /// Least API index of this entry.
         min_index: u64,
     },
+    /// Like [`Command::AclUpsertRoles`], but refused if a role that it updates has been deleted.
+    64 "ACLRolesUpsertRequestType" AclWriteRoles {
+        /// The roles. Those with a CreateIndex are updates.
+        roles: Vec<AclRole>,
+    },
 }
 
 impl Command {

@@ -89,6 +89,7 @@ fn complete(
         return Err(coded(400, format_args!("cannot find policy {missing}")));
     }
     role.policies = Some(policies.into_iter().map(|name| AclPolicyLink { name }).collect());
+    role.create_index = state.role(&role.id).map_or(0, |known| known.create_index);
     if role.id.is_empty() {
         role.id = secret_uuid(ctx, u64::try_from(nth).unwrap_or(u64::MAX));
     }

@@ -5,12 +5,23 @@
 //! which errs on the safe side.
 
 use crate::state::State;
-use crate::wire::entry::is_known_to;
 use crate::wire::entry::server::{ASSUMED, split_build};
+use crate::wire::entry::{Command, CommandTag, is_known_to};
 
 use super::Peers;
 
 impl Peers {
+    /// Returns the command that has superseded this one if every member supports it, and otherwise this one.
+    pub(in crate::server) fn newest_form(&self, state: &State, command: Command) -> Command {
+        let is_supported = |tag: CommandTag| self.check_all_support(state, tag as u64).is_ok();
+        match command {
+            Command::AclUpsertRoles { roles } if is_supported(CommandTag::AclWriteRoles) => {
+                Command::AclWriteRoles { roles }
+            }
+            command => command,
+        }
+    }
+
     /// Checks that every member is known to support the command with the tag `command`.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Settings};
 use crate::state::secret::digest_of;
 use crate::state::{State, snapshot};
+use crate::wire::body::acl::{AclPolicy, AclRole};
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::entry::{Command, Entry};
@@ -315,19 +316,26 @@ fn a_lock_whose_key_is_missing_fails_reads_instead_of_showing_no_id() {
 }
 
 #[test]
-fn an_update_that_follows_a_deletion_in_the_log_does_not_revive_the_token() {
+fn an_update_that_follows_a_deletion_in_the_log_revives_no_token_or_role() {
     let mut rig = leader_on(State::new(), None);
     convert(&mut rig);
     let root = bootstrap(&mut rig);
     let Secrets { token, accessor, .. } = Secrets::create(&mut rig, &root, "lock");
+    let policy = AclPolicy { name: "p".to_owned(), ..AclPolicy::default() };
+    rig.apply(Command::AclUpsertPolicies { policies: vec![policy] });
+    rig.apply(Command::AclUpsertRoles { roles: vec![AclRole { id: "r".to_owned(), ..AclRole::default() }] });
     rig.log = Log::Waits;
-    let body = json!({ "AccessorID": accessor, "Type": "management", "Name": "renamed" }).to_string();
-    let conns = ["DELETE", "POST"].map(|verb| {
-        let conn = rig.dial_http();
-        rig.say(conn, request(&format!("{verb} /v1/acl/token/{accessor}"), &root, &body).as_bytes());
-        conn
-    });
-    rig.agree();
-    assert_eq!(conns.map(|conn| response(&mut rig, conn).0 == 200), [true, false]);
+    for (path, body) in [
+        (format!("token/{accessor}"), json!({ "AccessorID": accessor, "Type": "management", "Name": "renamed" })),
+        ("role/r".to_owned(), json!({ "ID": "r", "Name": "renamed", "Policies": [{ "Name": "p" }] })),
+    ] {
+        let conns = ["DELETE", "POST"].map(|verb| {
+            let conn = rig.dial_http();
+            rig.say(conn, request(&format!("{verb} /v1/acl/{path}"), &root, &body.to_string()).as_bytes());
+            conn
+        });
+        rig.agree();
+        assert_eq!(conns.map(|conn| response(&mut rig, conn).0 == 200), [true, false], "{path}");
+    }
     assert!(rig.root.load().token_by_secret(&token).is_none());
 }

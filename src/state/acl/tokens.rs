@@ -195,6 +195,13 @@ impl AclTables {
         if roles.is_empty() { Applied::default() } else { changed(Vec::new()) }
     }
 
+    pub(in crate::state) fn write_roles(&mut self, at: EntryPosition, roles: &[AclRole]) -> Applied {
+        match roles.iter().find(|role| role.create_index > 0 && self.roles.row(&role.id).is_none()) {
+            Some(deleted) => refused(format!("cannot find role {}", deleted.id)),
+            None => self.upsert_roles(at, roles),
+        }
+    }
+
     pub(in crate::state) fn delete_roles(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
         let mut any = false;
         for id in ids {

@@ -136,6 +136,11 @@ pub fn entries() -> Vec<Entry> {
     for gap in [1_000, 0, 5] {
         log.push(Command::IndexSkip { min_index: log.state.api_index().0 + gap });
     }
+    for create_index in [1, 0, 1] {
+        let role =
+            decoded(AclRole { id: "written".into(), name: "written".into(), create_index, ..AclRole::default() });
+        log.push(Command::AclWriteRoles { roles: vec![role] });
+    }
     log.entries
 }
 

@@ -71,7 +71,7 @@ impl Recorded {
 /// For a method whose objects and secrets are all in [`COMMON_FIELDS`], or that has none.
 pub(super) const COMMON: Audit = Audit::with(&[]);
 /// Like [`COMMON`], for a method that acts in a namespace.
-pub(super) const NAMESPACED: Audit = Audit { namespaced: true, ..COMMON };
+pub(super) const NAMESPACED: Audit = COMMON.in_namespace();
 /// Like [`COMMON`], for a method whose every call is recorded.
 pub(super) const ALWAYS: Audit = COMMON.records(Recorded::Always);
 /// For a method about a session, whose ID is a number rather than a string.
@@ -81,6 +81,11 @@ impl Audit {
     /// For a method with these fields in addition to the common ones.
     pub(super) const fn with(fields: &'static [Field]) -> Audit {
         Audit { fields, namespaced: false, recorded: Recorded::NoOthers }
+    }
+
+    /// For a method that acts in a namespace.
+    pub(super) const fn in_namespace(self) -> Audit {
+        Audit { namespaced: true, ..self }
     }
 
     /// Records these calls too, although they succeed without a log entry.
@@ -182,7 +187,7 @@ pub struct Subject {
     pub node_id: Option<String>,
     /// The namespace, where the method has one.
     pub namespace: String,
-    /// The operation on a variable (`Op`) or on Consul's keys (`Verb`); empty for other methods.
+    /// The operation on a variable (`Op`), on Consul's keys (`Verb`) or on a node's drain or eligibility; empty for other methods.
     pub operation: String,
     /// Paths, ids and names.
     pub objects: Vec<String>,

@@ -140,7 +140,8 @@ macro_rules! methods {
 
 methods! {
     "ACL.Bootstrap" Light bootstraps small(cost::bootstrap) => acl::bootstrap, "none", COMMON;
-    "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", ALWAYS;
+    "ACL.CreateClientIntroductionToken" Light => acl::introduce,
+        "node:write", Audit::with(&[Name("NodeName"), Name("NodePool")]).records(Always);
     "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeletePolicies" Light => acl::policies::delete, "management", COMMON;
@@ -158,7 +159,7 @@ methods! {
     "ACL.GetRoleByID" Light => acl::roles::get_by_id, "own, or management", COMMON;
     "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
     "ACL.GetRolesByID" Heavy => acl::roles::get_set, "own, or management", COMMON;
-    "ACL.GetToken" Light => acl::tokens::get, "own, or management", COMMON;
+    "ACL.GetToken" Light => acl::tokens::get, "own, or management", ALWAYS;
     "ACL.GetTokens" Heavy => acl::tokens::get_set, "management", ALWAYS;
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
@@ -307,7 +308,8 @@ methods! {
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
     "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
-    "Variables.List" Heavy small(cost::var_list) => var::read::list, "filtered", NAMESPACED.records(WithLockIds);
+    "Variables.List" Heavy small(cost::var_list) => var::read::list,
+        "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
     "Variables.RenewLock" Light => var::lock::renew_lock, "variables:write", NAMESPACED;
 }

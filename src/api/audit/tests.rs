@@ -87,6 +87,20 @@ fn audit_names_tokens_and_policies_without_their_secrets() {
 }
 
 #[test]
+fn an_introduction_a_list_and_a_drain_say_what_they_concern() {
+    let world = World::new();
+    assert_eq!(of(&world, "ACL.CreateClientIntroductionToken", b"\x81\xa8NodeName\xa1n").objects, ["n"]);
+    let mut subject = of(&world, "Variables.List", b"\x81\xa6Prefix\xa1p");
+    assert_eq!([&subject.namespace, &subject.objects[0]], ["default", "p"]);
+    for (strategy, operation) in [(Some(Default::default()), "enable"), (None, "disable")] {
+        let (node_id, meta, accessor_id) = Default::default();
+        let command = Command::NodeUpdateDrain { node_id, strategy, mark_eligible: false, meta, accessor_id };
+        WrittenObjects::of(&command, &Finish::Nothing, &world.state).unwrap().replace_in(&mut subject);
+        assert_eq!(subject.operation, operation);
+    }
+}
+
+#[test]
 fn a_node_is_known_by_its_secret_and_by_its_connection() {
     let mut world = World::with_node();
     let write = WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() };
@@ -112,8 +126,8 @@ fn caller_on_a_nodes_connection_is_not_audited_as_the_node() {
 #[test]
 fn a_token_is_known_by_its_accessor() {
     let mut world = World::new();
-    let facts = std::sync::Arc::make_mut(&mut world.ctx.server);
-    facts.acl_enabled = true;
+    let server = std::sync::Arc::make_mut(&mut world.ctx.server);
+    server.acl_enabled = true;
     let anonymous = of(&world, "Variables.Read", &WriteRequest::default().to_bytes());
     assert_eq!(anonymous.accessor, "anonymous");
     let write = WriteRequest { auth_token: BAD_TOKEN.to_owned(), ..WriteRequest::default() };
@@ -160,12 +174,12 @@ fn sessions_are_named_and_their_keys_are_not_shown() {
         ..SessionOpenRequest::default()
     };
     let about = SessionRequest { id: 77, key: key.clone(), ..SessionRequest::default() };
-    let asked = SessionOutcomeRequest { id: 78, key: key.clone(), sequence: 3, ..Default::default() };
+    let outcome = SessionOutcomeRequest { id: 78, key: key.clone(), sequence: 3, ..Default::default() };
     for (method, body, objects) in [
         ("Session.Open", open.to_bytes(), "web"),
         ("Session.KeepAlive", about.to_bytes(), "77"),
         ("Session.Close", about.to_bytes(), "77"),
-        ("Session.Outcome", asked.to_bytes(), "78"),
+        ("Session.Outcome", outcome.to_bytes(), "78"),
     ] {
         let subject = of(&world, method, &body);
         assert_eq!(subject.objects, [objects], "{method}");
@@ -184,7 +198,7 @@ fn sessions_are_named_and_their_keys_are_not_shown() {
     hidden(&format!("{subject:?}"));
     let opened = SessionOpen { key: key.clone(), ..SessionOpen::default() };
     let reply = SessionReply { key: key.clone(), ..SessionReply::default() };
-    hidden(&format!("{stamp:?} {about:?} {asked:?} {reply:?} {opened:?} {:?}", Command::SessionOpen(opened.clone())));
+    hidden(&format!("{stamp:?} {about:?} {outcome:?} {reply:?} {opened:?} {:?}", Command::SessionOpen(opened.clone())));
     hidden(&format!("{:?}", Finish::SessionOpen { key, ttl: 1 }));
     hidden(&format!("{:?}", route_fields(&body, 0)));
 }
@@ -238,7 +252,7 @@ fn every_method_and_route_that_changes_something_is_recorded() {
     let missing: Vec<&str> =
         served.map(|row| row.name).filter(|name| !records_success(name) && !is_read(name)).collect();
     assert_eq!(missing, [""; 0]);
-    for name in ["ACL.GetTokens", "Operator.SnapshotSave", "Operator.SnapshotRestore"] {
+    for name in ["ACL.GetToken", "ACL.GetTokens", "Operator.SnapshotSave", "Operator.SnapshotRestore"] {
         assert!(Recorded::of(name) != Recorded::NoOthers, "{name}");
     }
     let routes = include_str!("../../../tests/rights.txt").lines().map(|line| line.split_whitespace().collect());

@@ -22,6 +22,8 @@ const MAX_COUNTED_OBJECTS: usize = 100_000;
 pub(crate) struct WrittenObjects {
     /// The objects' namespace, if they have one; `*` if they have several.
     namespace: Option<String>,
+    /// What is done to the objects, if the method can do opposite things.
+    operation: Option<String>,
     names: Vec<String>,
     /// Number of objects omitted from `names`.
     more: usize,
@@ -37,10 +39,10 @@ impl WrittenObjects {
                 Finish::NodeRegister { node_id, .. } => named([node_id]),
                 _ => return None,
             },
-            Command::NodeUpdateStatus { node_id: name, .. }
-            | Command::NodeUpdateDrain { node_id: name, .. }
-            | Command::NodeUpdateEligibility { node_id: name, .. }
-            | Command::RootKeyDelete { key_id: name } => named([name]),
+            Command::NodeUpdateStatus { node_id: name, .. } | Command::RootKeyDelete { key_id: name } => named([name]),
+            Command::NodeUpdateDrain { node_id, strategy: Some(_), .. } => named([node_id]).by("enable"),
+            Command::NodeUpdateDrain { node_id, strategy: None, .. } => named([node_id]).by("disable"),
+            Command::NodeUpdateEligibility { node_id, eligibility } => named([node_id]).by(eligibility),
             Command::NodeDeregister { node_ids: names }
             | Command::AclDeleteTokens { accessor_ids: names }
             | Command::AclDeletePolicies { names }
@@ -57,7 +59,7 @@ impl WrittenObjects {
                     id_or_name(state.token(&token.accessor_id).is_some(), &token.accessor_id, &token.name)
                 }))
             }
-            Command::AclUpsertRoles { roles } => {
+            Command::AclUpsertRoles { roles } | Command::AclWriteRoles { roles } => {
                 named(roles.iter().map(|role| id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)))
             }
             Command::AclUpsertPolicies { policies } => named(policies.iter().map(|policy| &policy.name)),
@@ -95,11 +97,18 @@ impl WrittenObjects {
         WrittenObjects { namespace: Some(namespace.to_owned()), ..self }
     }
 
+    fn by(self, operation: &str) -> WrittenObjects {
+        WrittenObjects { operation: Some(operation.to_owned()), ..self }
+    }
+
     /// Replaces the objects that `subject` has from the request.
     pub(super) fn replace_in(&self, subject: &mut Subject) {
         (subject.objects, subject.more) = (self.names.clone(), self.more);
         if let Some(namespace) = &self.namespace {
             subject.namespace.clone_from(namespace);
+        }
+        if let Some(operation) = &self.operation {
+            subject.operation.clone_from(operation);
         }
     }
 }
@@ -107,7 +116,7 @@ impl WrittenObjects {
 fn named(names: impl IntoIterator<Item = impl AsRef<str>>) -> WrittenObjects {
     let mut rest = names.into_iter().filter(|name| !name.as_ref().is_empty());
     let names = rest.by_ref().take(MAX_WRITTEN_OBJECTS).map(|name| cut(name.as_ref(), MAX_NAME_BYTES)).collect();
-    WrittenObjects { namespace: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
+    WrittenObjects { namespace: None, operation: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
 }
 
 /// Returns the key of an operation or, for a recursive delete, its prefix and the other keys that are under it now.

@@ -226,23 +226,23 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
 }
 
 /// Counts and audits a streaming call that is refused with `message`, if that is a denial.
-pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, message: &[u8]) {
+pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key, message: &[u8]) {
     let text = text_at(message, &["Error", "Message"]).or_else(|| text_at(message, &["ErrorMsg"]));
     let kind = ErrorKind::of_own(text.unwrap_or_default());
     let Some(reason) = audit::denial_label(kind) else { return };
     cx.outputs.metrics.count_labelled(Id::Refused, reason);
-    write_of_stream(cx, sources, key, "refused", kind.fixed_text().unwrap_or_default());
+    write_of_stream(cx, streams, key, "refused", kind.fixed_text().unwrap_or_default());
 }
 
 /// Audits a streaming call that its handler has accepted, if every call of its method is recorded.
-pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) {
-    if sources.starting(key).is_some_and(|(_, _, method, _)| Recorded::of(method.name) == Recorded::Always) {
-        write_of_stream(cx, sources, key, "started", "");
+pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key) {
+    if streams.starting(key).is_some_and(|(_, _, method, _)| Recorded::of(method.name) == Recorded::Always) {
+        write_of_stream(cx, streams, key, "started", "");
     }
 }
 
-fn write_of_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, result: &'static str, error: &str) {
-    let Some((conn, via, method, body)) = sources.starting(key).filter(|_| cx.settings.audit) else { return };
+fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key, result: &'static str, error: &str) {
+    let Some((conn, via, method, body)) = streams.starting(key).filter(|_| cx.settings.audit) else { return };
     let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
     let record = AuditRecord {
         method: method.name,

@@ -16,7 +16,7 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::space;
 use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{self, KeyManager};
-use crate::server::tables::calls::Step;
+use crate::server::tables::calls::{Step, Written};
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskContext, WritePurpose};
 use crate::state::State;
@@ -226,11 +226,12 @@ impl Server {
         }
     }
 
-    /// Gives a rotation's audit line the ID of the key that the entry at `index` has added.
+    /// Gives a rotation's audit line its entry's index, and the ID of the key that the entry has added.
     fn note_new_key(&mut self, call: CallId, index: Index) {
         let state = self.current_state.load();
         let added = state.signing_keys().iter().filter(|key| key.create_index == index.0);
         if let Some(active) = self.calls.active(call) {
+            active.written = Some(Written::at(index));
             active.written_ids = added.map(|key| key.key_id.clone()).collect();
         }
     }

@@ -59,6 +59,7 @@ fn a_new_token_and_a_new_key_are_named_by_their_ids() {
     assert_eq!(last_line(&rig)["ids"], json!([token["AccessorID"]]));
     rig.say(conn, request("PUT /v1/operator/keyring/rotate", &root, "").as_bytes());
     assert_eq!(last_line(&rig)["ids"], json!([rig.newest()]));
+    assert!(last_line(&rig)["index"].as_u64() > token["CreateIndex"].as_u64());
 }
 
 #[test]

@@ -50,7 +50,11 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
     let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
-    let index = prefix_index(state, &query.prefix, most, visibility(&args, &rights).filter(|_| sees_any));
+    let index = match sees_all(&args, &rights) {
+        // Passing over the hidden keys would cost each page as much as the whole list.
+        None if sees_any && !returns_all => state.kv_index(),
+        _ => prefix_index(state, &query.prefix, most, visibility(&args, &rights).filter(|_| sees_any)),
+    };
     // The list omits what the caller may not see, so it changes with the permissions too.
     let index = index.max(rights.access.changed_at(state));
     let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
@@ -63,10 +67,18 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     })
 }
 
+fn capability(args: &KvListRequest) -> VarCapability {
+    if args.keys_only { VarCapability::List } else { VarCapability::Read }
+}
+
+/// Returns whether the caller may see the keys in this list, or `None` if that depends on the key.
+fn sees_all(args: &KvListRequest, rights: &Rights<'_>) -> Option<bool> {
+    rights.access.acl.allows_variables_under(rights.namespace, &args.query.prefix, capability(args))
+}
+
 /// Returns a test of whether the caller may see a key in this list, or `None` if it may see no key.
 fn visibility<'a>(args: &KvListRequest, rights: &'a Rights<'_>) -> Option<impl Fn(&str) -> bool + 'a> {
-    let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
-    let for_all = rights.access.acl.allows_variables_under(rights.namespace, &args.query.prefix, capability);
+    let (capability, for_all) = (capability(args), sees_all(args, rights));
     (for_all != Some(false)).then_some(move |key: &str| for_all.is_some() || rights.allow(key, capability))
 }
 

@@ -106,6 +106,7 @@ const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("writes are refused", ErrorKind::Overloaded),
     ("server is overloaded", ErrorKind::Overloaded),
     ("too many writes", ErrorKind::Overloaded),
+    ("the writes that wait", ErrorKind::Overloaded),
     ("timed out enqueuing", ErrorKind::Overloaded),
     ("the write waited longer", ErrorKind::Overloaded),
     ("no answer in time", ErrorKind::TimedOut),

@@ -123,3 +123,22 @@ fn node_drained_as_its_ttl_expires_goes_down_promptly() {
     };
     try_all(seeds(2), of, script, drop);
 }
+
+#[test]
+fn server_with_keys_but_no_membership_succeeds_a_retired_leader() {
+    let of = |seed| Options { servers: 2, ..idle(Options::with_database(seed)) };
+    let script = |options| {
+        let mut world = World::new(Options { keep_log: true, ..options });
+        let leader = wait_for(&mut world, "both servers to have keys", 15 * SECOND, |world| {
+            world.ground.watch.leader().filter(|_| world.ground.sites.iter().all(|host| !host.signing_keys.is_empty()))
+        });
+        world.ground.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Retire(leader)));
+        wait_for(&mut world, "a successor", 10 * SECOND, |world| {
+            world.ground.watch.leader().filter(|new| *new != leader)
+        });
+        let mut report = world.run();
+        assert!(report.log.drain(..).any(|line| line.contains("adds itself")), "the successor was a member already");
+        report
+    };
+    try_all(seeds(2), of, script, drop);
+}

@@ -124,7 +124,13 @@ fn mix(all: u64, next: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::tests::World;
+    use crate::api::var::encryption::{EncryptionKey, VariableCipher};
     use crate::wire::msgpack::owned;
+
+    const PLAIN: &[u8] = b"\xcf\xcc^\xd5\x01\xdd\xe1\xc4o";
+    const ENCRYPTED: &[u8] = b"\x82\xa1k\xa1k\xa1b\xda\x00$\xd30\xdf'\t\x0f\xc0\x97x\xe5\xb6\x0e\x99|rqk\xa8\x8d\
+        \x81\x1f\xb2d\xa6)ZH\x1ec\xa1\xab\x03\x02\xd0C\xe0";
 
     fn of_pairs(method: &str, pairs: &[(&str, &str)]) -> u64 {
         let body = owned(|e| {
@@ -132,6 +138,16 @@ mod tests {
             pairs.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
         });
         of(&WriteStamp::default(), method, content_hash(&body))
+    }
+
+    #[test]
+    fn stored_fingerprints_keep_their_value() {
+        let mut ctx = World::new().ctx;
+        ctx.sealer = VariableCipher::new(vec![EncryptionKey::derive("k", b"secret").unwrap()], "k").map(Into::into);
+        let value = of_pairs("A.B", &[("Path", "a")]);
+        for stored in [PLAIN, ENCRYPTED] {
+            assert_eq!(Fingerprint::decode(&mut Decoder::new(stored)).unwrap().value(&ctx), Some(value));
+        }
     }
 
     #[test]

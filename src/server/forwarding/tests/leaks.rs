@@ -19,7 +19,7 @@ use crate::wire::msgpack::{Encoder, Raw};
 use crate::wire::patch::{Patch, patched};
 use crate::wire::rpc::RequestHead;
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 16;
 const SESSIONS: usize = 12;
 const NUMBERS_PER_SESSION: u64 = 6;
 
@@ -88,7 +88,7 @@ fn body(token: &str, mut fields: Value) -> Raw {
     Raw(e.out.into())
 }
 
-/// A leader, perhaps behind a relay, with a caller whose policy is random.
+/// A leader, perhaps behind a relay or a follower, with a caller whose policy is random.
 struct World {
     pair: Pair,
     rng: Rng,
@@ -130,7 +130,7 @@ impl World {
         };
         leader.apply(Command::AclBootstrap { token: Box::new(token("root", ROOT, "management")), reset_index: 0 });
         leader.apply(Command::AclUpsertTokens { tokens: vec![token("caller", CALLER, "client")] });
-        let via = if seed % 3 == 2 { Via::Relay } else { Via::Leader };
+        let via = [Via::Leader, Via::Leader, Via::Relay, Via::Follower][seed as usize % 4];
         let mut world = World { pair: Pair::with_leader(via, leader), rng, path_shift: 0, readable };
         let node = json!({ "ID": NODE, "SecretID": NODE_SECRET, "Datacenter": "dc1", "Name": "n", "Status": "ready",
             "Attributes": { "nomad.version": "2.0.5" } });

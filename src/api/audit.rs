@@ -17,6 +17,10 @@ pub(crate) use self::written::WrittenObjects;
 
 /// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
+/// Maximum number of objects in the line of a request that was authorized.
+const MAX_AUTHORIZED_OBJECTS: usize = 65_536;
+/// Maximum number of secrets that an error text is searched for. With more, the whole text is redacted.
+const MAX_SECRETS: usize = 1024;
 /// Maximum length of a name in bytes; longer names are truncated.
 const MAX_NAME_BYTES: usize = 256;
 /// Maximum length of an error text in bytes; longer texts are truncated.
@@ -120,10 +124,23 @@ pub(super) enum Field {
     Objects(&'static str, &'static [&'static str]),
     /// A map whose keys name objects.
     MapKeys(&'static str),
+    /// The caller's token. This variant and the following ones are named after their keys.
+    AuthToken,
+    Namespace,
+    Op,
+    KeysOnly,
+    Var,
+    Ops,
 }
 
-/// The fields that are read in every request, besides the token, the namespace and a variable's fields.
+/// The fields that are read in every request.
 const COMMON_FIELDS: &[Field] = &[
+    Field::AuthToken,
+    Field::Namespace,
+    Field::Op,
+    Field::KeysOnly,
+    Field::Var,
+    Field::Ops,
     Field::Name("Path"),
     Field::Name("NodeID"),
     Field::Name("AccessorID"),
@@ -156,12 +173,25 @@ impl Field {
         match self {
             Field::Name(key) | Field::Number(key) | Field::Secret(key) | Field::MapKeys(key) => key,
             Field::Object(key, _) | Field::Objects(key, _) => key,
+            Field::AuthToken => "AuthToken",
+            Field::Namespace => "Namespace",
+            Field::Op => "Op",
+            Field::KeysOnly => "KeysOnly",
+            Field::Var => "Var",
+            Field::Ops => "Ops",
         }
     }
 
-    /// Reads the field's value into `subject`.
-    fn read(self, d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
+    /// Reads the field's value into `extract`.
+    fn read(self, d: &mut Decoder<'_>, extract: &mut Extract) -> Result<()> {
+        let Extract { subject, token, is_keys_only } = extract;
         match self {
+            Field::AuthToken => *token = d.str()?.to_owned(),
+            Field::Namespace => subject.namespace = cut(d.str()?, MAX_NAME_BYTES),
+            Field::Op => subject.operation = cut(d.str()?, MAX_NAME_BYTES),
+            Field::KeysOnly => *is_keys_only = d.bool()?,
+            Field::Var => read_variable(d, subject)?,
+            Field::Ops => each(d, |d| read_op(d, subject))?,
             Field::Name(_) => subject.add(text(d)?.unwrap_or_default()),
             Field::Number(_) => read_number(d, subject)?,
             Field::Secret(_) => subject.secrets.push(text(d)?.unwrap_or_default().to_owned()),
@@ -220,7 +250,9 @@ pub(crate) fn denial_label(kind: ErrorKind) -> Option<&'static str> {
 ///
 /// A malformed body is read as far as possible, so it has a subject too.
 pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
-    Extract::of(method, body).into_subject(method, state, ctx, caller)
+    let mut extract = Extract::of(method, body);
+    extract.truncate_for_refusal();
+    extract.into_subject(method, state, ctx, caller)
 }
 
 /// The part of a [`Subject`] that a request's body determines. For a large body, it is read on the handler pool.
@@ -236,13 +268,31 @@ impl Extract {
     pub(crate) fn of(method: &str, body: &[u8]) -> Extract {
         let audit = Audit::of(method);
         let mut read = Extract::default();
-        // Fields before the malformed part are kept.
-        let _ = read_top(&mut Decoder::new(body), audit.fields, &mut read);
+        let mut values = Vec::new();
+        // Fields before a malformed part are kept.
+        let _ = find_fields(&mut Decoder::new(body), audit, &mut values);
+        // Lists come last, so that none can push a single name over the limit. A variable overrides the namespace.
+        values.sort_by_key(|(field, _)| {
+            matches!(field, Field::Objects(..) | Field::MapKeys(_) | Field::Var | Field::Ops)
+        });
+        for (field, mut value) in values {
+            // A handler skips the fields that it does not know, so a malformed one must not hide the others.
+            let _ = field.read(&mut value, &mut read);
+        }
+        if audit.recorded != Recorded::Always {
+            read.truncate_for_refusal();
+        }
         if read.subject.namespace.is_empty() && audit.namespaced {
             read.subject.namespace = "default".to_owned();
         }
         read.subject.secrets.retain(|secret| !secret.is_empty());
         read
+    }
+
+    /// Keeps only as many objects as the line of a refused request has.
+    pub(crate) fn truncate_for_refusal(&mut self) {
+        self.subject.more += self.subject.objects.len().saturating_sub(MAX_OBJECTS);
+        self.subject.objects.truncate(MAX_OBJECTS);
     }
 
     /// Names the objects of the write's log command instead of those of its request.
@@ -271,19 +321,23 @@ impl Extract {
 impl Subject {
     /// Returns an error text for the log, truncated and with the request's secrets redacted.
     pub fn without_secrets(&self, error: &str) -> String {
-        if error.is_empty() {
-            return String::new();
+        if !error.is_empty() && self.secrets.len() > MAX_SECRETS {
+            return TAKEN_OUT.to_owned();
         }
-        let mut text = error.to_owned();
-        for secret in self.secrets.iter().filter(|secret| !secret.is_empty()) {
-            text = text.replace(secret.as_str(), TAKEN_OUT);
+        // One pass, because a placeholder may itself contain what the caller gives as a secret.
+        let (mut text, mut rest) = (String::new(), error);
+        while let Some(next) = rest.chars().next().filter(|_| text.len() < MAX_ERROR_BYTES) {
+            let secret_len = self.secrets.iter().filter(|secret| rest.starts_with(*secret)).map(String::len).max();
+            let (head, tail) = rest.split_at(secret_len.unwrap_or(next.len_utf8()));
+            text.push_str(if secret_len.is_some() { TAKEN_OUT } else { head });
+            rest = tail;
         }
         cut(&text, MAX_ERROR_BYTES)
     }
 
     fn add(&mut self, name: &str) {
         if name.is_empty() {
-        } else if self.objects.len() < MAX_OBJECTS {
+        } else if self.objects.len() < MAX_AUTHORIZED_OBJECTS {
             self.objects.push(cut(name, MAX_NAME_BYTES));
         } else {
             self.more += 1;
@@ -324,34 +378,18 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
     (accessor.to_owned(), proven)
 }
 
-fn read_top(d: &mut Decoder<'_>, fields: &[Field], read: &mut Extract) -> Result<()> {
+/// Adds the known fields of a request to `values`. Of a repeated field, the last value counts, as it does for a handler.
+fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Vec<(Field, Decoder<'a>)>) -> Result<()> {
+    // Only writes have variables. In a list of variables, one would only falsify the namespace.
+    let applies = |field: &&Field| audit.recorded == Recorded::NoOthers || !matches!(field, Field::Var | Field::Ops);
     for _ in 0..d.map()?.unwrap_or(0) {
-        let (key, value) = (d.bytes()?, &mut d.clone());
-        // A handler skips the fields that it does not know, so a malformed one must not hide those that follow.
-        let _ = read_field(key, value, fields, read);
+        let key = d.bytes()?;
+        let field = audit.fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key);
+        if let Some(field) = field.filter(applies) {
+            values.retain(|(known, _)| known.key() != field.key());
+            values.push((*field, d.clone()));
+        }
         d.skip()?;
-    }
-    Ok(())
-}
-
-fn read_field(key: &[u8], d: &mut Decoder<'_>, fields: &[Field], read: &mut Extract) -> Result<()> {
-    let Extract { subject, token, is_keys_only } = read;
-    match key {
-        b"AuthToken" => *token = d.str().unwrap_or_default().to_owned(),
-        b"Namespace" => {
-            let namespace = text(d)?.unwrap_or_default();
-            if subject.namespace.is_empty() {
-                subject.namespace = cut(namespace, MAX_NAME_BYTES);
-            }
-        }
-        b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
-        b"KeysOnly" => *is_keys_only = d.bool().unwrap_or(false),
-        b"Var" => read_variable(d, subject)?,
-        b"Ops" => each(d, |d| read_op(d, subject))?,
-        _ => {
-            let field = fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key);
-            field.map_or(Ok(()), |field| field.read(d, subject))?;
-        }
     }
     Ok(())
 }

@@ -10,10 +10,8 @@ use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::object::ObjectWrite;
 use crate::wire::entry::var::VarOp;
 
-use super::{MAX_NAME_BYTES, MAX_OBJECTS, Subject, cut};
+use super::{MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, MAX_OBJECTS, Subject, cut};
 
-/// Maximum number of objects in the line of a write that was proposed.
-const MAX_WRITTEN_OBJECTS: usize = 65_536;
 /// Maximum number of further objects that are counted, which happens on the event loop.
 const MAX_COUNTED_OBJECTS: usize = 100_000;
 
@@ -115,7 +113,7 @@ impl WrittenObjects {
 
 fn named(names: impl IntoIterator<Item = impl AsRef<str>>) -> WrittenObjects {
     let mut rest = names.into_iter().filter(|name| !name.as_ref().is_empty());
-    let names = rest.by_ref().take(MAX_WRITTEN_OBJECTS).map(|name| cut(name.as_ref(), MAX_NAME_BYTES)).collect();
+    let names = rest.by_ref().take(MAX_AUTHORIZED_OBJECTS).map(|name| cut(name.as_ref(), MAX_NAME_BYTES)).collect();
     WrittenObjects { namespace: None, operation: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
 }
 

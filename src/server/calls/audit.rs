@@ -61,8 +61,9 @@ impl<'a> AuditRecord<'a> {
             Phase::Parked { .. } => (parked?, None, None),
         };
         // A keepalive does not count as a write.
-        let is_sign = query.method.row().keepalive;
-        let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
+        let is_write = query.method.access == Access::Write
+            && !query.method.row().keepalive
+            && (written.is_some() || !error.is_empty());
         let extract = extract.cloned().map_or_else(OnceCell::new, OnceCell::from);
         let request = || extract.get_or_init(|| Extract::of(query.method.name, &query.body));
         let recorded = Recorded::of(query.method.name);
@@ -268,6 +269,8 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     let mut extract = record.extract.clone().unwrap_or_else(|| Extract::of(record.method, record.body));
     if let Some(objects) = record.objects {
         extract.set_written(objects);
+    } else if !record.error.is_empty() {
+        extract.truncate_for_refusal();
     }
     let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
     if cx.settings.relay.is_some() {

@@ -50,14 +50,20 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
     let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
-    let index = match sees_all(&args, &rights) {
+    let sees_all = if sees_any { sees_all(&args, &rights) } else { Some(false) };
+    let index = match sees_all {
         // Passing over the hidden keys would cost each page as much as the whole list.
-        None if sees_any && !returns_all => state.kv_index(),
+        None if !returns_all => state.kv_index(),
         _ => prefix_index(state, &query.prefix, most, visibility(&args, &rights).filter(|_| sees_any)),
     };
     // The list omits what the caller may not see, so it changes with the permissions too.
     let index = index.max(rights.access.changed_at(state));
-    let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
+    // A query that only the hidden keys under its prefix could wake would reveal them by returning.
+    let keys = || match sees_all {
+        Some(true) => vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()],
+        Some(false) => vec![WatchKey::all_kv()],
+        None => vec![WatchKey::kv_under(""), WatchKey::all_kv()],
+    };
     blocking(request, ctx, query, index, keys, |meta| {
         let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };
         if sees_any {

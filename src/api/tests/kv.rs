@@ -344,6 +344,18 @@ fn the_index_of_a_write_does_not_tell_a_writer_whether_it_guessed_the_value() {
 }
 
 #[test]
+fn a_blocking_list_watches_its_prefix_only_if_the_caller_sees_all_of_it() {
+    let (mut world, token) = world_with_hidden_key(r#""read""#);
+    for (token, prefix, is_watched) in [(&*token, "hidden/", true), (&token, "hid", false), ("", "hidden/", false)] {
+        let (auth_token, key) = (token.to_owned(), WatchKey::kv_under(prefix));
+        let query = QueryOptions { auth_token, prefix: prefix.to_owned(), min_query_index: 999, ..Default::default() };
+        let request = KvListRequest { query, ..KvListRequest::default() }.to_bytes();
+        let CallResult::Park(park) = world.call_bytes("Holdfast.KVList", &request) else { panic!("{prefix}") };
+        assert_eq!(park.keys.contains(&key), is_watched, "{prefix}");
+    }
+}
+
+#[test]
 fn the_index_of_a_list_does_not_reveal_hidden_keys() {
     let (mut world, token) = world_with_hidden_key(r#""write""#);
     for token in [token.as_str(), ""] {

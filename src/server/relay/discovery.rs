@@ -286,10 +286,11 @@ impl Discovery {
             {
                 self.nomad_addresses.insert(Arc::clone(to));
                 // Once a cluster is known, only the table that replaces it changes the kind of the servers.
-                if self.listed.is_empty() {
+                let is_first = self.listed.is_empty() && !known.are_nomad;
+                if is_first {
                     set_nomad(known, true, outputs, to);
                 }
-                self.end(now, nth, self.listed.is_empty().then_some(Duration::ZERO));
+                self.end(now, nth, is_first.then_some(Duration::ZERO));
                 return None;
             }
             Err(refusal) => {

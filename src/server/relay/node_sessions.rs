@@ -29,6 +29,7 @@ use self::session::{Action, NodeSession, Step};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Purpose;
+use crate::server::forwarding::node_proof::is_better;
 use crate::server::moves::MoveResult;
 
 /// Interval at which replaced connections are checked for calls in progress.
@@ -141,7 +142,8 @@ impl NodeSessions {
             return;
         }
         let Some(node) = proven_on(cx, conn).filter(|proven| proven.id == *node_id) else { return };
-        if has_registered {
+        let replaces = |one: &NodeSession| one.node != node && !is_better(&one.node, &node);
+        if has_registered || self.by_node.get(node_id).is_some_and(replaces) {
             unbind_others(cx, &node);
         }
         if !self.by_node.contains_key(node_id) {
@@ -298,7 +300,7 @@ fn proven_on(cx: &mut ServerContext<'_>, conn: ConnId) -> Option<ProvenNode> {
     cx.conns.caller_of(conn)?.proven_node.clone()
 }
 
-/// Unbinds the connections that have shown another credential than the one with which the node has just registered.
+/// Unbinds the connections that have shown another credential than the one that the node's session is about to use.
 /// They may belong to a previous holder of the ID, or have claimed it before it existed.
 fn unbind_others(cx: &mut ServerContext<'_>, node: &ProvenNode) {
     for conn in cx.conns.nodes.of(&node.id).map(|(conn, _)| conn).collect::<Vec<_>>() {

@@ -301,6 +301,22 @@ fn a_repeated_field_proves_only_the_node_that_the_leader_has_judged() {
 }
 
 #[test]
+fn a_relay_ends_a_claim_to_a_node_that_shows_another_secret_without_registering() {
+    let mut rig = Rig::with(relay_settings(), State::new(), Default::default());
+    let id: Arc<str> = node_id(1).into();
+    let conns = [node_id(2), node_id(3)].map(|secret| {
+        let (conn, server) = (rig.dial(6), &mut rig.server);
+        server.conns.bind_node(conn, &id, server.ctx.wall);
+        server
+            .conns
+            .prove_node(conn, crate::api::ProvenNode { id: id.clone(), secret_id: secret.into(), abroad: None });
+        server.relay.as_mut().unwrap().node_sessions.ensure_session(context!(server, rig.now), conn, &id, false);
+        conn
+    });
+    assert_eq!(Vec::from_iter(rig.server.conns.nodes.of(&id).map(|(conn, _)| conn)), conns[1..]);
+}
+
+#[test]
 fn a_claim_to_an_unregistered_node_ends_although_its_connection_has_claimed_another() {
     let mut rig = rig_with(settings());
     let conn = rig.dial(6);

@@ -26,29 +26,27 @@ pub(super) struct Replacement {
     contact_at: Instant,
     /// The configured addresses at which the known cluster has answered. Its table may spell them differently.
     reached_at: BTreeSet<Arc<str>>,
-    /// The addresses that a change of `relay.servers` has named in the known cluster's place: all of a list without that
-    /// cluster, or those that were added during its outage.
+    /// The addresses that were added to `relay.servers` in the known cluster's place, or during its outage.
     successors: BTreeSet<Arc<str>>,
-    /// Whether a table of another cluster was refused since the last one was admitted.
-    has_refused: bool,
+    /// The addresses that have sent another cluster's table since a table was last admitted.
+    refused: BTreeSet<Arc<str>>,
 }
 
 impl Discovery {
     /// Replaces the configured addresses after a reload.
     pub(in crate::server) fn set_configured(&mut self, addresses: &[String], servers: &Servers) {
-        let addresses: Vec<Arc<str>> = addresses.iter().map(|address| address.as_str().into()).collect();
-        if BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&self.configured) {
-            let previous = std::mem::replace(&mut self.configured, addresses);
-            self.replacement.reached_at.retain(|address| self.configured.contains(address));
-            let (is_dropped, is_down) = (!self.is_known_cluster_configured(), !self.reaches_a_server(servers));
-            let successors = self.configured.iter().filter(|one| is_dropped || (is_down && !previous.contains(one)));
-            self.replacement.successors = successors.cloned().collect();
+        let addresses = addresses.iter().map(|address| address.as_str().into()).collect();
+        let previous = std::mem::replace(&mut self.configured, addresses);
+        self.replacement.reached_at.retain(|address| self.configured.contains(address));
+        self.replacement.successors.retain(|address| self.configured.contains(address));
+        if !self.is_known_cluster_configured() || !self.reaches_a_server(servers) {
+            self.replacement.successors.extend(self.configured.iter().filter(|one| !previous.contains(one)).cloned());
         }
     }
 
     /// Whether a server of another cluster has answered since the known cluster last did.
     pub(in crate::server) fn refuses_another_cluster(&self) -> bool {
-        self.replacement.has_refused
+        !self.replacement.refused.is_empty()
     }
 
     pub(super) fn is_known_address(&self, address: &str) -> bool {
@@ -81,7 +79,11 @@ impl Discovery {
         };
         let is_known = |server: &Neighbour| is_same_kind && self.listed.iter().any(|known| is_same(known, server));
         if !self.listed.is_empty() && !table.iter().any(is_known) {
-            let is_meant = self.replacement.successors.contains(to) || self.is_known_address(to);
+            self.replacement.refused.insert(Arc::clone(to));
+            // An address that has not answered may be one of the known cluster's, under another name.
+            let is_all_that_is_listed = self.configured.iter().all(|one| self.replacement.refused.contains(one));
+            let is_meant =
+                is_all_that_is_listed || self.replacement.successors.contains(to) || self.is_known_address(to);
             if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
                 let until = match is_meant {
                     true => format!("the present one has been gone for {GONE_AFTER:?}"),
@@ -89,7 +91,6 @@ impl Discovery {
                 };
                 let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
                 outputs.log_limited(now, Cause::OtherCluster, Level::Warn, text);
-                self.replacement.has_refused = true;
                 return false;
             }
             outputs.log(Level::Warn, format!("all known servers are gone, following another cluster: server={to}"));
@@ -102,7 +103,8 @@ impl Discovery {
         if self.is_known_cluster_configured() {
             self.replacement.successors.clear();
         }
-        (self.replacement.contact_at, self.replacement.has_refused) = (now, false);
+        self.replacement.contact_at = now;
+        self.replacement.refused.clear();
         true
     }
 }

@@ -247,6 +247,8 @@ fn an_outage_does_not_move_a_relay_to_another_cluster() {
     assert_eq!(rig.run(60, &servers), "a:1");
     // Nor does a change that only happens to keep the other cluster's address.
     configure(&mut rig, "acf");
+    assert_eq!(rig.run(60, &servers), "a:1");
+    configure(&mut rig, "gf");
     assert_eq!(rig.run(600, &servers), "a:1");
     assert!(rig.discovery.refuses_another_cluster());
     servers[..3].fill(answers(6, "b:1", "abc"));
@@ -266,6 +268,7 @@ fn another_cluster_is_followed_after_a_change_of_the_configuration() {
         if !is_before_outage {
             configure(&mut rig, "a");
             configure(&mut rig, "af");
+            configure(&mut rig, "afg");
         }
         assert_eq!(rig.run(35, &servers), "f:1");
         assert!(!rig.discovery.refuses_another_cluster());

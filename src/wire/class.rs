@@ -174,7 +174,12 @@ impl Class {
     /// Classifies a server's error by its text alone, ignoring the prefixes that hops added.
     pub fn of_text(text: &str) -> Class {
         let bare = without_prefixes(text);
-        TEXTS.iter().find(|(known, at, _)| at.finds(known, bare)).map_or(Class::Refused, |(_, _, class)| *class)
+        // An error about a request's content may end with its caller's input.
+        let may_quote = ErrorKind::of_own(text) == ErrorKind::Malformed
+            || matches!(split_status(without_hops(text)), Some((400 | 404, _)));
+        let found =
+            TEXTS.iter().find(|(known, at, _)| at.finds(known, bare) && (!may_quote || bare.starts_with(known)));
+        found.map_or(Class::Refused, |(_, _, class)| *class)
     }
 
     /// Classifies a handler's error. Apart from a few fixed texts it is a refusal, even if it quotes caller input that
@@ -257,18 +262,20 @@ mod tests {
             ("read tcp 10.0.0.1:4647->10.0.0.2:4647: read: connection reset by peer", Class::Broken),
             ("policy ends within a block: unexpected EOF", Class::Refused),
             ("Permission denied", Class::Refused),
+            ("RPC Error:: 400,cannot find policy No cluster leader", Class::Refused),
+            ("invalid scheduler algorithm: No cluster leader", Class::Refused),
             ("variable \"No cluster leader\" has no items", Class::Refused),
             ("the text outcome unknown is somewhere in it", Class::Refused),
             ("timed out enqueuing operation", Class::Refused),
             ("", Class::Refused),
         ] {
             for hops in 0..3 {
-                let told = format!("{}{text}", PREFIX.repeat(hops));
-                assert_eq!(Class::of_text(&told), class, "{told}");
-                assert_eq!(Class::of("", &told), class, "{told}");
-                assert_eq!(Class::of("no-such-class", &told), class, "{told}");
+                let error = format!("{}{text}", PREFIX.repeat(hops));
+                assert_eq!(Class::of_text(&error), class, "{error}");
+                assert_eq!(Class::of("", &error), class, "{error}");
+                assert_eq!(Class::of("no-such-class", &error), class, "{error}");
                 // What a server says itself goes before any reading of texts.
-                assert_eq!(Class::of("refused", &told), Class::Refused, "{told}");
+                assert_eq!(Class::of("refused", &error), Class::Refused, "{error}");
             }
         }
         assert_eq!(Class::of_text("RPC Error:: 503,No cluster leader"), Class::NotLeader);

@@ -5,8 +5,6 @@
 
 use std::cmp::Ordering;
 
-use super::body::query::RouteFields;
-
 /// The access class of a method, which decides the server that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), allow(unreachable_pub))] // Public as `api::Access`.
@@ -251,10 +249,10 @@ pub(crate) fn takes_stamp(name: &str) -> bool {
     }
 }
 
-/// Whether a call may wait for a lock. Such a write must not share a session with others, whose results it would keep
-/// from being acknowledged.
-pub(crate) fn may_wait_for_lock(name: &str, fields: &RouteFields) -> bool {
-    fields.wait_time > 0 && find(name).is_some_and(|method| method.acquires_lock)
+/// Whether a call may take a lock. If it waits for that, it must not share a session with other writes, whose results
+/// it would keep from being acknowledged.
+pub(crate) fn acquires_lock(name: &str) -> bool {
+    find(name).is_some_and(|method| method.acquires_lock)
 }
 
 /// Whether a call prolongs the hold on a lock.

@@ -13,6 +13,7 @@ use crate::wire::class::{ErrorKind, with_status};
 use super::version;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
 use crate::api::auth::access::access;
+use crate::api::methods::Row;
 use crate::api::outcome::{Outcome, ToNode};
 use crate::api::{Ctx, Request};
 
@@ -23,7 +24,7 @@ pub const NO_PATH: &str = "No path to node";
 pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
-    let reads = matches!(request.method, "ClientStats.Stats" | "NodeIdentity.Get" | "NodeMeta.Read");
+    let reads = Row::of(request.method).permission == "node:read";
     access.require(access.acl.node_write() || (reads && access.acl.node_read()))?;
     if args.node_id.is_empty() {
         return Err("missing NodeID".into());
@@ -41,7 +42,9 @@ pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
     access.require(ctx.server.acl_enabled)?;
-    access.require(access.acl.agent_write() || (request.method == "Agent.Host" && access.acl.agent_read()))?;
+    access.require(
+        access.acl.agent_write() || (Row::of(request.method).permission == "agent:read" && access.acl.agent_read()),
+    )?;
     if args.node_id.is_empty() {
         return Err(coded(400, format_args!("{} answers for nodes only: NodeID is missing", request.method)));
     }

@@ -126,8 +126,9 @@ pub(crate) fn write(
 
 /// Returns the counter's number and modify index. A missing variable has the number 0 at index 0.
 pub(crate) fn read(worker: &Worker, path: &str) -> Result<(usize, u64), client::Error> {
-    let var = worker.read(path)?.unwrap_or_default();
-    Ok((var.items.and_then(|items| items.get(ITEM)?.parse().ok()).unwrap_or(0), var.modify_index))
+    let Some(var) = worker.read(path)? else { return Ok((0, 0)) };
+    let number = var.items.and_then(|items| items.get(ITEM)?.parse().ok());
+    Ok((number.ok_or_else(|| client::Error::Malformed(format!("{path} is no counter")))?, var.modify_index))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::client::retry::{CallKind, Failed};
 use crate::client::stamp::stamped;
 use crate::wire::body::query::{WriteMeta, route_fields};
 use crate::wire::class::{says_session_is_full, says_session_is_outdated};
-use crate::wire::methods::may_wait_for_lock;
+use crate::wire::methods::acquires_lock;
 use crate::wire::msgpack::Msg;
 
 use super::{Session, SessionCore, nameless};
@@ -54,7 +54,7 @@ impl Session {
 
     /// Makes a write, opening a session if necessary.
     pub(super) fn write(&self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, Error> {
-        let may_wait = route_fields(body, 0).is_ok_and(|fields| may_wait_for_lock(method, &fields));
+        let may_wait = acquires_lock(method) && route_fields(body, 0).is_ok_and(|fields| fields.wait_time > 0);
         let mut pauses = Pauses::default();
         loop {
             let core = self.available()?;

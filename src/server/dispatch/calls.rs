@@ -70,7 +70,10 @@ impl Server {
 
     /// Routes a new call, unless it exceeds its address's quota.
     pub(super) fn admit_call(&mut self, now: Instant, id: CallId) {
-        if self.calls.active(id).is_some_and(|active| active.query.method.row().registers)
+        if self
+            .calls
+            .active(id)
+            .is_some_and(|active| active.query.method.heartbeat && active.query.method.row().registers)
             && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
         {
             return self.answer_error(now, id, &why);

@@ -19,6 +19,7 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
+use crate::wire::class::client::says_first_hop_has_no_leader;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER, says_session_is_full};
 
 use super::Forwarding;
@@ -252,7 +253,7 @@ impl Forwarding {
         let leader = self.servers.leader();
         // A leader that has kept a call waiting says this when it steps down, often before anybody else knows.
         let waits_for_lock = cx.calls.active(id).is_some_and(|active| active.lock_wait_deadline(most).is_some());
-        let stepped_down = matches!(ended, ForwardFailure::Error(NO_LEADER, _))
+        let stepped_down = matches!(ended, ForwardFailure::Error(text, _) if says_first_hop_has_no_leader(text))
             && now.since(elsewhere.since) >= hold
             && (waits_for_lock || !cx.settings.is_relay());
         let leads_another = matches!(elsewhere.destination, Destination::Leader)

@@ -25,7 +25,7 @@ use crate::server::tables::calls::{ActiveCall, Call, Phase};
 use crate::state::session::MAX_ANSWER_BYTES;
 use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
 use crate::wire::class::{Class, ErrorKind, says_session_is_full, says_session_is_outdated, split_status};
-use crate::wire::methods::may_wait_for_lock;
+use crate::wire::methods::acquires_lock;
 use crate::wire::msgpack::Msg;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
@@ -348,7 +348,7 @@ impl OwnSessions {
         let Some(active) = cx.calls.active(id).filter(|active| active.can_be_stamped()) else {
             return SequenceGrant::Without;
         };
-        let is_waiting = may_wait_for_lock(active.query.method.name, &active.fields);
+        let is_waiting = active.fields.wait_time > 0 && acquires_lock(active.query.method.name);
         let kind = if is_waiting { WriteKind::Waiting } else { WriteKind::Ordinary };
         let is_filling = |own: &OwnSession| match own.answered() {
             0 => false,

@@ -14,9 +14,9 @@ use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
     AclBootstrapRequest, AclPolicy, AclPolicyDeleteRequest, AclPolicyLink, AclPolicyListResponse, AclPolicyListStub,
     AclPolicySetRequest, AclPolicySetResponse, AclPolicySpecificRequest, AclPolicyUpsertRequest, AclRole,
-    AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleLink, AclRoleListResponse,
+    AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleLink, AclRoleListResponse, AclRoleListStub,
     AclRoleUpsertRequest, AclRoleUpsertResponse, AclToken, AclTokenDeleteRequest, AclTokenListRequest,
-    AclTokenListResponse, AclTokenSpecificRequest, AclTokenUpsertRequest, AclTokenUpsertResponse,
+    AclTokenListResponse, AclTokenListStub, AclTokenSpecificRequest, AclTokenUpsertRequest, AclTokenUpsertResponse,
     SingleAclPolicyResponse, SingleAclRoleResponse, SingleAclTokenResponse, WhoAmIResponse,
 };
 use crate::wire::body::node::go_zero_time;
@@ -57,13 +57,9 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
             let identity = reply.identity.unwrap_or_default();
             match identity.acl_token {
                 Some(token) => show_tokens(context, out, &[token]),
-                None if context.json => {
-                    output::json(out, &json!({"node": identity.client_id}))?;
-                    Ok(Exit::Done)
-                }
                 None => {
-                    output::pairs(out, &[("Node", output::or_dash(&identity.client_id))])?;
-                    Ok(Exit::Done)
+                    let node = &identity.client_id;
+                    context.print_pairs(out, &json!({"node": node}), &[("Node", output::or_dash(node))])
                 }
             }
         }
@@ -146,28 +142,21 @@ fn warn_of_unknown(context: &Context, names: Vec<String>) {
 fn list_tokens(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = AclTokenListRequest { global_only: false, query: context.query() };
     let reply: AclTokenListResponse = context.client().call("ACL.ListTokens", &request)?;
-    if context.json {
-        let rows = reply.tokens.iter().map(|one| {
-            json!({
-                "accessor": one.accessor_id, "name": one.name, "type": one.kind, "policies": one.policies,
-                "global": one.global, "expires": expiry(one.expiration_time.as_ref()),
-            })
-        });
-        output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
-        return Ok(Exit::Done);
-    }
-    let mut rows = vec![["Accessor", "Name", "Type", "Global", "Expires"].map(str::to_owned).to_vec()];
-    rows.extend(reply.tokens.iter().map(|one| {
-        vec![
+    let to_json = |one: &AclTokenListStub| {
+        json!({
+            "accessor": one.accessor_id, "name": one.name, "type": one.kind, "policies": one.policies,
+            "global": one.global, "expires": expiry(one.expiration_time.as_ref()),
+        })
+    };
+    context.print_list(out, &reply.tokens, to_json, ["Accessor", "Name", "Type", "Global", "Expires"], |one| {
+        [
             output::clean(&one.accessor_id),
             output::or_dash(&one.name),
             output::clean(&one.kind),
             one.global.to_string(),
             expiry(one.expiration_time.as_ref()).unwrap_or_else(|| "never".to_owned()),
         ]
-    }));
-    output::table(out, &rows)?;
-    Ok(Exit::Done)
+    })
 }
 
 fn expiry(time: Option<&Bytes>) -> Option<String> {
@@ -178,32 +167,24 @@ fn show_tokens(context: &Context, out: &mut dyn Write, tokens: &[AclToken]) -> R
     for token in tokens {
         let roles: Vec<&str> = token.roles.iter().flatten().map(|role| role.name.as_str()).collect();
         let policies = token.policies.clone().unwrap_or_default();
-        if context.json {
-            output::json(
-                out,
-                &json!({
-                    "accessor": token.accessor_id, "secret": token.secret_id, "name": token.name, "type": token.kind,
-                    "policies": policies, "roles": roles, "global": token.global,
-                    "created": go_time_text(&token.create_time.0), "expires": expiry(token.expiration_time.as_ref()),
-                    "create_index": token.create_index, "modify_index": token.modify_index,
-                }),
-            )?;
-            continue;
-        }
-        output::pairs(
-            out,
-            &[
-                ("Accessor", output::clean(&token.accessor_id)),
-                ("Secret", output::or_dash(&token.secret_id)),
-                ("Name", output::or_dash(&token.name)),
-                ("Type", output::clean(&token.kind)),
-                ("Policies", output::or_dash(&policies.join(", "))),
-                ("Roles", output::or_dash(&roles.join(", "))),
-                ("Global", token.global.to_string()),
-                ("Created", go_time_text(&token.create_time.0).unwrap_or_default()),
-                ("Expires", expiry(token.expiration_time.as_ref()).unwrap_or_else(|| "never".to_owned())),
-            ],
-        )?;
+        let value = json!({
+            "accessor": token.accessor_id, "secret": token.secret_id, "name": token.name, "type": token.kind,
+            "policies": policies, "roles": roles, "global": token.global,
+            "created": go_time_text(&token.create_time.0), "expires": expiry(token.expiration_time.as_ref()),
+            "create_index": token.create_index, "modify_index": token.modify_index,
+        });
+        let pairs = [
+            ("Accessor", output::clean(&token.accessor_id)),
+            ("Secret", output::or_dash(&token.secret_id)),
+            ("Name", output::or_dash(&token.name)),
+            ("Type", output::clean(&token.kind)),
+            ("Policies", output::or_dash(&policies.join(", "))),
+            ("Roles", output::or_dash(&roles.join(", "))),
+            ("Global", token.global.to_string()),
+            ("Created", go_time_text(&token.create_time.0).unwrap_or_default()),
+            ("Expires", expiry(token.expiration_time.as_ref()).unwrap_or_else(|| "never".to_owned())),
+        ];
+        context.print_pairs(out, &value, &pairs)?;
     }
     Ok(Exit::Done)
 }
@@ -331,20 +312,14 @@ fn role(context: &Context, out: &mut dyn Write, command: &RoleCommand) -> Result
         RoleCommand::List => {
             let request = GenericRequest { query: context.query() };
             let reply: AclRoleListResponse = context.client().call("ACL.ListRoles", &request)?;
-            if context.json {
-                let rows = reply.roles.iter().map(
-                    |one| json!({"id": one.id, "name": one.name, "policies": policy_names(one.policies.as_ref())}),
-                );
-                output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
-            } else {
-                let mut rows = vec![["ID", "Name", "Policies"].map(str::to_owned).to_vec()];
-                rows.extend(reply.roles.iter().map(|one| {
-                    let policies = policy_names(one.policies.as_ref()).join(", ");
-                    vec![output::clean(&one.id), output::clean(&one.name), output::or_dash(&policies)]
-                }));
-                output::table(out, &rows)?;
-            }
-            Ok(Exit::Done)
+            let to_json = |one: &AclRoleListStub| {
+                let policies = policy_names(one.policies.as_ref());
+                json!({"id": one.id, "name": one.name, "policies": policies})
+            };
+            context.print_list(out, &reply.roles, to_json, ["ID", "Name", "Policies"], |one| {
+                let policies = policy_names(one.policies.as_ref()).join(", ");
+                [output::clean(&one.id), output::clean(&one.name), output::or_dash(&policies)]
+            })
         }
         RoleCommand::Info { role } => show_roles(context, out, &[fetch_role(context, role)?]),
         RoleCommand::Create { name, description, policy } => {
@@ -403,23 +378,17 @@ fn upsert_role(context: &Context, out: &mut dyn Write, role: AclRole) -> Result<
 fn show_roles(context: &Context, out: &mut dyn Write, roles: &[AclRole]) -> Result<Exit, Failure> {
     for role in roles {
         let policies = policy_names(role.policies.as_ref());
-        if context.json {
-            let value = json!({
-                "id": role.id, "name": role.name, "description": role.description, "policies": policies,
-                "create_index": role.create_index, "modify_index": role.modify_index,
-            });
-            output::json(out, &value)?;
-        } else {
-            output::pairs(
-                out,
-                &[
-                    ("ID", output::clean(&role.id)),
-                    ("Name", output::clean(&role.name)),
-                    ("Description", output::or_dash(&role.description)),
-                    ("Policies", output::or_dash(&policies.join(", "))),
-                ],
-            )?;
-        }
+        let value = json!({
+            "id": role.id, "name": role.name, "description": role.description, "policies": policies,
+            "create_index": role.create_index, "modify_index": role.modify_index,
+        });
+        let pairs = [
+            ("ID", output::clean(&role.id)),
+            ("Name", output::clean(&role.name)),
+            ("Description", output::or_dash(&role.description)),
+            ("Policies", output::or_dash(&policies.join(", "))),
+        ];
+        context.print_pairs(out, &value, &pairs)?;
     }
     Ok(Exit::Done)
 }

@@ -194,12 +194,7 @@ fn import(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, F
         })?;
         (done, index) = (done + request.ops.len(), reply.meta.index);
     }
-    if context.json {
-        output::json(out, &json!({ "keys": total, "index": index }))?;
-    } else {
-        writeln!(out, "Imported {total} keys")?;
-    }
-    Ok(Exit::Done)
+    context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {total} keys"))
 }
 
 /// Converts an entry of an export to a write.
@@ -225,28 +220,20 @@ fn imported(item: &Value) -> Result<KvOperation, String> {
 fn sessions(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
     let reply: KvSessionsResponse = context.client().call("Holdfast.KVSessionList", &request)?;
-    if context.json {
-        let row = |session: &KvSessionStub| {
-            json!({
-                "id": &*session.id, "name": session.name, "node": session.node, "owner": &*session.owner,
-                "ttl": session.ttl, "deadline": time(session.deadline), "behavior": session.behavior,
-                "lock_delay": go_duration_text(session.lock_delay), "held_keys": session.held_keys,
-            })
-        };
-        output::json(out, &reply.sessions.iter().map(row).collect())?;
-        return Ok(Exit::Done);
-    }
+    let to_json = |session: &KvSessionStub| {
+        json!({
+            "id": &*session.id, "name": session.name, "node": session.node, "owner": &*session.owner,
+            "ttl": session.ttl, "deadline": time(session.deadline), "behavior": session.behavior,
+            "lock_delay": go_duration_text(session.lock_delay), "held_keys": session.held_keys,
+        })
+    };
     let head = ["ID", "Name", "Node", "Owner", "TTL", "Expires", "Behavior", "Lock delay", "Keys"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for session in &reply.sessions {
-        let texts = [&*session.id, &session.name, &session.node, &session.owner, &session.ttl];
-        let mut row = texts.map(output::or_dash).to_vec();
-        row.extend([time(session.deadline), output::clean(&session.behavior), go_duration_text(session.lock_delay)]);
-        row.push(session.held_keys.to_string());
-        rows.push(row);
-    }
-    output::table(out, &rows)?;
-    Ok(Exit::Done)
+    context.print_list(out, &reply.sessions, to_json, head, |session| {
+        let [id, name, node, owner, ttl] =
+            [&*session.id, &session.name, &session.node, &session.owner, &session.ttl].map(output::or_dash);
+        let (behavior, delay) = (output::clean(&session.behavior), go_duration_text(session.lock_delay));
+        [id, name, node, owner, ttl, time(session.deadline), behavior, delay, session.held_keys.to_string()]
+    })
 }
 
 fn destroy(context: &Context, out: &mut dyn Write, id: &str) -> Result<Exit, Failure> {

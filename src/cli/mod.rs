@@ -266,6 +266,11 @@ fn claim_standard_input() -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the name by which messages refer to an input file, which may be `-`.
+fn input_name(file: &Path) -> &Path {
+    if file.as_os_str() == "-" { Path::new("standard input") } else { file }
+}
+
 /// Reads a file, or standard input for `-`.
 ///
 /// # Errors
@@ -277,7 +282,7 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
             io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if secret::is_content(file) => {
                 Failure::Usage(format!("{}: write the name of a file, not its content", secret::path(file)))
             }
-            _ => Failure::Usage(format!("{}: {error}", file.display())),
+            _ => Failure::in_file(file, error),
         });
     }
     claim_standard_input()?;
@@ -300,8 +305,7 @@ pub(crate) fn read_input(file: &Path) -> Result<String, Failure> {
 /// # Errors
 /// As [`read_input`].
 pub(crate) fn read_value(file: &Path) -> Result<String, Failure> {
-    let not_text = |_| Failure::Usage(format!("{}: it is not text (UTF-8)", file.display()));
-    String::from_utf8(read_bytes(file)?).map_err(not_text)
+    String::from_utf8(read_bytes(file)?).map_err(|_| Failure::in_file(file, "it is not text (UTF-8)"))
 }
 
 #[cfg(test)]

@@ -35,15 +35,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCom
 fn list(context: &Context, out: &mut dyn Write, prefix: &str) -> Result<Exit, Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..context.query() };
     let reply: NamespaceListResponse = context.client().call("Namespace.ListNamespaces", &GenericRequest { query })?;
-    if context.json {
-        output::json(out, &Value::from(reply.namespaces.iter().map(to_json).collect::<Vec<_>>()))?;
-    } else {
-        let mut rows = vec![["Name", "Description"].map(str::to_owned).to_vec()];
-        let row = |one: &Namespace| vec![output::clean(&one.name), output::or_dash(&one.description)];
-        rows.extend(reply.namespaces.iter().map(row));
-        output::table(out, &rows)?;
-    }
-    Ok(Exit::Done)
+    let row = |one: &Namespace| [output::clean(&one.name), output::or_dash(&one.description)];
+    context.print_list(out, &reply.namespaces, to_json, ["Name", "Description"], row)
 }
 
 /// Warns if the namespace does not exist, since its name may be misspelt. Prints nothing if the caller may not read it.

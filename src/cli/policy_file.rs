@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::{Failure, read_input};
+use crate::cli::{Failure, input_name, read_input};
 use crate::wire::hcl::MAX_TEXT_BYTES;
 
 /// Reads the rules from a file, or from standard input for `-`.
@@ -11,9 +11,8 @@ use crate::wire::hcl::MAX_TEXT_BYTES;
 /// Fails if the input cannot be read, is too long, has no rules, or is JSON with comments.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
     let rules = read_input(file)?;
-    let name = if file.as_os_str() == "-" { "standard input".to_owned() } else { file.display().to_string() };
     match fault(&rules) {
-        Some(why) => Err(Failure::Usage(format!("{name}: {why}"))),
+        Some(why) => Err(Failure::in_file(input_name(file), why)),
         None => Ok(rules),
     }
 }

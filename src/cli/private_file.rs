@@ -33,7 +33,7 @@ impl PrivateFile {
     }
 
     fn create_for(name: &Path, mode: u32) -> Result<PrivateFile, Failure> {
-        let failed = |error: io::Error| Failure::Usage(format!("{}: {error}", name.display()));
+        let failed = |error: io::Error| Failure::in_file(name, error);
         if fs::metadata(name).is_ok_and(|there| !there.is_file()) {
             let file = OpenOptions::new().write(true).open(name).map_err(failed)?;
             return Ok(PrivateFile { file, part: None, name: name.to_owned() });
@@ -67,6 +67,12 @@ impl PrivateFile {
             self.part = None;
         }
         Ok(())
+    }
+
+    /// Writes the whole content, and then does as [`PrivateFile::keep`].
+    pub(crate) fn write_and_keep(mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.write_all(bytes)?;
+        self.keep()
     }
 
     fn failed(&self, error: &io::Error) -> Failure {

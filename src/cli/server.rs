@@ -38,22 +38,17 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let reply: ServerMembersResponse = client.call("Status.Members", &request)?;
     // The server reports the leader that it knows of, if any. Members are listed either way.
     let leader: String = client.call("Status.Leader", &request)?;
-    if context.json {
-        let rows = reply.members.iter().map(|member| {
-            json!({
-                "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
-                "http_address": tag(member, "http_addr"), "status": member.status, "voter": is_voter(member),
-                "leader": leads(member, &leader), "region": tag(member, "region"), "datacenter": tag(member, "dc"),
-                "build": version(member, &reply), "asked": is_responder(member, &reply),
-            })
-        });
-        output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
-        return Ok(Exit::Done);
-    }
+    let to_json = |member: &Member| {
+        json!({
+            "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
+            "http_address": tag(member, "http_addr"), "status": member.status, "voter": is_voter(member),
+            "leader": leads(member, &leader), "region": tag(member, "region"), "datacenter": tag(member, "dc"),
+            "build": version(member, &reply), "asked": is_responder(member, &reply),
+        })
+    };
     let head = ["Name", "ID", "Address", "Status", "Voter", "Leader", "Datacenter", "Version"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(reply.members.iter().map(|member| {
-        vec![
+    context.print_list(out, &reply.members, to_json, head, |member| {
+        [
             output::or_dash(&member.name),
             output::or_dash(tag(member, "id")),
             output::clean(&rpc_address(member)),
@@ -63,9 +58,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
             output::or_dash(tag(member, "dc")),
             output::or_dash(version(member, &reply)),
         ]
-    }));
-    output::table(out, &rows)?;
-    Ok(Exit::Done)
+    })
 }
 
 pub(crate) fn tag<'a>(member: &'a Member, name: &str) -> &'a str {
@@ -154,9 +147,8 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
             "Index",
             "Stable since",
         ];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
-        rows.extend(reply.servers.iter().map(|one| {
-            vec![
+        output::list(out, &reply.servers, head, |one| {
+            [
                 output::clean(&one.name),
                 output::clean(&one.address),
                 status(one.serf_status).to_owned(),
@@ -168,8 +160,7 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
                 one.last_index.to_string(),
                 since(one).unwrap_or_else(|| "-".to_owned()),
             ]
-        }));
-        output::table(out, &rows)?;
+        })?;
         let refusing: Vec<&ServerHealth> = reply.servers.iter().filter(|one| !one.refuses_writes.is_empty()).collect();
         if !refusing.is_empty() || has_conditions {
             writeln!(out)?;

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::base::time::format_duration;
 use crate::cli::args::SessionCommand;
@@ -36,22 +36,17 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SessionComma
 fn list(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let reply: SessionListReply =
         context.client().call("Session.List", &GenericRequest { query: context.fresh_query() })?;
-    if context.json {
-        let row = |session: &SessionStub| {
-            json!({
-                "id": session.id, "name": session.name, "server_id": session.server_id,
-                "accessor_id": session.accessor_id, "ttl": ttl(session), "opened": time(session.opened),
-                "deadline": time(session.deadline), "acknowledged_below": session.acknowledged_below,
-                "replies": session.replies, "reply_bytes": session.reply_bytes,
-            })
-        };
-        output::json(out, &Value::from(reply.sessions.iter().map(row).collect::<Vec<_>>()))?;
-        return Ok(Exit::Done);
-    }
+    let to_json = |session: &SessionStub| {
+        json!({
+            "id": session.id, "name": session.name, "server_id": session.server_id,
+            "accessor_id": session.accessor_id, "ttl": ttl(session), "opened": time(session.opened),
+            "deadline": time(session.deadline), "acknowledged_below": session.acknowledged_below,
+            "replies": session.replies, "reply_bytes": session.reply_bytes,
+        })
+    };
     let head = ["ID", "Name", "Owner", "Server", "TTL", "Created", "Expires", "Acknowledged below", "Replies", "Bytes"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for session in &reply.sessions {
-        rows.push(vec![
+    context.print_list(out, &reply.sessions, to_json, head, |session| {
+        [
             session.id.to_string(),
             output::or_dash(&session.name),
             output::or_dash(&session.accessor_id),
@@ -62,10 +57,8 @@ fn list(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
             session.acknowledged_below.to_string(),
             session.replies.to_string(),
             session.reply_bytes.to_string(),
-        ]);
-    }
-    output::table(out, &rows)?;
-    Ok(Exit::Done)
+        ]
+    })
 }
 
 fn ttl(session: &SessionStub) -> String {
@@ -75,20 +68,15 @@ fn ttl(session: &SessionStub) -> String {
 fn outcome(context: &Context, out: &mut dyn Write, key: SessionKey, id: u64, sequence: u64) -> Result<Exit, Failure> {
     let request = SessionOutcomeRequest { id, key, sequence, query: context.fresh_query() };
     let reply: SessionOutcomeReply = context.client().call("Session.Outcome", &request)?;
-    if context.json {
-        let (index, error) = (reply.write_index, &reply.error);
-        output::json(out, &json!({ "outcome": reply.outcome, "index": index, "error": error }))?;
-    } else {
-        let mut rows = vec![("Outcome", output::clean(&reply.outcome))];
-        if reply.write_index > 0 {
-            rows.push(("Index", reply.write_index.to_string()));
-        }
-        if !reply.error.is_empty() {
-            rows.push(("Error", output::clean(&reply.error)));
-        }
-        output::pairs(out, &rows)?;
+    let value = json!({ "outcome": reply.outcome, "index": reply.write_index, "error": reply.error });
+    let mut rows = vec![("Outcome", output::clean(&reply.outcome))];
+    if reply.write_index > 0 {
+        rows.push(("Index", reply.write_index.to_string()));
     }
-    Ok(Exit::Done)
+    if !reply.error.is_empty() {
+        rows.push(("Error", output::clean(&reply.error)));
+    }
+    context.print_pairs(out, &value, &rows)
 }
 
 /// Parses a session key from hexadecimal digits.
@@ -144,7 +132,7 @@ mod tests {
         };
         let listed = holdfast(&["session", "ls"]);
         assert!(listed.contains("billing") && listed.contains("1m"), "{listed}");
-        let json: Value = serde_json::from_str(&holdfast(&["session", "ls", "--json"])).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&holdfast(&["session", "ls", "--json"])).unwrap();
         assert_eq!((&json[0]["id"], &json[0]["replies"]), (&json!(7), &json!(2)));
         let told = holdfast(&["session", "outcome", "--secret-file", key.to_str().unwrap(), "7", "3"]);
         assert!(told.contains("applied") && told.contains("41"), "{told}");

@@ -7,7 +7,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::output;
-use crate::cli::server::{is_voter, leads, rpc_address, version, yes_no};
+use crate::cli::server::{is_voter, leads, rpc_address, tag, version, yes_no};
 use crate::cli::{Context, Exit, Failure, diagnosis};
 use crate::client;
 use crate::client::Client;
@@ -51,19 +51,19 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
 }
 
 fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
-    let mut client = context.client();
+    let client = context.client();
     let request = GenericRequest { query: context.query() };
     Ok(Overview {
-        leader: part(&mut client, "Status.Leader", &request)?,
-        peers: part(&mut client, "Status.Peers", &request)?,
-        members: part(&mut client, "Status.Members", &request)?,
-        regions: part(&mut client, "Region.List", &request)?,
-        raft: part(&mut client, "Status.RaftStats", &request)?,
-        nodes: part::<NodeListResponse>(&mut client, "Node.List", &request)?.map(|list| count(&list)),
+        leader: part(&client, "Status.Leader", &request)?,
+        peers: part(&client, "Status.Peers", &request)?,
+        members: part(&client, "Status.Members", &request)?,
+        regions: part(&client, "Region.List", &request)?,
+        raft: part(&client, "Status.RaftStats", &request)?,
+        nodes: part::<NodeListResponse>(&client, "Node.List", &request)?.map(|list| count(&list)),
     })
 }
 
-fn part<R: Msg>(client: &mut Client, method: &str, request: &GenericRequest) -> Result<Part<R>, Failure> {
+fn part<R: Msg>(client: &Client, method: &str, request: &GenericRequest) -> Result<Part<R>, Failure> {
     match client.call(method, request) {
         Ok(reply) => Ok(Ok(reply)),
         Err(client::Error::Answered { text, .. }) => Ok(Err(text)),
@@ -188,21 +188,18 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
         Err(text) => writeln!(out, "Members  {}", refused(text))?,
         Ok(members) => {
             let head = ["Name", "Address", "Status", "Voter", "Leader", "Region", "Datacenter", "Version"];
-            let mut rows = vec![head.map(str::to_owned).to_vec()];
-            for member in &members.members {
-                let tag = |name: &str| output::or_dash(member.tags.get(name).map_or("", String::as_str));
-                rows.push(vec![
+            output::list(out, &members.members, head, |member| {
+                [
                     output::or_dash(&member.name),
                     output::clean(&rpc_address(member)),
                     output::or_dash(&member.status),
                     yes_no(is_voter(member)),
                     yes_no(overview.leads(member)),
-                    tag("region"),
-                    tag("dc"),
+                    output::or_dash(tag(member, "region")),
+                    output::or_dash(tag(member, "dc")),
                     output::or_dash(version(member, members)),
-                ]);
-            }
-            output::table(out, &rows)?;
+                ]
+            })?;
         }
     }
     Ok(())

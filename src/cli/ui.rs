@@ -43,11 +43,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
             other => drop(other?),
         }
     }
-    if context.json {
-        output::json(out, &json!({ "url": url }))?;
-    } else {
-        writeln!(out, "{url}")?;
-    }
+    context.print(out, &json!({ "url": url }), &url)?;
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if context.is_terminal && has_desktop && !only_print {
         let quiet =

@@ -6,7 +6,10 @@ pub(crate) mod web;
 use std::fmt;
 use std::io;
 use std::io::Write;
+use std::path::Path;
 use std::sync::Arc;
+
+use serde_json::{Value, json};
 
 use crate::api::http::PATH_RULE;
 use crate::client;
@@ -69,6 +72,11 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Creates the usage error for a file that the command line names.
+    pub(crate) fn in_file(file: &Path, why: impl fmt::Display) -> Failure {
+        Failure::Usage(format!("{}: {why}", file.display()))
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Failure::Usage(_) => Exit::Usage,
@@ -102,13 +110,13 @@ impl Failure {
     }
 
     /// Returns the failure as JSON: its text, its hint, and the [`client::Class`] of a failed call.
-    pub(crate) fn to_json(&self) -> serde_json::Value {
-        let mut json = serde_json::json!({ "error": self.to_string() });
-        if let (Failure::Call(error), Some(fields)) = (self, json.as_object_mut()) {
-            fields.insert("class".to_owned(), error.class().word().into());
+    pub(crate) fn to_json(&self) -> Value {
+        let mut json = json!({ "error": self.to_string() });
+        if let Failure::Call(error) = self {
+            json["class"] = error.class().word().into();
         }
-        if let (Some(hint), Some(fields)) = (self.hint(), json.as_object_mut()) {
-            fields.insert("hint".to_owned(), hint.into());
+        if let Some(hint) = self.hint() {
+            json["hint"] = hint.into();
         }
         json
     }
@@ -220,10 +228,48 @@ impl Context {
 
     /// Prints the confirmation of a write, with its index.
     pub(crate) fn done(&self, out: &mut dyn Write, what: &str, name: &str, index: u64) -> Result<Exit, Failure> {
+        let text = format!("{what} {}, index {index}", output::clean(name));
+        self.print(out, &json!({ "name": name, "index": index }), &text)
+    }
+
+    /// Prints the result of a command: `value` with `--json`, otherwise the line `text`.
+    pub(crate) fn print(&self, out: &mut dyn Write, value: &Value, text: &str) -> Result<Exit, Failure> {
         if self.json {
-            output::json(out, &serde_json::json!({ "name": name, "index": index }))?;
+            output::json(out, value)?;
         } else {
-            writeln!(out, "{what} {}, index {index}", output::clean(name))?;
+            writeln!(out, "{text}")?;
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Prints one object: `value` with `--json`, otherwise the names and values in `pairs`.
+    pub(crate) fn print_pairs(
+        &self,
+        out: &mut dyn Write,
+        value: &Value,
+        pairs: &[(&str, String)],
+    ) -> Result<Exit, Failure> {
+        if self.json {
+            output::json(out, value)?;
+        } else {
+            output::pairs(out, pairs)?;
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Prints items: as an array with `--json`, otherwise as a table with the headings `head`.
+    pub(crate) fn print_list<T, const N: usize>(
+        &self,
+        out: &mut dyn Write,
+        items: &[T],
+        to_json: impl Fn(&T) -> Value,
+        head: [&str; N],
+        row: impl Fn(&T) -> [String; N],
+    ) -> Result<Exit, Failure> {
+        if self.json {
+            output::json(out, &items.iter().map(to_json).collect())?;
+        } else {
+            output::list(out, items, head, row)?;
         }
         Ok(Exit::Done)
     }

@@ -25,6 +25,17 @@ pub(crate) fn table(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()>
     Ok(())
 }
 
+/// Writes a table with the headings `head` and a row for each item.
+pub(crate) fn list<T, const N: usize>(
+    out: &mut dyn Write,
+    items: &[T],
+    head: [&str; N],
+    row: impl Fn(&T) -> [String; N],
+) -> io::Result<()> {
+    let rows = std::iter::once(head.map(str::to_owned)).chain(items.iter().map(row));
+    table(out, &rows.map(Vec::from).collect::<Vec<_>>())
+}
+
 /// Writes names and values in two columns.
 ///
 /// # Errors

@@ -33,6 +33,12 @@ pub(super) struct Item {
     pub(super) content: Result<Content, String>,
 }
 
+impl Item {
+    pub(super) fn new(file: impl Into<String>, source: &str, content: Result<Content, String>) -> Item {
+        Item { file: file.into(), source: source.to_owned(), content }
+    }
+}
+
 /// The content of a file.
 pub(super) enum Content {
     Json(Value),

@@ -58,7 +58,7 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
             allow_stale: !needs_leader,
             ..context.query()
         };
-        Item { file: format!("cluster/{file}.json"), source: method.to_owned(), content: call(&client, method, query) }
+        Item::new(format!("cluster/{file}.json"), method, call(&client, method, query))
     };
     OF_CLUSTER.into_iter().map(fetch).collect()
 }
@@ -67,11 +67,7 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
 pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture) -> Vec<Item> {
     let address = target.rpc.clone();
     let client = Client::new(Settings { address, speech: Speech::Plain, ..context.settings.clone() });
-    let item = |file: &str, source: &str, content| Item {
-        file: format!("{}/{file}", target.folder),
-        source: source.to_owned(),
-        content,
-    };
+    let item = |file: &str, source: &str, content| Item::new(format!("{}/{file}", target.folder), source, content);
     let configuration = agent_self(&client, context);
     // If the server does not report whether HTTP uses TLS, assume the same as for RPC.
     let secure = match &configuration {

@@ -47,16 +47,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
         Err(client::Error::Answered { .. }) => only_addressed_server(context),
         Err(_) => Vec::new(),
     };
-    let mut to = PrivateFile::create(&file)?;
+    let to = PrivateFile::create(&file)?;
     let mut bundle = Bundle::new(vec![context.token.clone()]);
-    bundle.add(Item {
-        file: "host.json".to_owned(),
-        source: "this machine".to_owned(),
-        content: Ok(Content::Json(host::host_info())),
-    });
+    bundle.add(Item::new("host.json", "this machine", Ok(Content::Json(host::host_info()))));
     if let Err(error) = &members {
-        let (file, source) = ("servers".to_owned(), "Status.Members".to_owned());
-        bundle.add(Item { file, source, content: Err(error.to_string()) });
+        bundle.add(Item::new("servers", "Status.Members", Err(error.to_string())));
     }
     let listening = LogCapture { duration: args.duration, level: args.log_level.clone() };
     for item in collect_all(context, &targets, &listening) {
@@ -67,22 +62,16 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
         "began": began.rfc3339(), "ended": clock::wall().rfc3339(), "address": context.settings.address,
         "region": context.region, "log_level": args.log_level, "servers": targets.iter().map(|one| &one.rpc).collect::<Vec<_>>(),
     });
-    bundle.add(Item {
-        file: "client.json".to_owned(),
-        source: "this program".to_owned(),
-        content: Ok(Content::Json(about)),
-    });
+    bundle.add(Item::new("client.json", "this program", Ok(Content::Json(about))));
     let (files, missing) = bundle.counts();
     let bytes = bundle.pack(u64::try_from(began.unix_seconds()).unwrap_or(0)).map_err(Failure::Other)?;
-    to.write_all(&bytes)?;
-    to.keep()?;
+    to.write_and_keep(&bytes)?;
     if context.json {
         output::json(out, &json!({ "file": file, "bytes": bytes.len(), "files": files, "missing": missing }))?;
     } else {
         writeln!(
             out,
-            "Wrote {} files of {} servers, {} bytes, to {}",
-            files,
+            "Wrote {files} files of {} servers, {} bytes, to {}",
             targets.len(),
             bytes.len(),
             file.display()
@@ -102,8 +91,7 @@ fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) ->
         let mut items = if targets.is_empty() { Vec::new() } else { collect::cluster(context) };
         for (one, target) in requests.into_iter().zip(targets) {
             items.extend(one.join().unwrap_or_else(|_| {
-                let (file, source) = (target.folder.clone(), target.rpc.clone());
-                vec![Item { file, source, content: Err("the query ended early".to_owned()) }]
+                vec![Item::new(&target.folder, &target.rpc, Err("the query ended early".to_owned()))]
             }));
         }
         items

@@ -102,13 +102,15 @@ impl Report {
         self.groups.iter().flat_map(|(_, findings)| findings)
     }
 
-    fn count(&self, verdict: Verdict) -> usize {
-        self.all().filter(|finding| finding.verdict == verdict).count()
+    /// Returns the number of findings with each verdict, from the mildest to the worst.
+    fn counts(&self) -> [usize; 4] {
+        let count = |verdict| self.all().filter(|finding| finding.verdict == verdict).count();
+        [Verdict::Ok, Verdict::Note, Verdict::Warn, Verdict::Fail].map(count)
     }
 
     /// Returns whether any check failed.
     pub(super) fn has_failed(&self) -> bool {
-        self.count(Verdict::Fail) > 0
+        self.all().any(|finding| finding.verdict == Verdict::Fail)
     }
 
     /// Returns the report as JSON.
@@ -121,8 +123,7 @@ impl Report {
         };
         let rows = self.groups.iter().flat_map(|(group, found)| found.iter().map(move |finding| one(group, finding)));
         let rows: Vec<Value> = rows.collect();
-        let [ok, note, warn, fail] =
-            [Verdict::Ok, Verdict::Note, Verdict::Warn, Verdict::Fail].map(|verdict| self.count(verdict));
+        let [ok, note, warn, fail] = self.counts();
         json!({ "checks": rows, "ok": ok, "note": note, "warn": warn, "fail": fail })
     }
 
@@ -145,13 +146,8 @@ impl Report {
                 }
             }
         }
-        let (ok, note) = (self.count(Verdict::Ok), self.count(Verdict::Note));
-        writeln!(
-            out,
-            "\n{ok} ok, {note} notes, {} warnings, {} failures",
-            self.count(Verdict::Warn),
-            self.count(Verdict::Fail)
-        )
+        let [ok, note, warn, fail] = self.counts();
+        writeln!(out, "\n{ok} ok, {note} notes, {warn} warnings, {fail} failures")
     }
 }
 

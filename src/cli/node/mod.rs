@@ -22,8 +22,7 @@ use crate::wire::body::node_call::NodeListItem;
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand) -> Result<Exit, Failure> {
     match command {
         NodeCommand::List { prefix } => {
-            print_list(context, out, &resolve::with_prefix(context, &context.query(), prefix)?)?;
-            Ok(Exit::Done)
+            print_list(context, out, &resolve::with_prefix(context, &context.query(), prefix)?)
         }
         NodeCommand::Status { id } => status::run(context, out, id),
         NodeCommand::Drain { disable, deadline, node, .. } => {
@@ -34,19 +33,15 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand)
     }
 }
 
-fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) -> Result<(), Failure> {
-    if context.json {
-        return Ok(output::json(out, &nodes.iter().map(stub_json).collect())?);
-    }
+fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) -> Result<Exit, Failure> {
     let head = ["ID", "Name", "Address", "Datacenter", "Pool", "Class", "Version", "Drain", "Eligibility", "Status"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
     // Use short IDs if they are unique. The list is sorted, so duplicates are adjacent.
     let apart = nodes.windows(2).all(|pair| match pair {
         [one, next] => output::short_id(&one.id) != output::short_id(&next.id),
         _ => true,
     });
-    for node in nodes {
-        rows.push(vec![
+    context.print_list(out, nodes, stub_json, head, |node| {
+        [
             if apart { output::short_id(&node.id) } else { output::clean(&node.id) },
             output::or_dash(&node.name),
             output::or_dash(&node.address),
@@ -57,9 +52,8 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) ->
             drain_text(node.drain, &node.scheduling_eligibility, node.last_drain.as_ref()),
             output::or_dash(&node.scheduling_eligibility),
             output::or_dash(&node.status),
-        ]);
-    }
-    Ok(output::table(out, &rows)?)
+        ]
+    })
 }
 
 /// Returns the text of the column Drain. A drain ends at once without allocations, and leaves the node ineligible.

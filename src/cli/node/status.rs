@@ -102,13 +102,8 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         Some(Err(error)) => print_unavailable(out, "Host statistics", error)?,
         None => {}
     }
-    for (title, map) in [("Attributes", &node.attributes), ("Meta", &node.meta)] {
-        if !map.is_empty() {
-            writeln!(out, "\n{title}")?;
-            let rows: Vec<_> = map.iter().map(|(key, value)| vec![output::clean(key), output::clean(value)]).collect();
-            output::table(out, &rows)?;
-        }
-    }
+    output::map(out, "Attributes", Some(&node.attributes))?;
+    output::map(out, "Meta", Some(&node.meta))?;
     if !node.events.is_empty() {
         writeln!(out, "\nEvents")?;
         let row = |event: &NodeEvent| {

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::args::KeyringCommand;
 use crate::cli::output;
@@ -28,7 +28,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             let request =
                 KeyringRotateRequest { full: *full, write: context.write(), ..KeyringRotateRequest::default() };
             let reply: KeyringRotateResponse = context.client().call("Keyring.Rotate", &request)?;
-            show(context, out, &reply.key.into_iter().collect::<Vec<_>>())
+            show(context, out, reply.key.as_slice())
         }
         KeyringCommand::Remove { key_id } => {
             let request = KeyringDeleteRequest { key_id: key_id.clone(), write: context.write() };
@@ -44,15 +44,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
 }
 
 fn show(context: &Context, out: &mut dyn Write, keys: &[RootKeyMeta]) -> Result<Exit, Failure> {
-    if context.json {
-        let row = |key: &RootKeyMeta| json!({"id": key.key_id, "state": key.state, "created": time(key.create_time)});
-        output::json(out, &Value::from(keys.iter().map(row).collect::<Vec<_>>()))?;
-    } else {
-        let mut rows = vec![["ID", "State", "Created"].map(str::to_owned).to_vec()];
-        let row =
-            |key: &RootKeyMeta| vec![output::clean(&key.key_id), output::clean(&key.state), time(key.create_time)];
-        rows.extend(keys.iter().map(row));
-        output::table(out, &rows)?;
-    }
-    Ok(Exit::Done)
+    let to_json = |key: &RootKeyMeta| json!({"id": key.key_id, "state": key.state, "created": time(key.create_time)});
+    let row = |key: &RootKeyMeta| [output::clean(&key.key_id), output::clean(&key.state), time(key.create_time)];
+    context.print_list(out, keys, to_json, ["ID", "State", "Created"], row)
 }

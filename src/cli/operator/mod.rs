@@ -20,7 +20,7 @@ use crate::edge::storage::wrapping::WrappingKeys;
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::operator::{
     ConnectionStub, ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftPeerByIdRequest,
-    RaftPeerRequest, RelayMoveRequest, RelayResponse, WriteOnly,
+    RaftPeerRequest, RaftServer, RelayMoveRequest, RelayResponse, WriteOnly,
 };
 use crate::wire::body::query::GenericRequest;
 use crate::wire::msgpack::Raw;
@@ -36,21 +36,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
         OperatorCommand::Relay { command: Some(RelayCommand::Move { server }) } => {
             let request = RelayMoveRequest { server: server.clone(), query: context.query() };
             context.client().call::<_, Raw>("Holdfast.RelayMove", &request)?;
-            done(
-                context,
-                out,
-                json!({ "left": server }),
-                &format!("Moving calls, streams and nodes away from {}", output::clean(server)),
-            )
+            let text = format!("Moving calls, streams and nodes away from {}", output::clean(server));
+            context.print(out, &json!({ "left": server }), &text)
         }
         OperatorCommand::Drain => {
             context.client().call::<_, Raw>("Holdfast.Drain", &GenericRequest { query: context.query() })?;
-            done(
-                context,
-                out,
-                json!({ "drains": true }),
-                "Shutting down: the process finishes the requests in progress and exits.",
-            )
+            let text = "Shutting down: the process finishes the requests in progress and exits.";
+            context.print(out, &json!({ "drains": true }), text)
         }
         OperatorCommand::Reload => reload(context, out),
         OperatorCommand::Health => server::health(context, out),
@@ -74,28 +66,37 @@ fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
         (true, []) => "Reloaded.".to_owned(),
         (true, keys) => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
     };
-    done(context, out, json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart }), &text)
+    context.print(out, &json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart }), &text)
 }
 
 fn connections(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.query() };
     let reply: ConnectionsResponse = context.client().call("Holdfast.Connections", &request)?;
     if context.json {
-        output::json(out, &Value::from(reply.connections.iter().map(to_json).collect::<Vec<_>>()))?;
+        output::json(out, &reply.connections.iter().map(to_json).collect())?;
     } else {
         print(out, &reply)?;
     }
     Ok(Exit::Done)
 }
 
-/// Prints a confirmation: `value` with `--json`, otherwise `text`.
-fn done(context: &Context, out: &mut dyn Write, value: Value, text: &str) -> Result<Exit, Failure> {
-    if context.json {
-        output::json(out, &value)?
-    } else {
-        writeln!(out, "{text}")?
+fn print(out: &mut dyn Write, reply: &ConnectionsResponse) -> Result<(), Failure> {
+    let head = ["Peer", "Protocol", "TLS", "Certificate", "Node", "Streams", "Calls"];
+    output::list(out, &reply.connections, head, |stub| {
+        [
+            output::clean(&stub.peer),
+            output::clean(&stub.protocol),
+            yes_no(stub.tls),
+            output::or_dash(&stub.certificate_names.join(",")),
+            output::or_dash(&output::short_id(&stub.node_id)),
+            stub.streams.to_string(),
+            stub.calls.to_string(),
+        ]
+    })?;
+    if reply.total > reply.connections.len() as u64 {
+        writeln!(out, "... {} of {}", reply.connections.len(), reply.total)?;
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 fn relay(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
@@ -118,22 +119,17 @@ fn relay(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
         output::json(out, &json!({ "servers": servers, "streams": streams, "total": reply.total }))?;
         return Ok(Exit::Done);
     }
-    let head = ["Server", "Name", "Alive", "Leader", "Calls", "Streams", "Nodes"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(reply.servers.iter().map(|one| {
-        let counts = [one.calls, one.streams, one.nodes].map(|count| count.to_string());
-        let texts = [output::clean(&one.address), output::clean(&one.name), yes_no(one.alive), yes_no(one.leader)];
-        texts.into_iter().chain(counts).collect()
-    }));
-    output::table(out, &rows)?;
+    output::list(out, &reply.servers, ["Server", "Name", "Alive", "Leader", "Calls", "Streams", "Nodes"], |one| {
+        let (address, name) = (output::clean(&one.address), output::clean(&one.name));
+        let [calls, streams, nodes] = [one.calls, one.streams, one.nodes].map(|count| count.to_string());
+        [address, name, yes_no(one.alive), yes_no(one.leader), calls, streams, nodes]
+    })?;
     if !reply.streams.is_empty() {
         writeln!(out)?;
-        let mut rows = vec![["Client", "Stream", "Server", "Moves", "Index"].map(str::to_owned).to_vec()];
-        rows.extend(reply.streams.iter().map(|one| {
-            let texts = [output::clean(&one.client), output::clean(&one.method), output::or_dash(&one.server)];
-            texts.into_iter().chain([yes_no(one.moves), one.index.to_string()]).collect()
-        }));
-        output::table(out, &rows)?;
+        output::list(out, &reply.streams, ["Client", "Stream", "Server", "Moves", "Index"], |one| {
+            let (client, method) = (output::clean(&one.client), output::clean(&one.method));
+            [client, method, output::or_dash(&one.server), yes_no(one.moves), one.index.to_string()]
+        })?;
     }
     if reply.total > reply.streams.len() as u64 {
         writeln!(out, "{} of {} streams are listed.", reply.streams.len(), reply.total)?;
@@ -147,51 +143,35 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
         RaftCommand::ListPeers => {
             let request = GenericRequest { query: context.query() };
             let reply: RaftConfigurationResponse = client.call("Operator.RaftGetConfiguration", &request)?;
-            if context.json {
-                let rows = reply.servers.iter().map(|one| {
-                    json!({
-                        "id": one.id, "name": one.node, "address": one.address, "leader": one.leader,
-                        "voter": one.voter,
-                    })
-                });
-                output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
-            } else {
-                let mut rows = vec![["ID", "Name", "Address", "Leader", "Voter"].map(str::to_owned).to_vec()];
-                rows.extend(reply.servers.iter().map(|one| {
-                    vec![
-                        output::clean(&one.id),
-                        output::clean(&one.node),
-                        output::clean(&one.address),
-                        yes_no(one.leader),
-                        yes_no(one.voter),
-                    ]
-                }));
-                output::table(out, &rows)?;
-            }
-            Ok(Exit::Done)
+            let to_json = |one: &RaftServer| {
+                json!({
+                    "id": one.id, "name": one.node, "address": one.address, "leader": one.leader,
+                    "voter": one.voter,
+                })
+            };
+            context.print_list(out, &reply.servers, to_json, ["ID", "Name", "Address", "Leader", "Voter"], |one| {
+                [
+                    output::clean(&one.id),
+                    output::clean(&one.node),
+                    output::clean(&one.address),
+                    yes_no(one.leader),
+                    yes_no(one.voter),
+                ]
+            })
         }
         RaftCommand::RemovePeer { id } => {
             let request = RaftPeerByIdRequest { id: id.clone(), write: context.write() };
             client.call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
-            if context.json {
-                output::json(out, &json!({ "name": id }))?;
-            } else {
-                writeln!(out, "Removed {}", output::clean(id))?;
-            }
-            Ok(Exit::Done)
+            context.print(out, &json!({ "name": id }), &format!("Removed {}", output::clean(id)))
         }
         RaftCommand::TransferLeadership { id } => {
             // An id has no colon, an address always has one.
             let (id, address) = if id.contains(':') { ("", id.as_str()) } else { (id.as_str(), "") };
             let request = RaftPeerRequest { id: id.to_owned(), address: address.to_owned(), write: context.write() };
             let reply: LeadershipTransferResponse = client.call("Operator.TransferLeadershipToPeer", &request)?;
-            if context.json {
-                output::json(out, &json!({"id": reply.to.id, "address": reply.to.address, "led_already": reply.noop}))?;
-                return Ok(Exit::Done);
-            }
+            let value = json!({"id": reply.to.id, "address": reply.to.address, "led_already": reply.noop});
             let what = if reply.noop { "Already the leader:" } else { "New leader:" };
-            writeln!(out, "{what} {}", output::clean(&reply.to.address))?;
-            Ok(Exit::Done)
+            context.print(out, &value, &format!("{what} {}", output::clean(&reply.to.address)))
         }
     }
 }
@@ -207,22 +187,14 @@ fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Re
                 return Err(Failure::Other(text));
             }
             let text = secret_file::to_text(&kept.secret);
-            if context.json {
-                output::json(out, &json!({ "secret": text }))?;
-            } else {
-                writeln!(out, "{text}")?;
-            }
+            context.print(out, &json!({ "secret": text }), &text)
         }
         SecretCommand::Rotate => {
             context.client().call::<_, Raw>("Holdfast.SecretRotate", &WriteOnly { write: context.write() })?;
-            if context.json {
-                output::json(out, &json!({ "rotated": true }))?;
-            } else {
-                writeln!(out, "The cluster has a new secret; \"holdfast operator secret show DATA_DIR\" prints it.")?;
-            }
+            let text = "The cluster has a new secret; \"holdfast operator secret show DATA_DIR\" prints it.";
+            context.print(out, &json!({ "rotated": true }), text)
         }
     }
-    Ok(Exit::Done)
 }
 
 fn to_json(stub: &ConnectionStub) -> Value {
@@ -230,27 +202,6 @@ fn to_json(stub: &ConnectionStub) -> Value {
         "peer": stub.peer, "protocol": stub.protocol, "tls": stub.tls, "certificate_names": stub.certificate_names,
         "node_id": stub.node_id, "streams": stub.streams, "calls": stub.calls,
     })
-}
-
-fn print(out: &mut dyn Write, reply: &ConnectionsResponse) -> Result<(), Failure> {
-    let head = ["Peer", "Protocol", "TLS", "Certificate", "Node", "Streams", "Calls"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(reply.connections.iter().map(|stub| {
-        vec![
-            output::clean(&stub.peer),
-            output::clean(&stub.protocol),
-            if stub.tls { "yes" } else { "no" }.to_owned(),
-            output::or_dash(&stub.certificate_names.join(",")),
-            output::or_dash(&output::short_id(&stub.node_id)),
-            stub.streams.to_string(),
-            stub.calls.to_string(),
-        ]
-    }));
-    output::table(out, &rows)?;
-    if reply.total > reply.connections.len() as u64 {
-        writeln!(out, "... {} of {}", reply.connections.len(), reply.total)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

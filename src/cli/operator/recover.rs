@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cli::output;
 use crate::cli::progress::Progress;
+use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::daemon::recover;
 use crate::edge::daemon::recover::{Dropped, Plan};
@@ -24,20 +25,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         out.flush()?;
     }
     if !yes {
-        if context.json {
-            output::json(out, &told)?;
-        } else {
-            writeln!(out, "\nNothing was changed. Run again with --yes to recover.")?;
-        }
-        return Ok(Exit::Done);
+        return context.print(out, &told, "\nNothing was changed. Run again with --yes to recover.");
     }
     let progress = Progress::new(context, "Writing the recovered state");
     let done = recover::perform(plan).map_err(Failure::Other)?;
     progress.end();
     if context.json {
-        if let Value::Object(fields) = &mut told {
-            fields.insert("done".to_owned(), json!({ "cluster_id": done.cluster_id, "index": done.index.0 }));
-        }
+        told["done"] = json!({ "cluster_id": done.cluster_id, "index": done.index.0 });
         output::json(out, &told)?;
     } else {
         writeln!(out, "\nDone: cluster {}, index {}.", output::clean(&done.cluster_id), done.index.0)?;
@@ -81,14 +75,11 @@ fn print(out: &mut dyn Write, plan: &Plan) -> Result<(), Failure> {
         return Ok(());
     }
     writeln!(out, "Removed members, which cannot rejoin with their current data:\n")?;
-    let mut rows = vec![["ID", "Name", "Address", "Voter"].map(str::to_owned).to_vec()];
-    rows.extend(plan.dropped.iter().map(|one| {
+    output::list(out, &plan.dropped, ["ID", "Name", "Address", "Voter"], |one| {
         // A member that is missing from the server table has only its raft replica ID.
         let id =
             if one.server_id.is_empty() { format!("{:016x}", one.replica.0) } else { output::clean(&one.server_id) };
-        let voter = if one.voter { "yes" } else { "no" }.to_owned();
-        vec![id, output::or_dash(&one.name), output::or_dash(&one.rpc_addr), voter]
-    }));
-    output::table(out, &rows)?;
+        [id, output::or_dash(&one.name), output::or_dash(&one.rpc_addr), yes_no(one.voter)]
+    })?;
     Ok(())
 }

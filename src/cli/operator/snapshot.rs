@@ -93,15 +93,10 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     Err(Failure::Other(head.error_msg.clone()))
 }
 
-/// Returns the usage error for a file that is not a complete holdfast snapshot.
-fn wrong(file: &Path, why: &dyn std::fmt::Display) -> Failure {
-    Failure::Usage(format!("{}: {why}", file.display()))
-}
-
 fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
     let bytes = read_bytes(file)?;
-    let (meta, state) = archive::read(&bytes).map_err(|error| wrong(file, &error))?;
-    let held = state::snapshot::read(&state).map_err(|error| wrong(file, &error))?;
+    let (meta, state) = archive::read(&bytes).map_err(|error| Failure::in_file(file, error))?;
+    let held = state::snapshot::read(&state).map_err(|error| Failure::in_file(file, error))?;
     let mut figures = vec![
         ("Nodes", held.node_count()),
         ("Variables", held.var_count()),
@@ -118,16 +113,13 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     figures.extend((instances > 0).then_some(("Service instances", instances)));
     let keys: Vec<String> = held.signing_keys().iter().map(|key| key.key_id.clone()).collect();
     let is_readable = held.has_readable_secrets();
-    if context.json {
-        let counts: serde_json::Map<String, serde_json::Value> =
-            figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
-        let value = json!({
-            "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": state.len(),
-            "archive_bytes": bytes.len(), "holds": counts, "keys": keys, "readable_secrets": is_readable,
-        });
-        output::json(out, &value)?;
-        return Ok(Exit::Done);
-    }
+    let counts: serde_json::Map<String, serde_json::Value> =
+        figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
+    let value = json!({
+        "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": state.len(),
+        "archive_bytes": bytes.len(), "holds": counts, "keys": keys, "readable_secrets": is_readable,
+    });
+
     let mut pairs = vec![
         ("ID", output::clean(&meta.id)),
         ("Index", meta.index.to_string()),
@@ -138,15 +130,14 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     pairs.push(("Secrets", if is_readable { "readable" } else { "protected" }.to_owned()));
     let required: Vec<&str> = keys.iter().map(String::as_str).filter(|key_id| held.is_key_used(key_id)).collect();
     pairs.push(("Required keys", output::or_dash(&required.join(", "))));
-    output::pairs(out, &pairs)?;
-    Ok(Exit::Done)
+    context.print_pairs(out, &value, &pairs)
 }
 
 fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
     let bytes = read_bytes(file)?;
     let progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
-    archive::read(&bytes).map_err(|error| wrong(file, &error))?;
+    archive::read(&bytes).map_err(|error| Failure::in_file(file, error))?;
     let mut stream = context
         .client()
         .stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force, write: context.write() })?;

@@ -171,9 +171,7 @@ fn crl(context: &Context, out: &mut dyn Write, args: &CrlArgs) -> Result<Exit, F
     let name = args.out.display().to_string();
     let before = before.as_deref().map(|text| (args.out.as_path(), text));
     let list = authority.revoke(&certificates, before, args.days, clock::wall()).map_err(Failure::Usage)?;
-    let mut file = PrivateFile::create_readable(&args.out)?;
-    file.write_all(list.text.as_bytes())?;
-    file.keep()?;
+    PrivateFile::create_readable(&args.out)?.write_and_keep(list.text.as_bytes())?;
     let next = format_rfc3339(list.next_update, 0);
     if context.json {
         output::json(out, &json!({ "file": args.out, "revoked": list.count, "next_update": next }))?;
@@ -196,8 +194,8 @@ fn signer(signer: &Signer, dir: &Path) -> Result<(Authority, PathBuf), Failure> 
     };
     let authority = Authority::read(&read(&ca).map_err(with_hint)?, &read(&ca_key)?);
     let authority = authority.map_err(|error| match error {
-        AuthorityError::Certificate(why) => Failure::Usage(format!("{}: {why}", ca.display())),
-        AuthorityError::Key(why) => Failure::Usage(format!("{}: {why}", ca_key.display())),
+        AuthorityError::Certificate(why) => Failure::in_file(&ca, why),
+        AuthorityError::Key(why) => Failure::in_file(&ca_key, why),
         AuthorityError::CertificateFile(error) => Failure::Usage(error.in_file(&ca)),
         AuthorityError::KeyFile(error) => Failure::Usage(error.in_file(&ca_key)),
     })?;
@@ -223,8 +221,7 @@ impl Files {
             Files { cert_file: below(dir, &format!("{stem}.pem")), key_file: below(dir, &format!("{stem}-key.pem")) };
         for file in [&files.cert_file, &files.key_file] {
             if !replaces && is_there(file) {
-                let file = file.display();
-                return Err(Failure::Usage(format!("{file}: exists already and was not changed; see --force")));
+                return Err(Failure::in_file(file, "exists already and was not changed; see --force"));
             }
         }
         Ok(files)

@@ -1,4 +1,7 @@
 //! Follows a variable with blocking queries, for `var exec --watch` and `var watch`.
+//!
+//! The library's `Watch` does not fit: it returns only changes, hides temporary errors, and keeps its token and client.
+//! These commands repair a file after every reply, warn of an outage at once, and take up renewed credentials.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -32,7 +35,8 @@ pub(super) fn read(connection: &Connection, path: &str) -> Result<Items, Failure
     Ok(var.items.unwrap_or_default())
 }
 
-fn missing(path: &str) -> Failure {
+/// Returns the error for a variable that does not exist.
+pub(super) fn missing(path: &str) -> Failure {
     Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\""))
 }
 

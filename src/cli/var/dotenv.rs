@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cli::var::environment::is_name;
 use crate::cli::var::spec::EMPTY;
 
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -152,12 +153,10 @@ pub(super) fn write(items: &BTreeMap<String, String>) -> Result<String, String> 
 }
 
 fn objection(name: &str, value: &str) -> Option<&'static str> {
-    let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     let is_run = name == "PROMPT_COMMAND"
         || (ARITHMETIC_NAMES.contains(&name) && !value.bytes().all(|byte| byte.is_ascii_digit()))
         || (EXPANDED_NAMES.contains(&name) && value.contains(['$', '`', '\\']));
-    if !is_name {
+    if !is_name(name) {
         Some("a name there has letters, digits and _, and does not begin with a digit")
     } else if value.contains('\0') {
         Some("its value contains a NUL character")

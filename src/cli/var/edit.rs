@@ -6,13 +6,11 @@ use std::time::Instant;
 
 use crate::cli::args::EditArgs;
 use crate::cli::var::tree::calls::RETRY_DELAYS;
-use crate::cli::var::{check_size, done, held_lock, item, path, query, write};
+use crate::cli::var::{apply, check_size, done, held_lock, item, path, read};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::client::pauses::Pauses;
 use crate::console::log_line;
-use crate::wire::body::var::{
-    Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
-};
+use crate::wire::body::var::Variable;
 
 /// The new value of each item to change; `None` removes the item.
 type Changes = BTreeMap<String, Option<String>>;
@@ -41,8 +39,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
     let (mut pauses, deadline) = (Pauses::new(RETRY_DELAYS), Instant::now() + context.settings.timeout);
     let mut refused_at = None;
     loop {
-        let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
-        let stored = client.call::<_, VariablesReadResponse>("Variables.Read", &request)?.data;
+        let stored = read(context, &client, namespace, &path)?;
         let (index, old) = stored.map_or((0, None), |var| (var.modify_index, var.items));
         if let Some(wanted) = args.check_index.filter(|wanted| *wanted != index) {
             return Err(refused(&format!("its index is {index}, not {wanted}: read it again")));
@@ -75,14 +72,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
             items: Some(items),
             ..Variable::default()
         };
-        let request = VariablesApplyRequest {
-            op: "cas".to_owned(),
-            var: Some(var),
-            fence: args.fence,
-            write: write(context, namespace),
-            ..VariablesApplyRequest::default()
-        };
-        let reply: VariablesApplyResponse = client.call("Variables.Apply", &request)?;
+        let reply = apply(context, &client, "cas", var, args.fence)?;
         if reply.result == "ok" {
             warn_of_missing(&old, changes);
             namespace::warn_if_unknown(context, namespace);

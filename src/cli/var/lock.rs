@@ -6,9 +6,8 @@ use serde_json::{Value, json};
 
 use crate::cli::args::{Global, LockArgs, LockCommand};
 use crate::cli::output;
-use crate::cli::var::hold;
-use crate::cli::var::path;
-use crate::cli::var::{query, time, write};
+use crate::cli::server::yes_no;
+use crate::cli::var::{hold, path, query, time, write};
 use crate::cli::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
 use crate::wire::body::var::{
@@ -46,14 +45,9 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
     if reply.locks.is_empty() {
         crate::cli::diagnosis::warn_if_anonymous(context);
     }
-    if context.json {
-        output::json(out, &Value::from(reply.locks.iter().map(to_json).collect::<Vec<_>>()))?;
-        return Ok(Exit::Done);
-    }
     let head = ["Namespace", "Path", "Owner", "Since", "Expires", "Fence"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(reply.locks.iter().map(|lock| {
-        vec![
+    context.print_list(out, &reply.locks, to_json, head, |lock| {
+        [
             output::clean(&lock.namespace),
             output::clean(&lock.path),
             output::or_dash(&lock.owner),
@@ -61,9 +55,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
             time(lock.deadline),
             lock.fence.to_string(),
         ]
-    }));
-    output::table(out, &rows)?;
-    Ok(Exit::Done)
+    })
 }
 
 fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
@@ -71,23 +63,16 @@ fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> 
     let request = LockReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: LockReadResponse = context.client().call("Holdfast.LockRead", &request)?;
     let lock = reply.lock.ok_or_else(|| Failure::Other(format!("{path} is not locked and never was")))?;
-    if context.json {
-        output::json(out, &to_json(&lock))?;
-        return Ok(Exit::Done);
-    }
-    output::pairs(
-        out,
-        &[
-            ("Path", output::clean(&lock.path)),
-            ("Held", if lock.held { "yes" } else { "no" }.to_owned()),
-            ("Owner", output::or_dash(&lock.owner)),
-            ("Since", time(lock.since)),
-            ("Expires", time(lock.deadline)),
-            ("Fence", lock.fence.to_string()),
-            ("Waiters", lock.waiters.to_string()),
-        ],
-    )?;
-    Ok(Exit::Done)
+    let pairs = [
+        ("Path", output::clean(&lock.path)),
+        ("Held", yes_no(lock.held)),
+        ("Owner", output::or_dash(&lock.owner)),
+        ("Since", time(lock.since)),
+        ("Expires", time(lock.deadline)),
+        ("Fence", lock.fence.to_string()),
+        ("Waiters", lock.waiters.to_string()),
+    ];
+    context.print_pairs(out, &to_json(&lock), &pairs)
 }
 
 fn to_json(lock: &LockStub) -> Value {

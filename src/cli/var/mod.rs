@@ -29,7 +29,8 @@ use crate::cli::namespace;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::var::spec::Spec;
-use crate::cli::{Context, Exit, Failure, read_input, read_value};
+use crate::cli::{Context, Exit, Failure, input_name, read_input, read_value};
+use crate::client::{Client, Error};
 use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
@@ -87,15 +88,30 @@ pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
     WriteRequest { namespace: namespace.to_owned(), ..context.write() }
 }
 
+/// Reads a variable at the leader.
+fn read(context: &Context, client: &Client, namespace: &str, path: &str) -> Result<Option<Variable>, Error> {
+    let request = VariablesReadRequest { path: path.to_owned(), query: query(context, namespace) };
+    Ok(client.call::<_, VariablesReadResponse>("Variables.Read", &request)?.data)
+}
+
+/// Applies the operation `op` to a variable in its namespace. A `fence` of 0 is not checked.
+fn apply(
+    context: &Context,
+    client: &Client,
+    op: &str,
+    var: Variable,
+    fence: u64,
+) -> Result<VariablesApplyResponse, Error> {
+    let (op, write) = (op.to_owned(), write(context, &var.namespace));
+    let request = VariablesApplyRequest { op, var: Some(var), fence, write, ..VariablesApplyRequest::default() };
+    client.call("Variables.Apply", &request)
+}
+
 /// Prints the confirmation of a write, with its index and its namespace.
 fn done(context: &Context, out: &mut dyn Write, what: &str, var: (&str, &str), index: u64) -> Result<Exit, Failure> {
     let (namespace, path) = var;
-    if context.json {
-        output::json(out, &json!({ "name": path, "namespace": namespace, "index": index }))?;
-    } else {
-        writeln!(out, "{what} {}, index {index}, in namespace {}", output::clean(path), output::clean(namespace))?;
-    }
-    Ok(Exit::Done)
+    let text = format!("{what} {}, index {index}, in namespace {}", output::clean(path), output::clean(namespace));
+    context.print(out, &json!({ "name": path, "namespace": namespace, "index": index }), &text)
 }
 
 fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, Failure> {
@@ -110,14 +126,7 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
         items: Some(items),
         ..Variable::default()
     };
-    let request = VariablesApplyRequest {
-        op: if args.force { "set" } else { "cas" }.to_owned(),
-        var: Some(var),
-        fence: args.fence,
-        write: write(context, &namespace),
-        ..VariablesApplyRequest::default()
-    };
-    let reply: VariablesApplyResponse = context.client().call("Variables.Apply", &request)?;
+    let reply = apply(context, &context.client(), if args.force { "set" } else { "cas" }, var, args.fence)?;
     if reply.result != "ok" {
         let why = conflict(args, check_index, &reply);
         return Err(Failure::Other(format!("{path} was not written: {why} (namespace {namespace})")));
@@ -165,9 +174,8 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
         let (key, value) = item(at + 1, pair)?;
         spec.items.insert(key, value);
     }
-    let path = match path.or(spec.path.as_ref()).cloned() {
-        Some(path) => path,
-        None => return Err(Failure::Usage("the file has no path: write the path before the file".to_owned())),
+    let Some(path) = path.or(spec.path.as_ref()).cloned() else {
+        return Err(Failure::Usage("the file has no path: write the path before the file".to_owned()));
     };
     if spec.items.is_empty() {
         let hint =
@@ -190,7 +198,7 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
 /// Reads the input file of `var put`, as a `.env` file if `is_env` is set or if it looks like one.
 fn read_spec(file: &Path, is_env: bool) -> Result<Spec, Failure> {
     let text = read_input(file)?;
-    let name = if file.as_os_str() == "-" { "standard input".to_owned() } else { file.display().to_string() };
+    let name = input_name(file).display();
     let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
     if !is_env && !spec::is_dotenv(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {
         return spec::read(&text).map_err(wrong);
@@ -287,11 +295,10 @@ fn get(
         return Err(Failure::Usage("use either --env or --json, not both".to_owned()));
     }
     let path = &path::resolve(context, namespace, path);
-    let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
-    let reply: VariablesReadResponse = context.client().call("Variables.Read", &request)?;
-    let var = reply.data.ok_or_else(|| {
+    let stored = read(context, &context.client(), namespace, path)?;
+    let var = stored.ok_or_else(|| {
         namespace::warn_if_unknown(context, namespace);
-        Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\""))
+        changes::missing(path)
     })?;
     let mut text = Vec::new();
     match item {
@@ -316,11 +323,7 @@ fn get(
     }
     match file {
         None => out.write_all(&text)?,
-        Some(file) => {
-            let mut file = PrivateFile::create(file)?;
-            file.write_all(&text)?;
-            file.keep()?;
-        }
+        Some(file) => PrivateFile::create(file)?.write_and_keep(&text)?,
     }
     Ok(Exit::Done)
 }
@@ -361,59 +364,40 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, p
         crate::cli::diagnosis::warn_if_anonymous(context);
         namespace::warn_if_unknown(context, namespace);
     }
-    if context.json {
-        let row = |var: &VariableMetadata| {
-            json!({
-                "namespace": var.namespace, "path": var.path, "create_index": var.create_index,
-                "modify_index": var.modify_index, "modify_time": time(var.modify_time),
-            })
-        };
-        output::json(out, &Value::from(all.iter().map(row).collect::<Vec<_>>()))?;
-    } else {
-        let mut rows = vec![["Namespace", "Path", "Index", "Modified"].map(str::to_owned).to_vec()];
-        rows.extend(all.iter().map(|var| {
-            vec![
-                output::clean(&var.namespace),
-                output::clean(&var.path),
-                var.modify_index.to_string(),
-                time(var.modify_time),
-            ]
-        }));
-        output::table(out, &rows)?;
-    }
-    Ok(Exit::Done)
+    let to_json = |var: &VariableMetadata| {
+        json!({
+            "namespace": var.namespace, "path": var.path, "create_index": var.create_index,
+            "modify_index": var.modify_index, "modify_time": time(var.modify_time),
+        })
+    };
+    context.print_list(out, &all, to_json, ["Namespace", "Path", "Index", "Modified"], |var| {
+        [output::clean(&var.namespace), output::clean(&var.path), var.modify_index.to_string(), time(var.modify_time)]
+    })
 }
 
 /// Lists the variables below `prefix`, fetching all pages.
 fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> Result<Vec<VariableMetadata>, Failure> {
     let client = context.client();
     let mut all: Vec<VariableMetadata> = Vec::new();
-    let mut next = String::new();
+    let (prefix, filter) = (prefix.to_owned(), filter.to_owned());
+    let query = QueryOptions { prefix, filter, per_page: PAGE_ITEMS, ..query(context, namespace) };
+    let mut request = GenericRequest { query };
     loop {
-        let requested = next.clone();
-        let query = QueryOptions {
-            prefix: prefix.to_owned(),
-            filter: filter.to_owned(),
-            per_page: PAGE_ITEMS,
-            next_token: next,
-            ..query(context, namespace)
-        };
-        let reply: VariablesListResponse = client.call("Variables.List", &GenericRequest { query })?;
+        let reply: VariablesListResponse = client.call("Variables.List", &request)?;
         all.extend(reply.data);
         if reply.meta.next_token.is_empty() {
-            break;
+            return Ok(all);
         }
-        if reply.meta.next_token == requested {
+        if reply.meta.next_token == request.query.next_token {
             return Err(Failure::Other("the server keeps returning the same page".to_owned()));
         }
-        next = reply.meta.next_token;
+        request.query.next_token = reply.meta.next_token;
     }
-    Ok(all)
 }
 
 fn txn(context: &Context, out: &mut dyn Write, namespace: &str, file: &Path) -> Result<Exit, Failure> {
     let text = read_input(file)?;
-    let wrong = |what: String| Failure::Usage(format!("{}: {what}", file.display()));
+    let wrong = |what: String| Failure::in_file(file, what);
     if text.trim().is_empty() {
         return Err(wrong(spec::EMPTY.to_owned()));
     }

@@ -1,8 +1,7 @@
 //! Normalizes the variable paths that users type.
 
 use crate::cli::Context;
-use crate::cli::var::query;
-use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
+use crate::cli::var::read;
 
 /// Removes spaces and slashes from both ends of a path and collapses repeated slashes, as Nomad's client library does.
 pub(crate) fn clean(typed: &str) -> String {
@@ -16,9 +15,8 @@ pub(crate) fn resolve(context: &Context, namespace: &str, typed: &str) -> String
     if clean == typed || clean.is_empty() {
         return typed.to_owned();
     }
-    let request = VariablesReadRequest { path: typed.to_owned(), query: query(context, namespace) };
-    let there = context.client().call::<_, VariablesReadResponse>("Variables.Read", &request);
-    if there.is_ok_and(|reply| reply.data.is_some()) { typed.to_owned() } else { clean }
+    let stored = read(context, &context.client(), namespace, typed);
+    if matches!(stored, Ok(Some(_))) { typed.to_owned() } else { clean }
 }
 
 #[cfg(test)]

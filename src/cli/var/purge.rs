@@ -8,13 +8,10 @@ use crate::cli::progress::Progress;
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
-use crate::cli::var::{done, path, query, write};
+use crate::cli::var::{apply, done, path, query, read};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::{
-    TxnOp, Variable, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesListResponse,
-    VariablesReadRequest, VariablesReadResponse,
-};
+use crate::wire::body::var::{TxnOp, Variable, VariableMetadata, VariablesApplyResponse, VariablesListResponse};
 
 /// Removes one variable, and says whether it was there.
 pub(super) fn one(
@@ -33,20 +30,13 @@ pub(super) fn one(
             modify_index: check_index.unwrap_or(0),
             ..Variable::default()
         };
-        let request = VariablesApplyRequest {
-            op: if check_index.is_some() { "delete-cas" } else { "delete" }.to_owned(),
-            var: Some(var),
-            write: write(context, namespace),
-            ..VariablesApplyRequest::default()
-        };
-        client.call::<_, VariablesApplyResponse>("Variables.Apply", &request)
+        apply(context, &client, if check_index.is_some() { "delete-cas" } else { "delete" }, var, 0)
     };
-    let read = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
     // The reply to a deletion does not say whether the variable existed. A deletion at index 0 succeeds only if it did
     // not, and needs no permission to read.
-    let is_known_to_exist = || match client.call::<_, VariablesReadResponse>("Variables.Read", &read) {
+    let is_known_to_exist = || match read(context, &client, namespace, path) {
         Err(error) if error.refusal().is_none() => Err(error),
-        reply => Ok(reply.is_ok_and(|reply| reply.data.is_some())),
+        stored => Ok(matches!(stored, Ok(Some(_)))),
     };
     let (reply, existed) = match check_index {
         Some(index) => (delete(check_index)?, index > 0),

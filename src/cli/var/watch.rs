@@ -59,9 +59,7 @@ fn write_if_different(file: &Path, value: &str) -> Result<bool, Failure> {
             return Ok(false);
         }
     }
-    let mut new = PrivateFile::create(file)?;
-    new.write_all(value.as_bytes())?;
-    new.keep().map(|()| true)
+    PrivateFile::create(file)?.write_and_keep(value.as_bytes()).map(|()| true)
 }
 
 /// Work that is repeated until it succeeds.

@@ -153,14 +153,11 @@ fn from_snapshot(
     args: &ExportArgs,
 ) -> Result<Tree, Failure> {
     if keys.is_file() {
-        return Err(Failure::Usage(format!(
-            "{}: --keyring names a directory; unpack an archive first",
-            keys.display()
-        )));
+        return Err(Failure::in_file(keys, "--keyring names a directory; unpack an archive first"));
     }
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
     let cipher = keyring::read_copy(keys, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
-    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let wrong = |why: String| Failure::in_file(file, why);
     let state = {
         let (_, bytes) = archive::read(&read_bytes(file)?).map_err(|error| wrong(error.to_string()))?;
         state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?

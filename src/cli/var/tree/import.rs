@@ -15,7 +15,7 @@ use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, variables};
-use crate::cli::{Context, Exit, Failure, claim_standard_input, namespace};
+use crate::cli::{Context, Exit, Failure, claim_standard_input, input_name, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
@@ -84,7 +84,7 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
 
 /// Opens the file so that it can be read twice. A pipe is copied to a temporary file without a name.
 fn open(name: &Path) -> Result<File, Failure> {
-    let wrong = |error: io::Error| Failure::Usage(format!("{}: {error}", name.display()));
+    let wrong = |error: io::Error| Failure::in_file(name, error);
     let mut input: Box<dyn Read> = if name.as_os_str() == "-" {
         claim_standard_input()?;
         Box::new(io::stdin())
@@ -113,8 +113,7 @@ fn each_record(
     name: &Path,
     mut visit: impl FnMut(Record) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let name = if name.as_os_str() == "-" { Path::new("standard input") } else { name };
-    let wrong = |why: String| Failure::Usage(format!("{}: {why}", name.display()));
+    let wrong = |why: String| Failure::in_file(input_name(name), why);
     file.rewind().map_err(|error| wrong(error.to_string()))?;
     let mut reader = Reader::new(BufReader::new(file)).map_err(wrong)?;
     while let Some(record) = reader.next_record().map_err(wrong)? {

@@ -8,6 +8,7 @@ use crate::bench::meter::{Meter, Usage};
 use crate::bench::net::Net;
 use crate::bench::report::Latencies;
 use crate::console::Failure;
+use crate::wire::msgpack::{Encoder, Msg};
 
 /// Maximum number of concurrent connection attempts; a server's accept queue is short.
 const OPENING_MAX: usize = 100;
@@ -27,18 +28,61 @@ pub(crate) trait RequestSource {
     }
 }
 
-/// A source that repeats one request forever.
-pub(crate) struct Repeat {
-    /// `Service.Method`.
-    pub(crate) method: &'static str,
-    /// One msgpack value.
-    pub(crate) body: Vec<u8>,
+/// A source that cycles through prepared requests forever.
+pub(crate) struct RoundRobin {
+    method: &'static str,
+    bodies: Vec<Vec<u8>>,
+    next: usize,
 }
 
-impl RequestSource for Repeat {
+impl RoundRobin {
+    /// Creates a source of calls of `Service.Method`. Each body is one msgpack value.
+    pub(crate) fn new(method: &'static str, bodies: Vec<Vec<u8>>) -> RoundRobin {
+        RoundRobin { method, bodies, next: 0 }
+    }
+}
+
+impl RequestSource for RoundRobin {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        body.extend_from_slice(&self.body);
+        body.extend_from_slice(self.bodies.get(self.next)?);
+        self.next = if self.next + 1 < self.bodies.len() { self.next + 1 } else { 0 };
         Some((self.method, 0))
+    }
+}
+
+/// A source that sends numbered requests of type `Q` once each, and keeps a part `T` of each reply `R`.
+pub(crate) struct OnceEach<'a, Q, R, T> {
+    method: &'static str,
+    request: Box<dyn Fn(usize) -> Q + 'a>,
+    keep: fn(R) -> T,
+    begun: usize,
+    /// The kept part of each reply, by the number of its request.
+    pub(crate) results: Vec<T>,
+}
+
+impl<'a, Q, R, T: Clone + Default> OnceEach<'a, Q, R, T> {
+    /// Creates a source of the requests with the numbers below `count`.
+    pub(crate) fn new(method: &'static str, count: usize, request: impl Fn(usize) -> Q + 'a, keep: fn(R) -> T) -> Self {
+        OnceEach { method, request: Box::new(request), keep, begun: 0, results: vec![T::default(); count] }
+    }
+}
+
+impl<Q: Msg, R: Msg, T> RequestSource for OnceEach<'_, Q, R, T> {
+    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
+        if self.begun == self.results.len() {
+            return None;
+        }
+        let mut e = Encoder { out: std::mem::take(body) };
+        (self.request)(self.begun).encode(&mut e);
+        *body = e.out;
+        self.begun += 1;
+        Some((self.method, self.begun - 1))
+    }
+
+    fn answered(&mut self, tag: usize, body: &[u8]) -> Result<(), Failure> {
+        let reply = R::from_bytes(body).map_err(|error| Failure::Other(error.to_string()))?;
+        self.results[tag] = (self.keep)(reply);
+        Ok(())
     }
 }
 
@@ -100,19 +144,13 @@ impl<S: RequestSource> ClosedLoop<'_, S> {
         if self.tags.len() <= slot {
             self.tags.resize(slot + 1, 0);
         }
-        if let Some(kept) = self.tags.get_mut(slot) {
-            *kept = tag;
-        }
+        self.tags[slot] = tag;
         self.under_way += 1;
         Some(method)
     }
 }
 
 impl<S: RequestSource> Load for ClosedLoop<'_, S> {
-    fn up(&mut self, _link: &mut Link, _now: Instant) -> Result<(), Failure> {
-        Ok(())
-    }
-
     fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         self.under_way -= 1;
         self.answers += 1;
@@ -135,7 +173,7 @@ impl<S: RequestSource> Load for ClosedLoop<'_, S> {
 ///
 /// # Errors
 /// Fails if a connection cannot be established.
-pub(crate) fn connect(net: &mut Net, connections: usize, timeout: Duration) -> Result<(), Failure> {
+pub(crate) fn connect(net: &mut Net, connections: usize) -> Result<(), Failure> {
     struct Opening {
         up: usize,
     }
@@ -151,9 +189,8 @@ pub(crate) fn connect(net: &mut Net, connections: usize, timeout: Duration) -> R
     let mut opening = Opening { up: 0 };
     for begun in 1..=connections {
         net.open()?;
-        let until = net.now() + timeout;
         let allowed = if begun == connections { 0 } else { OPENING_MAX };
-        net.turn_while(&mut opening, until, "connecting", |opening| begun - opening.up > allowed)?;
+        net.turn_while(&mut opening, "connecting", |opening| begun - opening.up > allowed)?;
     }
     Ok(())
 }
@@ -164,16 +201,16 @@ pub(crate) fn connect(net: &mut Net, connections: usize, timeout: Duration) -> R
 /// Fails on an error reply, a lost connection or a timeout.
 pub(crate) fn run(
     net: &mut Net,
-    streams: usize,
     source: &mut impl RequestSource,
-    stretch: &RunLimits,
+    limits: &RunLimits,
     meter: &Meter,
 ) -> Result<Outcome, Failure> {
+    let streams = net.plan.streams;
     let mut load = ClosedLoop {
         source,
-        phase: if stretch.warmup.is_zero() { Phase::Counting } else { Phase::Warm },
-        latencies: Latencies::new()?,
-        count_max: stretch.count.unwrap_or(u64::MAX).max(1),
+        phase: if limits.warmup.is_zero() { Phase::Counting } else { Phase::Warm },
+        latencies: Latencies::default(),
+        count_max: limits.count.unwrap_or(u64::MAX).max(1),
         under_way: 0,
         dry: false,
         answers: 0,
@@ -182,7 +219,7 @@ pub(crate) fn run(
         body: Vec::new(),
     };
     let mut start = meter.read()?;
-    let warm_until = net.now() + stretch.warmup;
+    let warm_until = net.now() + limits.warmup;
     for link in net.ids() {
         for channel in 0..streams {
             if let Some(method) = load.next(link, channel) {
@@ -191,16 +228,15 @@ pub(crate) fn run(
         }
     }
     if load.phase == Phase::Warm {
-        turn_until(net, &mut load, warm_until, stretch.timeout)?;
+        turn_until(net, &mut load, warm_until, limits.timeout)?;
         load.phase = Phase::Counting;
         start = meter.read()?;
     }
-    let end = stretch.duration.map_or(Instant::from_nanos(u64::MAX), |duration| net.now() + duration);
-    turn_until(net, &mut load, end, stretch.timeout)?;
+    let end = limits.duration.map_or(Instant::from_nanos(u64::MAX), |duration| net.now() + duration);
+    turn_until(net, &mut load, end, limits.timeout)?;
     let usage = meter.since(&start)?;
     load.phase = Phase::Over;
-    let until = net.now() + stretch.timeout;
-    net.turn_while(&mut load, until, "at the end", |load| load.under_way > 0)?;
+    net.turn_while(&mut load, "at the end", |load| load.under_way > 0)?;
     let count = load.latencies.len();
     Ok(Outcome { latencies: load.latencies, count, usage })
 }

@@ -39,7 +39,7 @@ pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<
     report.parameter("concurrency", concurrency);
     span_parameters(&mut report, span);
     let mut net = bench.net(LinkProtocol::Multiplex, 1, concurrency)?;
-    let mut visits = ConnLoad { ping: bench.ping_body(), latencies: Latencies::new()?, ended: 0, counting: false };
+    let mut visits = ConnLoad { ping: bench.ping_body(), latencies: Latencies::default(), ended: 0, counting: false };
     for _ in 0..concurrency {
         net.open()?;
     }

@@ -72,6 +72,7 @@ impl Tally {
 }
 
 /// State shared by all workers.
+#[derive(Default)]
 struct Shared {
     /// The last acknowledged count of each writer.
     acknowledged: Vec<AtomicUsize>,
@@ -276,12 +277,7 @@ pub(crate) fn run(bench: &Bench<'_>, params: &Workers) -> Result<(Report, bool),
     let addresses: Vec<&str> = bench.context.settings.addresses();
     let run = worker::Shared::new(bench.context, format!("bench/failover/{}", std::process::id()), None);
     let paths: Vec<String> = (0..params.writers).map(|nth| format!("{}/{nth}", run.folder)).collect();
-    let shared = Shared {
-        acknowledged: paths.iter().map(|_| AtomicUsize::new(0)).collect(),
-        last_write: AtomicU64::new(0),
-        longest_without: AtomicU64::new(0),
-        latencies: [Mutex::new(Latencies::new()?), Mutex::new(Latencies::new()?)],
-    };
+    let shared = Shared { acknowledged: paths.iter().map(|_| AtomicUsize::new(0)).collect(), ..Shared::default() };
     let worker = |nth: usize| {
         let address = addresses.get(nth % addresses.len().max(1)).copied().unwrap_or_default();
         let settings = Settings { address: address.to_owned(), ..bench.context.settings.clone() };

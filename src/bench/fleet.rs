@@ -8,9 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::base::rng::Rng;
-use crate::bench::closed_loop::RequestSource;
+use crate::bench::closed_loop::{OnceEach, RoundRobin};
 use crate::client;
-use crate::client::Client;
 use crate::console::{Context, Failure};
 use crate::wire::body::node_call::{
     NodeArgument, NodeBatchDeregisterRequest, NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest,
@@ -42,7 +41,7 @@ pub(crate) fn generate(count: usize) -> Vec<BenchNode> {
 }
 
 impl BenchNode {
-    /// The request that registers it.
+    /// Returns the request that registers the node.
     pub(crate) fn registration(&self, region: &str) -> NodeRegisterRequest {
         let mut e = Encoder::new();
         encode_json(&self.body(), &mut e);
@@ -50,7 +49,7 @@ impl BenchNode {
         NodeRegisterRequest { node, write: write_request(region, ""), ..NodeRegisterRequest::default() }
     }
 
-    /// The request that sets its status, the heartbeat. `token` is its secret, or its identity once it has one.
+    /// Returns the heartbeat, which sets the node's status. `token` is its secret, or its identity once it has one.
     pub(crate) fn heartbeat(&self, region: &str, status: &str, token: &str) -> NodeUpdateStatusRequest {
         NodeUpdateStatusRequest {
             node_id: self.id.clone(),
@@ -151,107 +150,34 @@ fn encode_json(value: &Value, e: &mut Encoder) {
     }
 }
 
-/// Registers nodes, each once.
-pub(crate) struct Registrations<'a> {
-    /// The nodes to register.
-    pub(crate) nodes: &'a [BenchNode],
-    /// The region to register them in.
-    pub(crate) region: &'a str,
-    begun: usize,
-    /// The identity of each node, as answered; empty where the servers give none.
-    pub(crate) identities: Vec<String>,
-}
-
-impl<'a> Registrations<'a> {
-    /// Creates a source that registers each of `nodes`.
-    pub(crate) fn new(nodes: &'a [BenchNode], region: &'a str) -> Registrations<'a> {
-        Registrations { nodes, region, begun: 0, identities: vec![String::new(); nodes.len()] }
-    }
-}
-
-impl RequestSource for Registrations<'_> {
-    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        let node = self.nodes.get(self.begun)?;
-        self.begun += 1;
-        append(&node.registration(self.region), body);
-        Some(("Node.Register", self.begun - 1))
-    }
-
-    fn answered(&mut self, tag: usize, body: &[u8]) -> Result<(), Failure> {
-        let reply = NodeUpdateResponse::from_bytes(body).map_err(|error| Failure::Other(error.to_string()))?;
-        if let Some(identity) = self.identities.get_mut(tag) {
-            *identity = reply.signed_identity.unwrap_or_default();
-        }
-        Ok(())
-    }
-}
-
-/// Sends one status for every node, once.
-pub(crate) struct StatusChanges<'a> {
+/// Registers each node once. The results are the nodes' identities, which are empty where the servers give none.
+pub(crate) fn registrations<'a>(
     nodes: &'a [BenchNode],
     region: &'a str,
-    status: &'static str,
-    begun: usize,
-    /// Index of each node's change, as answered.
-    pub(crate) indexes: Vec<u64>,
+) -> OnceEach<'a, NodeRegisterRequest, NodeUpdateResponse, String> {
+    let identity = |reply: NodeUpdateResponse| reply.signed_identity.unwrap_or_default();
+    OnceEach::new("Node.Register", nodes.len(), |nth| nodes[nth].registration(region), identity)
 }
 
-impl<'a> StatusChanges<'a> {
-    /// Creates a source that sends `status` for each of `nodes`.
-    pub(crate) fn new(nodes: &'a [BenchNode], region: &'a str, status: &'static str) -> StatusChanges<'a> {
-        StatusChanges { nodes, region, status, begun: 0, indexes: vec![0; nodes.len()] }
-    }
+/// Sends `status` once for each node. The results are the indexes of the changes.
+pub(crate) fn status_changes<'a>(
+    nodes: &'a [BenchNode],
+    region: &'a str,
+    status: &'a str,
+) -> OnceEach<'a, NodeUpdateStatusRequest, NodeUpdateResponse, u64> {
+    let request = |nth: usize| nodes[nth].heartbeat(region, status, &nodes[nth].secret);
+    let index = |reply: NodeUpdateResponse| reply.node_modify_index.max(reply.meta.index);
+    OnceEach::new("Node.UpdateStatus", nodes.len(), request, index)
 }
 
-impl RequestSource for StatusChanges<'_> {
-    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        let node = self.nodes.get(self.begun)?;
-        self.begun += 1;
-        append(&node.heartbeat(self.region, self.status, &node.secret), body);
-        Some(("Node.UpdateStatus", self.begun - 1))
-    }
-
-    fn answered(&mut self, tag: usize, body: &[u8]) -> Result<(), Failure> {
-        let reply = NodeUpdateResponse::from_bytes(body).map_err(|error| Failure::Other(error.to_string()))?;
-        if let Some(index) = self.indexes.get_mut(tag) {
-            *index = reply.node_modify_index.max(reply.meta.index);
-        }
-        Ok(())
-    }
-}
-
-/// Heartbeats of all nodes in turn, without end.
-pub(crate) struct Heartbeats {
-    bodies: Vec<Vec<u8>>,
-    next: usize,
-}
-
-impl Heartbeats {
-    /// Creates heartbeats with the status `ready`. Like an agent, each node authenticates with its identity if it has
-    /// one, and otherwise with its secret.
-    pub(crate) fn new(nodes: &[BenchNode], identities: &[String], region: &str) -> Heartbeats {
-        let beat = |(node, identity): (&BenchNode, &String)| {
-            let token = if identity.is_empty() { &node.secret } else { identity };
-            node.heartbeat(region, "ready", token).to_bytes()
-        };
-        Heartbeats { bodies: nodes.iter().zip(identities).map(beat).collect(), next: 0 }
-    }
-}
-
-impl RequestSource for Heartbeats {
-    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        let beat = self.bodies.get(self.next)?;
-        body.extend_from_slice(beat);
-        self.next = (self.next + 1) % self.bodies.len();
-        Some(("Node.UpdateStatus", 0))
-    }
-}
-
-/// Appends the encoded request to `body`.
-pub(crate) fn append(request: &impl Msg, body: &mut Vec<u8>) {
-    let mut e = Encoder { out: std::mem::take(body) };
-    request.encode(&mut e);
-    *body = e.out;
+/// Sends heartbeats with the status `ready` for all nodes in turn, without end. Like an agent, each node authenticates
+/// with its identity if it has one, and otherwise with its secret.
+pub(crate) fn heartbeats(nodes: &[BenchNode], identities: &[String], region: &str) -> RoundRobin {
+    let beat = |(node, identity): (&BenchNode, &String)| {
+        let token = if identity.is_empty() { &node.secret } else { identity };
+        node.heartbeat(region, "ready", token).to_bytes()
+    };
+    RoundRobin::new("Node.UpdateStatus", nodes.iter().zip(identities).map(beat).collect())
 }
 
 /// Deregisters nodes in batches. A server refuses a whole batch if one of its nodes is gone, so a failed batch is
@@ -259,11 +185,12 @@ pub(crate) fn append(request: &impl Msg, body: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns the last error if a node could not be removed.
-pub(crate) fn deregister(context: &Context, client: &mut Client, nodes: &[BenchNode]) -> Result<(), Failure> {
+pub(crate) fn deregister(context: &Context, nodes: &[BenchNode]) -> Result<(), Failure> {
+    let client = context.client();
     let mut outcome: Result<(), client::Error> = Ok(());
     let remove = |nodes: &[BenchNode]| {
         let node_ids = nodes.iter().map(|node| node.id.clone()).collect();
-        let request = NodeBatchDeregisterRequest { node_ids, write: write_request(&context.region, &context.token) };
+        let request = NodeBatchDeregisterRequest { node_ids, write: context.write() };
         client.call::<_, Raw>("Node.BatchDeregister", &request)
     };
     for batch in nodes.chunks(DEREGISTER_BATCH) {
@@ -279,6 +206,7 @@ pub(crate) fn deregister(context: &Context, client: &mut Client, nodes: &[BenchN
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::closed_loop::RequestSource;
 
     #[test]
     fn nodes_differ_and_are_as_large_as_real_ones() {
@@ -296,11 +224,11 @@ mod tests {
     #[test]
     fn nodes_register_once_and_heartbeat_round_robin() {
         let nodes = generate(2);
-        let mut registrations = Registrations::new(&nodes, "global");
+        let mut registrations = registrations(&nodes, "global");
         let mut body = Vec::new();
         let tags: Vec<_> = std::iter::from_fn(|| registrations.next(&mut body)).map(|(_, tag)| tag).collect();
         assert_eq!(tags, [0, 1]);
-        let mut beats = Heartbeats::new(&nodes, &[String::new(), "signed".to_owned()], "global");
+        let mut beats = heartbeats(&nodes, &[String::new(), "signed".to_owned()], "global");
         let mut who = Vec::new();
         for _ in 0..3 {
             body.clear();

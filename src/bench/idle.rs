@@ -11,6 +11,7 @@ use crate::console::Failure;
 const AT_ONCE: usize = 100;
 
 /// Counts connections as they finish their setup or ping.
+#[derive(Default)]
 struct Idlers {
     /// Body of the ping each makes when it is up, if it makes one.
     ping_first: Option<Vec<u8>>,
@@ -57,52 +58,36 @@ impl Load for Idlers {
 pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting) -> Result<Report, Failure> {
     let mut report = bench.report("idle");
     report.parameter("count", count);
-    report.parameter("open", if open == Open::Byte { "byte" } else { "stream" });
+    report.choice("open", &open);
     report.parameter("hold", format!("{:?}", waiting.hold));
     report.parameter("settle", format!("{:?}", waiting.settle));
     let mut net = bench.net(LinkProtocol::Multiplex, 1, count)?;
-    let mut idlers = Idlers {
-        ping_first: (open == Open::Stream).then(|| bench.ping_body()),
-        arrived: 0,
-        latencies: Latencies::new()?,
-        lost: 0,
-        holding: false,
-        first_loss: None,
-    };
+    let mut idlers = Idlers { ping_first: (open == Open::Stream).then(|| bench.ping_body()), ..Idlers::default() };
     let empty = bench.meter.memory()?;
     for begun in 1..=count {
         net.open()?;
-        let until = net.now() + bench.reply_timeout();
         let allowed = if begun == count { 0 } else { AT_ONCE };
-        net.turn_while(&mut idlers, until, "connecting", |idlers| begun - idlers.arrived > allowed)?;
+        net.turn_while(&mut idlers, "connecting", |idlers| begun - idlers.arrived > allowed)?;
     }
     idlers.holding = true;
-    let settled = net.now() + waiting.settle;
-    while net.now() < settled {
-        net.turn(&mut idlers, settled)?;
-    }
+    net.turn_for(&mut idlers, waiting.settle)?;
     let full = bench.meter.memory()?;
     let start = bench.meter.read()?;
-    let held = net.now() + waiting.hold;
-    while net.now() < held {
-        net.turn(&mut idlers, held)?;
-    }
+    net.turn_for(&mut idlers, waiting.hold)?;
     let usage = bench.meter.since(&start)?;
     report.generator(&usage);
 
     // Ping every remaining connection to check that it works.
     idlers.arrived = 0;
-    idlers.latencies.clear();
+    idlers.latencies = Latencies::default();
     idlers.holding = false;
     let ping = bench.ping_body();
     let alive = net.ids();
     for (asked, link) in alive.iter().enumerate() {
         net.call(*link, 0, PING, &ping)?;
-        let until = net.now() + bench.reply_timeout();
-        net.turn_while(&mut idlers, until, "pinging", |idlers| asked + 1 - idlers.arrived > AT_ONCE)?;
+        net.turn_while(&mut idlers, "pinging", |idlers| asked + 1 - idlers.arrived > AT_ONCE)?;
     }
-    let until = net.now() + bench.reply_timeout();
-    net.turn_while(&mut idlers, until, "pinging", |idlers| idlers.arrived < alive.len())?;
+    net.turn_while(&mut idlers, "pinging", |idlers| idlers.arrived < alive.len())?;
 
     report.row("connections", "connections", count as f64, "");
     report.row("alive", "alive after the hold", alive.len() as f64, "");

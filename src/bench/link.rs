@@ -54,7 +54,9 @@ pub(crate) trait Load {
     ///
     /// # Errors
     /// An error ends the run.
-    fn up(&mut self, link: &mut Link, now: Instant) -> Result<(), Failure>;
+    fn up(&mut self, _link: &mut Link, _now: Instant) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Handles the reply to a call.
     ///
@@ -105,7 +107,7 @@ pub(crate) struct Link {
     pub(crate) is_up: bool,
     /// Whether the server has sent anything, apart from a TLS handshake.
     pub(crate) has_received: bool,
-    protocol: LinkProtocol,
+    /// `None` on a plain connection.
     mux: Option<Box<Mux>>,
     channels: Vec<Channel>,
     batch: bool,
@@ -119,8 +121,7 @@ impl Link {
             let session = MuxSession::new(Side::Client, limits, now);
             Box::new(Mux { session, by_stream: Vec::new(), to_open: VecDeque::new() })
         });
-        let Plan { protocol, batch, .. } = *plan;
-        Link { id, since: now, pipe, is_up: false, has_received: false, protocol, mux, channels, batch }
+        Link { id, since: now, pipe, is_up: false, has_received: false, mux, channels, batch: plan.batch }
     }
 
     /// Sends the protocol byte, once the connection is established.
@@ -129,10 +130,7 @@ impl Link {
     /// Returns socket errors.
     pub(crate) fn send_first_byte(&mut self) -> io::Result<()> {
         self.is_up = true;
-        let byte = match self.protocol {
-            LinkProtocol::Plain => FirstByte::Rpc,
-            LinkProtocol::Multiplex => FirstByte::MultiplexV2,
-        };
+        let byte = if self.mux.is_some() { FirstByte::MultiplexV2 } else { FirstByte::Rpc };
         self.pipe.send(&[byte.byte()])?;
         self.flush()
     }
@@ -212,9 +210,7 @@ impl Link {
             if mux.by_stream.len() <= place {
                 mux.by_stream.resize(place + 1, None);
             }
-            if let Some(slot) = mux.by_stream.get_mut(place) {
-                *slot = Some(channel);
-            }
+            mux.by_stream[place] = Some(channel);
             if let Some(slot) = self.channels.get_mut(channel) {
                 slot.stream = Some(stream);
             }

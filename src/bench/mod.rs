@@ -28,63 +28,65 @@ use std::io::Write;
 use std::time::Duration;
 
 use crate::bench::args::{BenchCommand, Common, Shape, Span, Variables};
-use crate::bench::closed_loop::RunLimits;
+use crate::bench::closed_loop::{Outcome, RequestSource, RunLimits};
 use crate::bench::link::LinkProtocol;
 use crate::bench::meter::Meter;
 use crate::bench::net::{Net, Plan};
 use crate::bench::report::Report;
 use crate::console::{Context, Exit, Failure};
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 use crate::wire::msgpack::Msg;
 
 /// A method that every server answers with an empty reply.
 const PING: &str = "Status.Ping";
+/// Connections that create or remove the nodes and variables of a bench, and streams on each.
+const PREPARING: Shape = Shape { connections: 2, streams: 16 };
 
 /// Runs a bench and prints its report.
 ///
 /// # Errors
 /// Fails on an error reply, a lost connection, a timeout, or a process that cannot be measured.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand) -> Result<Exit, Failure> {
+    let bench =
+        |common: &Common| Meter::new(common.pid.clone()).map(|meter| Bench { context, common: common.clone(), meter });
     let report = match command {
-        BenchCommand::Ping { shape, span, common } => ping::run(&bench(context, common)?, *shape, span),
-        BenchCommand::Raw { connections, span, common } => ping::run_raw(&bench(context, common)?, *connections, span),
+        BenchCommand::Ping { shape, span, common } => ping::run(&bench(common)?, *shape, span),
+        BenchCommand::Raw { connections, span, common } => ping::run_raw(&bench(common)?, *connections, span),
         BenchCommand::Pool { connections, plain, span, common } => {
-            pool::run(&bench(context, common)?, *connections, *plain, span)
+            pool::run(&bench(common)?, *connections, *plain, span)
         }
-        BenchCommand::Conn { concurrency, span, common } => conn::run(&bench(context, common)?, *concurrency, span),
-        BenchCommand::Idle { count, open, waiting, common } => {
-            idle::run(&bench(context, common)?, *count, *open, waiting)
-        }
+        BenchCommand::Conn { concurrency, span, common } => conn::run(&bench(common)?, *concurrency, span),
+        BenchCommand::Idle { count, open, waiting, common } => idle::run(&bench(common)?, *count, *open, waiting),
         BenchCommand::Park { query, shape, waiting, wakes, keep, common } => {
             let params =
                 park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
-            park::run(&bench(context, common)?, &params)
+            park::run(&bench(common)?, &params)
         }
         BenchCommand::Heartbeat { nodes, shape, span, keep, common } => {
-            heartbeat::run(&bench(context, common)?, *nodes, *shape, span, *keep)
+            heartbeat::run(&bench(common)?, *nodes, *shape, span, *keep)
         }
         BenchCommand::Read { variables, shape, span, common } => {
-            vars::read(&bench(context, common)?, &variables.params(*shape, span))
+            vars::read(&bench(common)?, &variables.params(*shape, span))
         }
         BenchCommand::List { variables, shape, span, common } => {
-            vars::list(&bench(context, common)?, &variables.params(*shape, span))
+            vars::list(&bench(common)?, &variables.params(*shape, span))
         }
         BenchCommand::Write { variables, shape, span, common } => {
-            vars::write(&bench(context, common)?, &variables.params(*shape, span))
+            vars::write(&bench(common)?, &variables.params(*shape, span))
         }
         BenchCommand::Failover { workers, common } => {
-            let (report, broken) = failover::run(&bench(context, common)?, workers)?;
+            let (report, broken) = failover::run(&bench(common)?, workers)?;
             report.print(out, context.json)?;
             return Ok(if broken { Exit::Failed } else { Exit::Done });
         }
         BenchCommand::Check { load, common } => {
-            let (report, exit) = check::run(&bench(context, common)?, load)?;
+            let (report, exit) = check::run(&bench(common)?, load)?;
             report.print(out, context.json)?;
             return Ok(exit);
         }
         BenchCommand::Stream { shape, writes, settle, common } => {
-            stream::run(&bench(context, common)?, *shape, *writes, *settle)
+            stream::run(&bench(common)?, *shape, *writes, *settle)
         }
     }?;
     report.print(out, context.json)?;
@@ -104,15 +106,18 @@ struct Bench<'a> {
     meter: Meter,
 }
 
-fn bench<'a>(context: &'a Context, common: &Common) -> Result<Bench<'a>, Failure> {
-    Ok(Bench { context, common: common.clone(), meter: Meter::new(common.pid.clone())? })
-}
-
 impl Bench<'_> {
     /// Creates an event loop for connections of one protocol.
     fn net(&self, protocol: LinkProtocol, streams: usize, connections: usize) -> Result<Net, Failure> {
         let plan = Plan { protocol, streams, batch: !self.common.no_batch, sources: self.common.sources };
         Net::new(&self.context.settings, plan, connections)
+    }
+
+    /// Creates an event loop, and establishes its connections.
+    fn connect(&self, protocol: LinkProtocol, shape: Shape) -> Result<Net, Failure> {
+        let mut net = self.net(protocol, shape.streams, shape.connections)?;
+        closed_loop::connect(&mut net, shape.connections)?;
+        Ok(net)
     }
 
     /// Names the certificate as a cause if nodes were denied their registration, which needs no token.
@@ -129,28 +134,22 @@ impl Bench<'_> {
         self.context.settings.timeout
     }
 
-    fn stretch(&self, span: &Span) -> RunLimits {
-        RunLimits {
-            warmup: span.warmup,
-            duration: Some(span.duration),
-            count: span.count,
-            timeout: self.reply_timeout(),
-        }
+    /// Runs the closed loop for `span`.
+    fn measure(&self, net: &mut Net, source: &mut impl RequestSource, span: &Span) -> Result<Outcome, Failure> {
+        let Span { warmup, duration, count } = *span;
+        let limits = RunLimits { warmup, duration: Some(duration), count, timeout: self.reply_timeout() };
+        closed_loop::run(net, source, &limits, &self.meter)
     }
 
-    /// Returns limits for a run without warm-up that lasts until the source is exhausted.
-    fn to_the_end(&self) -> RunLimits {
-        RunLimits { warmup: Duration::ZERO, duration: None, count: None, timeout: self.reply_timeout() }
-    }
-
-    /// Options of a read that any server may answer.
-    fn query(&self) -> QueryOptions {
-        self.context.query()
+    /// Runs the closed loop without a warm-up until `source` is exhausted.
+    fn exhaust(&self, net: &mut Net, source: &mut impl RequestSource) -> Result<Outcome, Failure> {
+        let limits = RunLimits { warmup: Duration::ZERO, duration: None, count: None, timeout: self.reply_timeout() };
+        closed_loop::run(net, source, &limits, &self.meter)
     }
 
     /// Body of a ping.
     fn ping_body(&self) -> Vec<u8> {
-        GenericRequest { query: self.query() }.to_bytes()
+        GenericRequest { query: self.context.query() }.to_bytes()
     }
 
     fn report(&self, name: &'static str) -> Report {

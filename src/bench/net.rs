@@ -51,7 +51,7 @@ pub(crate) struct Net {
     settings: Settings,
     /// Server addresses, used round-robin.
     targets: Vec<SocketAddr>,
-    plan: Plan,
+    pub(crate) plan: Plan,
     limits: Limits,
     links: Vec<Option<Link>>,
     free: Vec<usize>,
@@ -102,12 +102,6 @@ impl Net {
         since(self.origin)
     }
 
-    /// Converts a system instant to this loop's clock.
-    pub(crate) fn at(&self, point: std::time::Instant) -> Instant {
-        let nanos = point.saturating_duration_since(self.origin).as_nanos();
-        Instant::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-    }
-
     /// Starts a connection attempt.
     ///
     /// # Errors
@@ -132,9 +126,7 @@ impl Net {
         if id == self.links.len() {
             self.links.push(None);
         }
-        if let Some(slot) = self.links.get_mut(id) {
-            *slot = Some(link);
-        }
+        self.links[id] = Some(link);
         Ok(())
     }
 
@@ -157,19 +149,19 @@ impl Net {
         self.links.iter().flatten().map(Link::opening).sum()
     }
 
+    fn link(&mut self, id: usize) -> Result<&mut Link, Failure> {
+        self.links.get_mut(id).and_then(Option::as_mut).ok_or_else(|| Failure::Lost("connection lost".to_owned()))
+    }
+
     /// Starts a call on a connection and sends it.
     ///
     /// # Errors
     /// A connection that is gone, or cannot take it.
     pub(crate) fn call(&mut self, link: usize, channel: usize, method: &str, body: &[u8]) -> Result<(), Failure> {
         let now = self.now();
-        match self.links.get_mut(link) {
-            Some(Some(link)) => {
-                link.call(channel, method, body, now)?;
-                link.flush().map_err(broken)
-            }
-            _ => Err(Failure::Lost("connection lost".to_owned())),
-        }
+        let link = self.link(link)?;
+        link.call(channel, method, body, now)?;
+        link.flush().map_err(broken)
     }
 
     /// Starts a streaming call on a channel of a connection.
@@ -178,13 +170,9 @@ impl Net {
     /// A connection that is gone, or cannot take it.
     pub(crate) fn stream(&mut self, link: usize, channel: usize, method: &str, body: &[u8]) -> Result<(), Failure> {
         let now = self.now();
-        match self.links.get_mut(link) {
-            Some(Some(link)) => {
-                link.stream(channel, method, body, now)?;
-                link.flush().map_err(broken)
-            }
-            _ => Err(Failure::Lost("connection lost".to_owned())),
-        }
+        let link = self.link(link)?;
+        link.stream(channel, method, body, now)?;
+        link.flush().map_err(broken)
     }
 
     /// Waits for socket events, until `until` at the latest, and handles them.
@@ -215,14 +203,14 @@ impl Net {
     /// Runs the loop while `go_on` returns true.
     ///
     /// # Errors
-    /// As [`Net::turn`], and if `until` passes first.
+    /// As [`Net::turn`], and if the timeout for a reply passes first.
     pub(crate) fn turn_while<L: Load>(
         &mut self,
         load: &mut L,
-        until: Instant,
         what: &str,
         go_on: impl Fn(&L) -> bool,
     ) -> Result<(), Failure> {
+        let until = self.now() + self.settings.timeout;
         while go_on(load) {
             if self.now() >= until {
                 return Err(Failure::Lost(format!("no answer in time, {what}")));
@@ -230,6 +218,36 @@ impl Net {
             self.turn(load, until)?;
         }
         Ok(())
+    }
+
+    /// Runs the loop for `time`.
+    pub(crate) fn turn_for(&mut self, load: &mut impl Load, time: Duration) -> Result<(), Failure> {
+        let until = self.now() + time;
+        while self.now() < until {
+            self.turn(load, until)?;
+        }
+        Ok(())
+    }
+
+    /// Makes a write on another thread, so that its latency does not include the generator's, and runs the loop while
+    /// `go_on` returns true. Returns the start of the write and its latency.
+    pub(crate) fn turn_during_write<L: Load>(
+        &mut self,
+        load: &mut L,
+        write: impl FnOnce() -> Result<Raw, client::Error> + Send,
+        what: &str,
+        go_on: impl Fn(&L) -> bool,
+    ) -> Result<(Instant, Duration), Failure> {
+        let origin = self.origin;
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                let begun = since(origin);
+                write().map(|_| (begun, since(origin) - begun))
+            });
+            let turned = self.turn_while(load, what, go_on);
+            let times = writer.join().map_err(|_| Failure::Other("the writing thread failed".to_owned()))??;
+            turned.map(|()| times)
+        })
     }
 
     fn ready(&mut self, event: &mio::event::Event, load: &mut impl Load) -> Result<(), Failure> {

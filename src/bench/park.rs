@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::bench::args::{Query, Shape, Waiting};
-use crate::bench::closed_loop;
-use crate::bench::fleet::{self, BenchNode, Registrations, StatusChanges};
+use crate::bench::fleet::{self, BenchNode};
 use crate::bench::idle::memory_rows;
 use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::meter::Usage;
 use crate::bench::net::Net;
 use crate::bench::report::{Latencies, Report};
 use crate::bench::vars::BenchVars;
-use crate::bench::{Bench, PING, shape_parameters};
+use crate::bench::{Bench, PING, PREPARING, shape_parameters};
 use crate::client::Client;
 use crate::console::Failure;
 use crate::wire::body::node_call::NodeSpecificRequest;
@@ -24,8 +23,6 @@ use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::var::VariablesReadRequest;
 use crate::wire::msgpack::{Msg, Raw};
 
-/// Connections that prepare the nodes, and streams on each.
-const PREPARING: Shape = Shape { connections: 2, streams: 16 };
 /// Bytes of a variable's value.
 const VALUE_BYTES: usize = 100;
 /// Maximum wait time of a query: the longest that servers allow.
@@ -64,17 +61,6 @@ impl ParkParams {
             Query::Allocs => 0,
         }
     }
-
-    fn name(&self) -> &'static str {
-        match self.query {
-            Query::List => "list",
-            Query::Node => "node",
-            Query::Nodes => "nodes",
-            Query::Allocs => "allocs",
-            Query::Var => "var",
-            Query::Vars => "vars",
-        }
-    }
 }
 
 /// The nodes or variables that are queried and changed.
@@ -93,13 +79,6 @@ impl Subjects {
         }
     }
 
-    fn len(&self) -> usize {
-        match self {
-            Subjects::Nodes(nodes) => nodes.len(),
-            Subjects::Vars(vars) => vars.len(),
-        }
-    }
-
     /// Creates the nodes or variables. Returns the modify index of each.
     fn make(&self, bench: &Bench<'_>) -> Result<Vec<u64>, Failure> {
         match self {
@@ -110,7 +89,7 @@ impl Subjects {
 
     fn remove(&self, bench: &Bench<'_>) -> Result<(), Failure> {
         match self {
-            Subjects::Nodes(nodes) => fleet::deregister(bench.context, &mut bench.context.client(), nodes),
+            Subjects::Nodes(nodes) => fleet::deregister(bench.context, nodes),
             Subjects::Vars(vars) => vars.remove(bench),
         }
     }
@@ -134,7 +113,7 @@ impl Subjects {
 /// Fails on an error reply, a lost connection or a timeout, or if the server does not block the queries.
 pub(crate) fn run(bench: &Bench<'_>, params: &ParkParams) -> Result<Report, Failure> {
     let mut report = bench.report("park");
-    report.parameter("query", params.name());
+    report.choice("query", &params.query);
     shape_parameters(&mut report, params.shape);
     report.parameter("hold", format!("{:?}", params.waiting.hold));
     report.parameter("settle", format!("{:?}", params.waiting.settle));
@@ -151,12 +130,11 @@ pub(crate) fn run(bench: &Bench<'_>, params: &ParkParams) -> Result<Report, Fail
 
 fn load(bench: &Bench<'_>, params: &ParkParams, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
     let indexes = subjects.make(bench)?;
-    let mut writer = bench.context.client();
-    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.query() })?;
+    let writer = bench.context.client();
+    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.context.query() })?;
     let mut parked = Parked::new(bench, params, subjects, indexes);
-    let mut net = bench.net(LinkProtocol::Multiplex, params.shape.streams, params.shape.connections)?;
-    closed_loop::connect(&mut net, params.shape.connections, bench.reply_timeout())?;
-    wait(&mut net, &mut parked, params.waiting.settle)?;
+    let mut net = bench.connect(LinkProtocol::Multiplex, params.shape)?;
+    net.turn_for(&mut parked, params.waiting.settle)?;
     let empty = bench.meter.memory()?;
 
     for link in net.ids() {
@@ -169,42 +147,30 @@ fn load(bench: &Bench<'_>, params: &ParkParams, subjects: &Subjects, report: &mu
         let now = net.now();
         net.turn(&mut parked, now + bench.reply_timeout())?;
     }
-    wait(&mut net, &mut parked, params.waiting.settle)?;
+    net.turn_for(&mut parked, params.waiting.settle)?;
     let full = bench.meter.memory()?;
 
     let start = bench.meter.read()?;
     let early = parked.early;
-    wait(&mut net, &mut parked, params.waiting.hold)?;
+    net.turn_for(&mut parked, params.waiting.hold)?;
     let held = bench.meter.since(&start)?;
     report.generator(&held);
     report.row("queries", "parked queries", params.queries() as f64, "");
     memory_rows(report, empty, full, params.queries(), "parked query");
     report.row_if("hold_server_cores", "server CPU while they wait", held.server_cores(), "cores");
     report.row("hold_early_answers", "answers while they wait", (parked.early - early) as f64, "");
-    wake_all(bench, params, subjects, &mut net, &mut parked, &mut writer, report)
+    wake_all(&mut net, &mut parked, &writer, report)
 }
 
 /// Registers the nodes and reports them down; gives the index of each one's last change.
 fn make_nodes(bench: &Bench<'_>, nodes: &[BenchNode]) -> Result<Vec<u64>, Failure> {
     let region = &bench.context.region;
-    let mut net = bench.net(LinkProtocol::Multiplex, PREPARING.streams, PREPARING.connections)?;
-    closed_loop::connect(&mut net, PREPARING.connections, bench.reply_timeout())?;
-    let to_the_end = bench.to_the_end();
-    let mut source = Registrations::new(nodes, region);
-    closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)
-        .map_err(|failure| bench.explain_denied_nodes(failure))?;
-    let mut source = StatusChanges::new(nodes, region, "down");
-    closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)?;
-    Ok(source.indexes)
-}
-
-/// Runs the loop for `time`, reissuing any query that is answered meanwhile.
-fn wait(net: &mut Net, parked: &mut Parked<'_>, time: Duration) -> Result<(), Failure> {
-    let until = net.now() + time;
-    while net.now() < until {
-        net.turn(parked, until)?;
-    }
-    Ok(())
+    let mut net = bench.connect(LinkProtocol::Multiplex, PREPARING)?;
+    let registered = bench.exhaust(&mut net, &mut fleet::registrations(nodes, region));
+    registered.map_err(|failure| bench.explain_denied_nodes(failure))?;
+    let mut changes = fleet::status_changes(nodes, region, "down");
+    bench.exhaust(&mut net, &mut changes)?;
+    Ok(changes.results)
 }
 
 /// The queries and their answers.
@@ -233,7 +199,7 @@ impl<'a> Parked<'a> {
 
     /// Returns the position of a query's subject, and of its entry in `indexes`.
     fn place(&self, slot: usize) -> usize {
-        if self.subjects.len() > 1 { slot } else { 0 }
+        if self.params.subjects() > 1 { slot } else { 0 }
     }
 
     /// Returns the method and body of a query.
@@ -242,7 +208,7 @@ impl<'a> Parked<'a> {
         let query = QueryOptions {
             min_query_index: self.indexes.get(place).copied().unwrap_or(0).max(1),
             max_query_time: i64::try_from(LONGEST_WAIT.as_nanos()).unwrap_or(i64::MAX),
-            ..self.bench.query()
+            ..self.bench.context.query()
         };
         let nodes = match self.subjects {
             Subjects::Nodes(nodes) => nodes,
@@ -277,10 +243,6 @@ impl<'a> Parked<'a> {
 }
 
 impl Load for Parked<'_> {
-    fn up(&mut self, _link: &mut Link, _now: Instant) -> Result<(), Failure> {
-        Ok(())
-    }
-
     fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         let slot = link.id * self.params.shape.streams + answer.channel;
         if self.awaited > 0 {
@@ -304,6 +266,7 @@ impl Load for Parked<'_> {
 }
 
 /// Measurements accumulated over all wakes.
+#[derive(Default)]
 struct Wakes {
     write: Latencies,
     first: Latencies,
@@ -313,32 +276,19 @@ struct Wakes {
 }
 
 /// Makes the writes and reports on them.
-fn wake_all(
-    bench: &Bench<'_>,
-    params: &ParkParams,
-    subjects: &Subjects,
-    net: &mut Net,
-    parked: &mut Parked<'_>,
-    writer: &mut Client,
-    report: &mut Report,
-) -> Result<(), Failure> {
+fn wake_all(net: &mut Net, parked: &mut Parked<'_>, writer: &Client, report: &mut Report) -> Result<(), Failure> {
+    let Parked { bench, params, subjects, .. } = *parked;
     let wakes = if params.woken() == 0 { 0 } else { params.wakes };
-    let mut times = Wakes {
-        write: Latencies::new()?,
-        first: Latencies::new()?,
-        median: Latencies::new()?,
-        last: Latencies::new()?,
-        server: None,
-    };
+    let mut times = Wakes::default();
     for wake in 0..wakes {
         if wake > 0 {
             // Let all queries park again, or the next write finds some still in flight.
-            wait(net, parked, if params.woken() > 1 { params.waiting.settle } else { Duration::from_millis(2) })?;
+            net.turn_for(parked, if params.woken() > 1 { params.waiting.settle } else { Duration::from_millis(2) })?;
         }
         // Avoid the subject woken last; stepping by a large prime visits all of them.
-        let change = subjects.change(bench, wake.wrapping_mul(7919) % subjects.len().max(1));
+        let change = subjects.change(bench, wake.wrapping_mul(7919) % params.subjects().max(1));
         let Some(change) = change else { return Ok(()) };
-        let usage = wake_once(bench, params, &change, net, parked, writer, &mut times)?;
+        let usage = wake_once(&change, net, parked, writer, &mut times)?;
         // A single reply is too quick to show whether the generator was the bottleneck.
         if params.woken() > 1 {
             report.generator(&usage);
@@ -357,31 +307,19 @@ fn wake_all(
 
 /// Makes one write and waits for all the replies it triggers.
 fn wake_once(
-    bench: &Bench<'_>,
-    params: &ParkParams,
     (method, request): &(&'static str, Raw),
     net: &mut Net,
     parked: &mut Parked<'_>,
-    writer: &mut Client,
+    writer: &Client,
     times: &mut Wakes,
 ) -> Result<Usage, Failure> {
     parked.came.clear();
-    parked.awaited = params.woken();
-    let start = bench.meter.read()?;
-    let until = net.now() + bench.reply_timeout();
-    let (written, answered) = std::thread::scope(|scope| {
-        let write = scope.spawn(|| {
-            let begun = std::time::Instant::now();
-            writer.call::<_, Raw>(method, request).map(|_| (begun, begun.elapsed()))
-        });
-        let answered = net.turn_while(parked, until, "waking", |parked| parked.awaited > 0);
-        (write.join(), answered)
-    });
-    let (begun, latency) = written.map_err(|_| Failure::Other("the writing thread failed".to_owned()))??;
-    answered?;
-    let usage = bench.meter.since(&start)?;
+    parked.awaited = parked.params.woken();
+    let start = parked.bench.meter.read()?;
+    let write = || writer.call(method, request);
+    let (begun, latency) = net.turn_during_write(parked, write, "waking", |parked| parked.awaited > 0)?;
+    let usage = parked.bench.meter.since(&start)?;
     times.write.record(latency);
-    let begun = net.at(begun);
     let series = [(&mut times.first, 0), (&mut times.median, parked.came.len() / 2)];
     for (latencies, nth) in series {
         latencies.record(parked.came.get(nth).map_or(Duration::ZERO, |(at, ..)| *at - begun));

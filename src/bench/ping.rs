@@ -1,7 +1,7 @@
 //! `bench ping` and `bench raw`: Status.Ping in a closed loop, on streams or on plain connections.
 
 use crate::bench::args::{Shape, Span};
-use crate::bench::closed_loop::{self, Repeat};
+use crate::bench::closed_loop::RoundRobin;
 use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
 use crate::bench::{Bench, PING, shape_parameters, span_parameters};
@@ -10,7 +10,7 @@ use crate::console::Failure;
 /// Runs `bench ping`, on multiplexed streams.
 ///
 /// # Errors
-/// See [`closed_loop::run`].
+/// See [`super::closed_loop::run`].
 pub(crate) fn run(bench: &Bench<'_>, shape: Shape, span: &Span) -> Result<Report, Failure> {
     let mut report = bench.report("ping");
     shape_parameters(&mut report, shape);
@@ -20,7 +20,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, span: &Span) -> Result<Report
 /// Runs `bench raw`, on plain connections.
 ///
 /// # Errors
-/// See [`closed_loop::run`].
+/// See [`super::closed_loop::run`].
 pub(crate) fn run_raw(bench: &Bench<'_>, connections: usize, span: &Span) -> Result<Report, Failure> {
     let mut report = bench.report("raw");
     report.parameter("connections", connections);
@@ -35,10 +35,8 @@ fn ping(
     mut report: Report,
 ) -> Result<Report, Failure> {
     span_parameters(&mut report, span);
-    let mut net = bench.net(protocol, shape.streams, shape.connections)?;
-    closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
-    let mut source = Repeat { method: PING, body: bench.ping_body() };
-    let outcome = closed_loop::run(&mut net, shape.streams, &mut source, &bench.stretch(span), &bench.meter)?;
+    let mut net = bench.connect(protocol, shape)?;
+    let outcome = bench.measure(&mut net, &mut RoundRobin::new(PING, vec![bench.ping_body()]), span)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);
     Ok(report)
 }

@@ -19,6 +19,7 @@ use crate::wire::msgpack::Raw;
 const TURN: Duration = Duration::from_millis(50);
 
 /// Measurements of one of the two clients.
+#[derive(Default)]
 struct Tally {
     calls: u64,
     spent: Duration,
@@ -26,10 +27,6 @@ struct Tally {
 }
 
 impl Tally {
-    fn new() -> Result<Tally, Failure> {
-        Ok(Tally { calls: 0, spent: Duration::ZERO, latencies: Latencies::new()? })
-    }
-
     fn rate(&self, threads: usize) -> f64 {
         self.calls as f64 * threads as f64 / self.spent.as_secs_f64().max(1e-9)
     }
@@ -49,7 +46,7 @@ pub(crate) fn run(bench: &Bench<'_>, connections: usize, plain: bool, span: &Spa
         let pool = PoolLimits { check, ..PoolLimits::default() };
         Client::new(Settings { speech, pool, ..bench.context.settings.clone() })
     };
-    let request = GenericRequest { query: bench.query() };
+    let request = GenericRequest { query: bench.context.query() };
     let before = bench.meter.read()?;
     let tallies = thread::scope(|scope| {
         let workers: Vec<_> = (0..connections)
@@ -59,7 +56,7 @@ pub(crate) fn run(bench: &Bench<'_>, connections: usize, plain: bool, span: &Spa
         results.collect::<Result<Vec<_>, _>>().map_err(|_| Failure::Other("a thread of the bench failed".to_owned()))
     })?;
     let usage = bench.meter.since(&before)?;
-    let mut sums = [Tally::new()?, Tally::new()?];
+    let mut sums = [Tally::default(), Tally::default()];
     for tally in tallies {
         for (sum, part) in sums.iter_mut().zip(tally?) {
             sum.calls += part.calls;
@@ -84,10 +81,10 @@ fn take_turns(clients: &[Client; 2], request: &GenericRequest, span: &Span) -> R
     let warm = Instant::now() + span.warmup;
     while Instant::now() < warm {
         for client in clients {
-            turn(client, request, &mut Tally::new()?)?;
+            turn(client, request, &mut Tally::default())?;
         }
     }
-    let mut tallies = [Tally::new()?, Tally::new()?];
+    let mut tallies = [Tally::default(), Tally::default()];
     let end = Instant::now() + span.duration;
     loop {
         for (client, tally) in clients.iter().zip(&mut tallies) {

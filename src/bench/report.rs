@@ -4,11 +4,11 @@ use std::io;
 use std::io::Write;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 
 use crate::bench::meter::Usage;
-use crate::console::Failure;
 use crate::console::output;
 
 /// Upper bound of the latency histogram, in nanoseconds: an hour.
@@ -22,16 +22,13 @@ pub(crate) struct Latencies {
     nanos: Histogram<u64>,
 }
 
-impl Latencies {
-    /// Creates an empty histogram.
-    ///
-    /// # Errors
-    /// Never fails with these bounds, but the library's constructor is fallible.
-    pub(crate) fn new() -> Result<Latencies, Failure> {
-        let nanos = Histogram::new_with_bounds(1, LONGEST_NANOS, DIGITS);
-        Ok(Latencies { nanos: nanos.map_err(|error| Failure::Other(error.to_string()))? })
+impl Default for Latencies {
+    fn default() -> Latencies {
+        Latencies { nanos: Histogram::new_with_bounds(1, LONGEST_NANOS, DIGITS).expect("the bounds are valid") }
     }
+}
 
+impl Latencies {
     /// Records one latency.
     pub(crate) fn record(&mut self, latency: Duration) {
         self.nanos.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
@@ -41,11 +38,6 @@ impl Latencies {
     pub(crate) fn add(&mut self, other: &Latencies) {
         // Both have the same bounds, so that nothing can be out of them.
         let _ = self.nanos.add(&other.nanos);
-    }
-
-    /// Removes all samples.
-    pub(crate) fn clear(&mut self) {
-        self.nanos.reset();
     }
 
     /// Returns the number of samples.
@@ -71,7 +63,7 @@ struct Row {
 }
 
 /// The result of a bench.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Report {
     bench: &'static str,
     address: String,
@@ -87,21 +79,17 @@ pub(crate) struct Report {
 impl Report {
     /// Creates an empty report for a bench run against `address`.
     pub(crate) fn new(bench: &'static str, address: &str, tls: bool) -> Report {
-        Report {
-            bench,
-            address: address.to_owned(),
-            tls,
-            parameters: Vec::new(),
-            rows: Vec::new(),
-            notes: Vec::new(),
-            generator_cores: 0.0,
-            bottleneck: false,
-        }
+        Report { bench, address: address.to_owned(), tls, ..Report::default() }
     }
 
     /// Adds a parameter of the run.
     pub(crate) fn parameter(&mut self, name: &'static str, value: impl ToString) {
         self.parameter_as(name, name, value);
+    }
+
+    /// Adds a parameter with the word that selects `value` on the command line.
+    pub(crate) fn choice(&mut self, name: &'static str, value: &impl ValueEnum) {
+        self.parameter(name, value.to_possible_value().unwrap_or_default().get_name());
     }
 
     /// Adds a parameter whose label differs from its JSON key.
@@ -229,7 +217,7 @@ mod tests {
     use super::*;
 
     fn report(own: Duration) -> Report {
-        let mut latencies = Latencies::new().unwrap();
+        let mut latencies = Latencies::default();
         for micros in 1..=1000 {
             latencies.record(Duration::from_micros(micros));
         }

@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
 use crate::bench::args::Shape;
-use crate::bench::closed_loop;
 use crate::bench::idle::memory_rows;
 use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::net::Net;
@@ -36,38 +34,28 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     report.parameter("settle", format!("{settle:?}"));
     let vars = BenchVars::new(bench, PATHS, 100);
     let writer = bench.context.client();
-    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.query() })?;
-    let mut net = bench.net(LinkProtocol::Multiplex, shape.streams, shape.connections)?;
-    closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
+    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.context.query() })?;
+    let mut net = bench.connect(LinkProtocol::Multiplex, shape)?;
     let mut told = Subscribers { began: 0, told: 0 };
-    rest(&mut net, &mut told, settle)?;
+    net.turn_for(&mut told, settle)?;
     let empty = bench.meter.memory()?;
     subscribe(bench, shape, &mut net, &mut told)?;
-    rest(&mut net, &mut told, settle)?;
+    net.turn_for(&mut told, settle)?;
     let full = bench.meter.memory()?;
     let subscribers = shape.connections * shape.streams;
     report.row("subscribers", "subscribers", subscribers as f64, "");
     memory_rows(&mut report, empty, full, subscribers, "subscriber");
 
-    let mut writes_took = Latencies::new()?;
-    let mut last_told = Latencies::new()?;
+    let mut writes_took = Latencies::default();
+    let mut last_told = Latencies::default();
     let start = bench.meter.read()?;
     for nth in 0..writes {
         told.told = 0;
         let request = vars.set(nth % PATHS);
-        let until = net.now() + bench.reply_timeout();
-        let (written, delivered) = std::thread::scope(|scope| {
-            let write = scope.spawn(|| {
-                let begun = std::time::Instant::now();
-                writer.call::<_, Raw>("Variables.Apply", &request).map(|_| (begun, begun.elapsed()))
-            });
-            let delivered = net.turn_while(&mut told, until, "telling", |told| told.told < subscribers);
-            (write.join(), delivered)
-        });
-        let (begun, latency) = written.map_err(|_| Failure::Other("the writing thread failed".to_owned()))??;
-        delivered?;
+        let write = || writer.call("Variables.Apply", &request);
+        let (begun, latency) = net.turn_during_write(&mut told, write, "telling", |told| told.told < subscribers)?;
         writes_took.record(latency);
-        last_told.record(net.now() - net.at(begun));
+        last_told.record(net.now() - begun);
     }
     let usage = bench.meter.since(&start)?;
     report.generator(&usage);
@@ -84,7 +72,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
 /// Opens every stream and waits for its first heartbeat.
 fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscribers) -> Result<(), Failure> {
     let topics = [("Variable".to_owned(), vec!["*".to_owned()])].into();
-    let argument = EventStreamRequest { topics, index: -1, query: bench.query() }.to_bytes();
+    let argument = EventStreamRequest { topics, index: -1, query: bench.context.query() }.to_bytes();
     let mut begun = 0;
     for link in net.ids() {
         for channel in 0..shape.streams {
@@ -92,17 +80,7 @@ fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscrib
             begun += 1;
         }
         // A server queues few streams that it has not taken yet.
-        let until = net.now() + bench.reply_timeout();
-        net.turn_while(told, until, "subscribing", |told| told.began < begun)?;
-    }
-    Ok(())
-}
-
-/// Runs the loop for `time`.
-fn rest(net: &mut Net, told: &mut Subscribers, time: Duration) -> Result<(), Failure> {
-    let until = net.now() + time;
-    while net.now() < until {
-        net.turn(told, until)?;
+        net.turn_while(told, "subscribing", |told| told.began < begun)?;
     }
     Ok(())
 }
@@ -116,10 +94,6 @@ struct Subscribers {
 }
 
 impl Load for Subscribers {
-    fn up(&mut self, _link: &mut Link, _now: Instant) -> Result<(), Failure> {
-        Ok(())
-    }
-
     fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         if answer.body.len() >= EVENT_BYTES_MIN {
             self.told += 1;

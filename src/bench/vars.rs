@@ -4,17 +4,14 @@
 use std::collections::BTreeMap;
 
 use crate::bench::args::{Shape, Span};
-use crate::bench::closed_loop::{self, Repeat, RequestSource};
+use crate::bench::closed_loop::{OnceEach, RoundRobin};
 use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
-use crate::bench::{Bench, fleet, shape_parameters, span_parameters};
+use crate::bench::{Bench, PREPARING, shape_parameters, span_parameters};
 use crate::console::Failure;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteMeta, WriteRequest};
 use crate::wire::body::var::{Variable, VariablesApplyRequest, VariablesReadRequest};
 use crate::wire::msgpack::Msg;
-
-/// Connections that prepare variables, and streams on each.
-const PREPARING: Shape = Shape { connections: 2, streams: 16 };
 
 /// Variables of one run, below a folder of its own.
 pub(crate) struct BenchVars {
@@ -27,13 +24,8 @@ pub(crate) struct BenchVars {
 impl BenchVars {
     /// `count` variables with a value of `bytes` bytes each.
     pub(crate) fn new(bench: &Bench<'_>, count: usize, bytes: usize) -> BenchVars {
-        let write = WriteRequest {
-            region: bench.context.region.clone(),
-            auth_token: bench.context.token.clone(),
-            ..WriteRequest::default()
-        };
         let folder = format!("bench/{}/", std::process::id());
-        BenchVars { folder, count, value: "x".repeat(bytes), write }
+        BenchVars { folder, count, value: "x".repeat(bytes), write: bench.context.write() }
     }
 
     /// Returns the path of the `nth` variable.
@@ -58,75 +50,27 @@ impl BenchVars {
         VariablesApplyRequest { op: "delete".to_owned(), var: Some(var), ..self.set(nth) }
     }
 
-    /// Returns the number of variables.
-    pub(crate) fn len(&self) -> usize {
-        self.count
-    }
-
-    /// Writes all of them, once; gives the index of each one's write.
+    /// Writes each variable once, and returns the indexes of the writes.
     ///
     /// # Errors
-    /// See [`closed_loop::run`].
+    /// See [`super::closed_loop::run`].
     pub(crate) fn make(&self, bench: &Bench<'_>) -> Result<Vec<u64>, Failure> {
         self.once(bench, |nth| self.set(nth))
     }
 
-    /// Removes all of them.
+    /// Removes all variables.
     ///
     /// # Errors
-    /// See [`closed_loop::run`].
+    /// See [`super::closed_loop::run`].
     pub(crate) fn remove(&self, bench: &Bench<'_>) -> Result<(), Failure> {
         self.once(bench, |nth| self.delete(nth)).map(|_| ())
     }
 
     fn once(&self, bench: &Bench<'_>, request: impl Fn(usize) -> VariablesApplyRequest) -> Result<Vec<u64>, Failure> {
-        let mut net = bench.net(LinkProtocol::Multiplex, PREPARING.streams, PREPARING.connections)?;
-        closed_loop::connect(&mut net, PREPARING.connections, bench.reply_timeout())?;
-        let mut source = Once { indexes: vec![0; self.count], begun: 0, request };
-        closed_loop::run(&mut net, PREPARING.streams, &mut source, &bench.to_the_end(), &bench.meter)?;
-        Ok(source.indexes)
-    }
-}
-
-/// One write for each variable.
-struct Once<F> {
-    /// The index in the reply to each write.
-    indexes: Vec<u64>,
-    begun: usize,
-    request: F,
-}
-
-impl<F: Fn(usize) -> VariablesApplyRequest> RequestSource for Once<F> {
-    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        if self.begun == self.indexes.len() {
-            return None;
-        }
-        fleet::append(&(self.request)(self.begun), body);
-        self.begun += 1;
-        Some(("Variables.Apply", self.begun - 1))
-    }
-
-    fn answered(&mut self, tag: usize, body: &[u8]) -> Result<(), Failure> {
-        let reply = WriteMeta::from_bytes(body).map_err(|error| Failure::Other(error.to_string()))?;
-        if let Some(index) = self.indexes.get_mut(tag) {
-            *index = reply.index;
-        }
-        Ok(())
-    }
-}
-
-/// A source that cycles through prepared requests forever.
-struct Rounds {
-    method: &'static str,
-    bodies: Vec<Vec<u8>>,
-    next: usize,
-}
-
-impl RequestSource for Rounds {
-    fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
-        body.extend_from_slice(self.bodies.get(self.next)?);
-        self.next = (self.next + 1) % self.bodies.len();
-        Some((self.method, 0))
+        let mut net = bench.connect(LinkProtocol::Multiplex, PREPARING)?;
+        let mut writes = OnceEach::new("Variables.Apply", self.count, request, |reply: WriteMeta| reply.index);
+        bench.exhaust(&mut net, &mut writes)?;
+        Ok(writes.results)
     }
 }
 
@@ -146,34 +90,34 @@ pub(crate) struct VarParams<'a> {
 /// Runs `bench read`, which reads the variables in turn.
 ///
 /// # Errors
-/// See [`closed_loop::run`].
+/// See [`super::closed_loop::run`].
 pub(crate) fn read(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, params.count, params.bytes);
-    let query = QueryOptions { allow_stale: false, ..bench.query() };
+    let query = bench.context.fresh_query();
     let body = |nth| VariablesReadRequest { path: vars.path(nth), query: query.clone() }.to_bytes();
     let bodies = (0..params.count).map(body).collect();
-    with_vars(bench, &vars, || load(bench, "read", params, &mut Rounds { method: "Variables.Read", bodies, next: 0 }))
+    with_vars(bench, &vars, || load(bench, "read", params, RoundRobin::new("Variables.Read", bodies)))
 }
 
 /// Runs `bench list`, which lists all variables in each call.
 ///
 /// # Errors
-/// See [`closed_loop::run`].
+/// See [`super::closed_loop::run`].
 pub(crate) fn list(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, params.count, params.bytes);
-    let query = QueryOptions { allow_stale: false, prefix: vars.folder.clone(), ..bench.query() };
+    let query = QueryOptions { prefix: vars.folder.clone(), ..bench.context.fresh_query() };
     let body = GenericRequest { query }.to_bytes();
-    with_vars(bench, &vars, || load(bench, "list", params, &mut Repeat { method: "Variables.List", body }))
+    with_vars(bench, &vars, || load(bench, "list", params, RoundRobin::new("Variables.List", vec![body])))
 }
 
 /// Runs `bench write`, which writes the variables in turn.
 ///
 /// # Errors
-/// See [`closed_loop::run`].
+/// See [`super::closed_loop::run`].
 pub(crate) fn write(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, params.count, params.bytes);
     let bodies = (0..params.count).map(|nth| vars.set(nth).to_bytes()).collect();
-    let mut report = load(bench, "write", params, &mut Rounds { method: "Variables.Apply", bodies, next: 0 })?;
+    let mut report = load(bench, "write", params, RoundRobin::new("Variables.Apply", bodies))?;
     if let Err(failure) = vars.remove(bench) {
         report.note(format!("the variables could not be removed: {failure}"));
     }
@@ -200,16 +144,15 @@ fn load(
     bench: &Bench<'_>,
     name: &'static str,
     params: &VarParams<'_>,
-    source: &mut impl RequestSource,
+    mut source: RoundRobin,
 ) -> Result<Report, Failure> {
     let mut report = bench.report(name);
     report.parameter("vars", params.count);
     report.parameter("size", params.bytes);
     shape_parameters(&mut report, params.shape);
     span_parameters(&mut report, params.span);
-    let mut net = bench.net(LinkProtocol::Multiplex, params.shape.streams, params.shape.connections)?;
-    closed_loop::connect(&mut net, params.shape.connections, bench.reply_timeout())?;
-    let outcome = closed_loop::run(&mut net, params.shape.streams, source, &bench.stretch(params.span), &bench.meter)?;
+    let mut net = bench.connect(LinkProtocol::Multiplex, params.shape)?;
+    let outcome = bench.measure(&mut net, &mut source, params.span)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);
     Ok(report)
 }

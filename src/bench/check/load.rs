@@ -250,7 +250,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
 
 fn sink(params: &CheckLoad) -> Result<Option<Mutex<Sink>>, Failure> {
     let Some(path) = &params.history else { return Ok(None) };
-    let file = File::create(path).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+    let file = File::create(path).map_err(|error| Failure::in_file(path, error))?;
     Ok(Some(Mutex::new(Sink { out: BufWriter::new(file), failed: None })))
 }
 

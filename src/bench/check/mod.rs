@@ -32,10 +32,8 @@ use std::io::BufReader;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::ValueEnum;
-
 use crate::bench::Bench;
-use crate::bench::args::{CheckLoad, CheckMode};
+use crate::bench::args::CheckLoad;
 use crate::bench::check::checker::{Findings, check};
 use crate::bench::check::history::{Consistency, Outcome, Record};
 use crate::bench::report::{Latencies, Report};
@@ -50,13 +48,13 @@ pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<(Report, Exit
         let records = read_history(path)?;
         let mut report = Report::new("check", &path.display().to_string(), false);
         let findings = check(&records);
-        calls(&mut report, &findings, &records)?;
+        calls(&mut report, &findings, &records);
         promises(&mut report, &findings);
         return Ok((report, exit(&findings)));
     }
     let loaded = load::run(bench, params)?;
     let mut report = bench.report("check");
-    report.parameter("mode", word(params.mode));
+    report.choice("mode", &params.mode);
     report.parameter("writers", params.workers.writers);
     report.parameter("readers", params.workers.readers);
     report.parameter("duration", format!("{:?}", params.workers.duration));
@@ -65,8 +63,8 @@ pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<(Report, Exit
         report.parameter("lock_ttl", format!("{:?}", loaded.lock_ttl));
     }
     report.parameter("watchers", params.watchers);
-    if let Some(target) = params.restores.and_then(|target| target.to_possible_value()) {
-        report.parameter("restores", target.get_name());
+    if let Some(target) = &params.restores {
+        report.choice("restores", target);
     }
     if !params.pause.is_zero() {
         report.parameter("pause", format!("{:?}", params.pause));
@@ -76,7 +74,7 @@ pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<(Report, Exit
     }
     loaded.notes.iter().for_each(|note| report.note(note));
     let findings = check(&loaded.records);
-    calls(&mut report, &findings, &loaded.records)?;
+    calls(&mut report, &findings, &loaded.records);
     // A server that was killed meanwhile has no figures.
     if let Some(usage) = &loaded.usage {
         report.generator(usage);
@@ -92,18 +90,9 @@ pub(crate) fn run(bench: &Bench<'_>, params: &CheckLoad) -> Result<(Report, Exit
     Ok((report, loaded.signal.map_or_else(|| exit(&findings), |signal| Exit::Of(128 + signal))))
 }
 
-fn word(mode: CheckMode) -> &'static str {
-    match mode {
-        CheckMode::Plain => "plain",
-        CheckMode::Library => "library",
-        CheckMode::Session => "session",
-    }
-}
-
 fn read_history(path: &Path) -> Result<Vec<Record>, Failure> {
-    let wrong = |what: &dyn std::fmt::Display| Failure::Usage(format!("{}: {what}", path.display()));
-    let file = File::open(path).map_err(|error| wrong(&error))?;
-    history::read(&mut BufReader::new(file)).map_err(|error| wrong(&error))
+    let file = File::open(path).map_err(|error| Failure::in_file(path, error))?;
+    history::read(&mut BufReader::new(file)).map_err(|error| Failure::in_file(path, error))
 }
 
 /// Returns the exit status. An incomplete check counts as a failure.
@@ -112,9 +101,9 @@ fn exit(findings: &Findings) -> Exit {
 }
 
 /// Adds the number, rate, latency and outcomes of the calls to the report.
-fn calls(report: &mut Report, findings: &Findings, records: &[Record]) -> Result<(), Failure> {
+fn calls(report: &mut Report, findings: &Findings, records: &[Record]) {
     let seconds = Duration::from_nanos(findings.span_ns).as_secs_f64();
-    let mut latencies = Latencies::new()?;
+    let mut latencies = Latencies::default();
     for record in records.iter().filter(|record| record.outcome == Outcome::Ok && record.is_of_load()) {
         latencies.record(Duration::from_nanos(record.return_ns.saturating_sub(record.call_ns)));
     }
@@ -132,7 +121,6 @@ fn calls(report: &mut Report, findings: &Findings, records: &[Record]) -> Result
         report.row(&format!("{what}_{}", class.replace('-', "_")), &format!("  {what}: {class}"), *count as f64, "");
     }
     report.row("unknown_applied", "of unknown outcome and applied", findings.unknown_applied as f64, "");
-    Ok(())
 }
 
 /// Adds a row for each count, which is given with its JSON key and its label.

@@ -157,13 +157,7 @@ impl Iterator for Events {
     type Item = Result<Heard, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            match self.next_within(RETRY_LIMIT) {
-                Ok(None) => {}
-                Ok(Some(item)) => return Some(Ok(item)),
-                Err(error) => return Some(Err(error)),
-            }
-        }
+        std::iter::repeat_with(|| self.next_within(RETRY_LIMIT)).find_map(Result::transpose)
     }
 }
 

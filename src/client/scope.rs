@@ -1,5 +1,5 @@
-//! The parameters that all calls share (region, namespace and token), and the trait [`Caller`], which lets a session
-//! stand in for a client.
+//! The parameters that all calls share (region, namespace and token), the paging of lists, and the trait [`Caller`],
+//! which lets a session stand in for a client.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,6 +8,9 @@ use crate::client::error::Error;
 use crate::client::{Client, Session};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::msgpack::Msg;
+
+/// Page size for listings.
+const PAGE_ITEMS: i32 = 1000;
 
 /// The region, namespace and token that calls are made with.
 #[derive(Clone, PartialEq, Eq)]
@@ -102,5 +105,24 @@ impl Caller for Session {
 
     fn client(&self) -> &Client {
         Session::client(self)
+    }
+}
+
+/// Collects the rows of all pages. `page` returns the rows of one page and the token of the next.
+pub(super) fn all_pages<T>(
+    query: &QueryOptions,
+    mut page: impl FnMut(QueryOptions) -> Result<(Vec<T>, String), Error>,
+) -> Result<Vec<T>, Error> {
+    let (mut all, mut token) = (Vec::new(), String::new());
+    loop {
+        let (rows, next) = page(QueryOptions { per_page: PAGE_ITEMS, next_token: token.clone(), ..query.clone() })?;
+        all.extend(rows);
+        if next.is_empty() {
+            return Ok(all);
+        }
+        if next == token {
+            return Err(Error::Malformed("the server keeps returning the same page".to_owned()));
+        }
+        token = next;
     }
 }

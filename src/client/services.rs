@@ -1,16 +1,13 @@
 //! Typed calls for service discovery.
 
 use crate::client::error::Error;
-use crate::client::scope::{Caller, Scope};
+use crate::client::scope::{Caller, Scope, all_pages};
 use crate::client::watch::Watch;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::service::{
     ServiceByNameRequest, ServiceByNameResponse, ServiceInstance, ServiceInstancesRequest, ServiceInstancesResponse,
     ServiceRegistration, ServiceSummariesResponse, ServiceSummary,
 };
-
-/// Page size for listings.
-const PAGE_ITEMS: i32 = 1000;
 
 /// The services of one namespace, accessed through a client or a session.
 ///
@@ -99,24 +96,5 @@ impl<C: Caller> Services<C> {
             Ok((reply.services, reply.meta.index))
         });
         watch.following_resets()
-    }
-}
-
-/// Collects the rows of all pages. `page` returns the rows of one page and the token of the next.
-fn all_pages<T>(
-    query: &QueryOptions,
-    mut page: impl FnMut(QueryOptions) -> Result<(Vec<T>, String), Error>,
-) -> Result<Vec<T>, Error> {
-    let (mut all, mut token) = (Vec::new(), String::new());
-    loop {
-        let (rows, next) = page(QueryOptions { per_page: PAGE_ITEMS, next_token: token.clone(), ..query.clone() })?;
-        all.extend(rows);
-        if next.is_empty() {
-            return Ok(all);
-        }
-        if next == token {
-            return Err(Error::Malformed("the server keeps returning the same page".to_owned()));
-        }
-        token = next;
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::client::body::Node;
 use crate::client::error::{Class, Error};
-use crate::client::scope::{Caller, Scope};
+use crate::client::scope::{Caller, Scope, all_pages};
 use crate::client::watch::Watch;
 use crate::wire::body::node_call::{NodeListItem, NodeListResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -13,9 +13,6 @@ use crate::wire::body::var::{
     VariablesReadRequest, VariablesReadResponse,
 };
 use crate::wire::msgpack::Msg;
-
-/// Page size for listings.
-const PAGE_ITEMS: i32 = 1000;
 
 /// The result of a write that the servers answered. A conflict is not an `Err`: match on the variants, or call
 /// [`Written::done`] to turn a conflict into an error.
@@ -108,24 +105,10 @@ impl<C: Caller> Variables<C> {
     /// # Errors
     /// Returns the same errors as [`Caller::call`], and an error if the server returns the same page repeatedly.
     pub fn list(&self, prefix: &str) -> Result<Vec<VariableMetadata>, Error> {
-        let (mut all, mut next) = (Vec::new(), String::new());
-        loop {
-            let query = QueryOptions {
-                prefix: prefix.to_owned(),
-                per_page: PAGE_ITEMS,
-                next_token: next.clone(),
-                ..self.scope.fresh()
-            };
+        all_pages(&QueryOptions { prefix: prefix.to_owned(), ..self.scope.fresh() }, |query| {
             let reply: VariablesListResponse = self.caller.call("Variables.List", &GenericRequest { query })?;
-            all.extend(reply.data);
-            match reply.meta.next_token {
-                token if token.is_empty() => return Ok(all),
-                token if token == next => {
-                    return Err(Error::Malformed("the server keeps returning the same page".to_owned()));
-                }
-                token => next = token,
-            }
-        }
+            Ok((reply.data, reply.meta.next_token))
+        })
     }
 
     /// Writes a variable, whether it exists or not.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::client::Client;
-use crate::client::error::{Class, Error};
+use crate::client::error::Error;
 use crate::client::pauses::Pauses;
 use crate::wire::body::query::QueryOptions;
 
@@ -70,7 +70,7 @@ impl<T: Clone + PartialEq> Watch<T> {
                 Ok(Some(state)) => return Ok(Some(state)),
                 Ok(None) => pauses.reset(),
                 Err(Error::Deadline { .. }) if Instant::now() >= deadline => return Ok(None),
-                Err(error) if !is_temporary(error.class()) || !pauses.wait(deadline) => return Err(error),
+                Err(error) if !error.class().may_try_again(true) || !pauses.wait(deadline) => return Err(error),
                 Err(error) => log::debug!("watching goes on after: {error}"),
             }
         }
@@ -106,13 +106,7 @@ impl<T: Clone + PartialEq> Iterator for Watch<T> {
     type Item = Result<T, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            match self.next_within(RETRY_LIMIT) {
-                Ok(None) => {}
-                Ok(Some(state)) => return Some(Ok(state)),
-                Err(error) => return Some(Err(error)),
-            }
-        }
+        std::iter::repeat_with(|| self.next_within(RETRY_LIMIT)).find_map(Result::transpose)
     }
 }
 
@@ -120,9 +114,4 @@ impl<T> std::fmt::Debug for Watch<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watch").field("index", &self.index).finish_non_exhaustive()
     }
-}
-
-/// Returns whether an error of this class is temporary.
-fn is_temporary(class: Class) -> bool {
-    class.may_try_again(true)
 }

@@ -73,7 +73,7 @@ pub enum ReadResult {
     Eof,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct End {
     open: bool,
     arrived: VecDeque<u8>,
@@ -91,18 +91,7 @@ pub(super) struct End {
 
 impl End {
     fn new(now: Instant) -> End {
-        End {
-            open: true,
-            arrived: VecDeque::new(),
-            unread_since: now,
-            in_flight: 0,
-            fin: false,
-            fin_reported: false,
-            last_arrival: now,
-            reading: true,
-            read_queued: false,
-            other_blocked: false,
-        }
+        End { open: true, reading: true, unread_since: now, last_arrival: now, ..End::default() }
     }
 }
 
@@ -146,19 +135,11 @@ impl Link {
     }
 
     pub(super) fn held(&mut self, to: Side) -> &mut VecDeque<HeldSegment> {
-        let [client, server] = &mut self.held;
-        match to {
-            Side::Client => client,
-            Side::Server => server,
-        }
+        &mut self.held[to as usize]
     }
 
     pub(super) fn end(&mut self, side: Side) -> &mut End {
-        let [client, server] = &mut self.ends;
-        match side {
-            Side::Client => client,
-            Side::Server => server,
-        }
+        &mut self.ends[side as usize]
     }
 }
 
@@ -258,13 +239,10 @@ impl SimContext {
         let (to_reset, to_silence) = (left(link.fate.reset_after), left(link.fate.silent_after));
         let passed = (bytes.len() as u64).min(to_reset).min(to_silence);
         link.bytes += passed;
+        let piece = bytes.get(..passed as usize).unwrap_or_default().to_vec();
         let (near, far) = (link.place(from), link.place(from.other()));
         if self.network.is_cut(near, far) || !self.network.holds_nothing(id, from.other()) {
-            return self.hold(
-                id,
-                from.other(),
-                HeldSegment::Bytes(bytes.get(..passed as usize).unwrap_or_default().to_vec()),
-            );
+            return self.hold(id, from.other(), HeldSegment::Bytes(piece));
         }
         let slow = self.network.slow.get(&(near, far)).copied().unwrap_or_default();
         let crossed = self.cross_uplinks(near, far, passed);
@@ -276,7 +254,6 @@ impl SimContext {
         link.end(from.other()).last_arrival = arrival;
         let went_silent = passed == to_silence;
         link.silent |= went_silent;
-        let piece = bytes.get(..passed as usize).unwrap_or_default().to_vec();
         if !piece.is_empty() {
             self.queue.push(arrival, Event::Net(NetEvent::Arrive(id, from.other(), piece)));
         }

@@ -179,19 +179,15 @@ fn check_tries(
     violations: &mut Vec<String>,
 ) {
     let mut answers = tries.iter().filter_map(|(operation, stamped)| Some((*operation, *stamped, written(operation)?)));
-    let done_in_log = |operation: &Operation| {
-        let nonces: Vec<u64> = match &operation.asked {
-            Request::Stamped(stamped) => stamped.write.all_writes().iter().map(|one| one.nonce).collect(),
-            _ => Vec::new(),
-        };
-        nonces.iter().any(|nonce| *nonce > 0 && replay.done.contains_key(nonce))
+    let done_in_log = |stamped: &Stamped| {
+        stamped.write.all_writes().iter().any(|one| one.nonce > 0 && replay.done.contains_key(&one.nonce))
     };
     let Some((operation, stamped, first)) = answers.next() else {
         // A client that gets only refusals may assume that the write had no effect.
         let all_refused = tries.iter().all(|(operation, _)| {
             matches!(&operation.outcome, Outcome::Refused(text) if Class::of_text(text) == Class::Refused)
         });
-        if all_refused && tries.first().is_some_and(|(operation, _)| done_in_log(operation)) {
+        if all_refused && tries.first().is_some_and(|(_, stamped)| done_in_log(stamped)) {
             violations.push(format!("a refused write happened: {:?}", tries.first()));
         }
         return;

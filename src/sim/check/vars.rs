@@ -16,6 +16,7 @@ use crate::wire::entry::var::{VarOp, VarOpKind};
 use super::super::history::{Operation, Outcome, Reply, Request};
 use super::rules::Replay;
 use super::{Case, is_unsure};
+use crate::sim::clients::requests::nanos;
 use crate::sim::clients::variables::{PATHS, SeenVar, VarReply, VarRequest, VarWrite, sealed_nonce};
 use crate::sim::oracle::Step;
 
@@ -70,6 +71,17 @@ struct Times {
     anywhere: Option<Vec<(Instant, u64)>>,
 }
 
+/// Sorts indexes by their time, and raises each to the highest so far.
+fn running_maximum(mut indexes: Vec<(Instant, u64)>) -> Vec<(Instant, u64)> {
+    indexes.sort_unstable();
+    let mut highest = 0;
+    for (_, index) in &mut indexes {
+        highest = highest.max(*index);
+        *index = highest;
+    }
+    indexes
+}
+
 impl Times {
     fn of(case: &Case<'_>) -> Times {
         let mut acknowledged: Vec<(Instant, u64)> = Vec::new();
@@ -83,26 +95,11 @@ impl Times {
             };
             acknowledged.push((operation.returned, index));
         }
-        acknowledged.sort_unstable();
-        let mut highest = 0;
-        for (_, index) in &mut acknowledged {
-            highest = highest.max(*index);
-            *index = highest;
-        }
         let lives = case.history.lives.iter();
         let applied: Vec<Vec<(Instant, u64)>> =
             lives.map(|life| life.applied.iter().map(|(index, at)| (*at, *index)).collect()).collect();
-        let anywhere = case.history.is_cluster.then(|| {
-            let mut all: Vec<(Instant, u64)> = applied.iter().flatten().copied().collect();
-            all.sort_unstable();
-            let mut highest = 0;
-            for (_, index) in &mut all {
-                highest = highest.max(*index);
-                *index = highest;
-            }
-            all
-        });
-        Times { acknowledged, applied, anywhere }
+        let anywhere = case.history.is_cluster.then(|| running_maximum(applied.concat()));
+        Times { acknowledged: running_maximum(acknowledged), applied, anywhere }
     }
 
     /// Returns the lowest and highest index that a read may have seen.
@@ -218,8 +215,4 @@ fn is_of(op: &VarOp, request: &VarWrite) -> bool {
         && op.fence == request.fence
         && crate::state::secret::is_secret(&request.lock_id, &op.lock_id)
         && (!is_lock || (op.ttl, op.lock_delay) == (nanos(request.ttl), nanos(request.delay)))
-}
-
-fn nanos(duration: std::time::Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -28,6 +28,15 @@ pub(in crate::sim) enum InFlight {
 }
 
 impl InFlight {
+    /// Records in the history that the stream has ended without a result.
+    fn record_end(&self, cx: &mut SimContext) {
+        match self {
+            InFlight::Restore { .. } => {}
+            InFlight::Call { operation, .. } => cx.history.end(*operation, cx.now, Outcome::Unknown),
+            InFlight::Events { subscription, .. } => cx.history.subscriptions[*subscription].ended = Some(cx.now),
+        }
+    }
+
     fn stream(&self) -> u32 {
         match self {
             InFlight::Call { stream, .. } | InFlight::Events { stream, .. } | InFlight::Restore { stream, .. } => {
@@ -50,6 +59,15 @@ pub(in crate::sim) struct Connection {
     /// Serial number among this client's connections.
     number: u64,
     pub(in crate::sim) transport: Transport,
+}
+
+/// Abandons a client's end of a link by a close, a reset or silence, chosen at random.
+fn abandon(cx: &mut SimContext, link: LinkId) {
+    match cx.rng.below(3) {
+        0 => cx.close(link, Side::Client),
+        1 => cx.abort(link, Side::Client),
+        _ => cx.vanish(link),
+    }
 }
 
 /// One client.
@@ -199,11 +217,7 @@ impl Client {
     /// Sends random bytes or a truncated message on a separate connection.
     fn make_noise(&mut self, cx: &mut SimContext, lane: usize) {
         for old in std::mem::take(&mut self.noise) {
-            match cx.rng.below(3) {
-                0 => cx.close(old, Side::Client),
-                1 => cx.abort(old, Side::Client),
-                _ => cx.vanish(old),
-            }
+            abandon(cx, old);
         }
         let host = self.any_host(cx);
         let link = cx.dial(Party::Client(self.number), host, LinkFailure::default());
@@ -240,11 +254,8 @@ impl Client {
             }
             ReadResult::Bytes(bytes) => {
                 cx.trace.step("client read", &[self.number as u64]);
-                let now = cx.now;
-                let events = match &mut self.connection {
-                    Some(connection) => connection.transport.handle_bytes(now, &bytes),
-                    None => return,
-                };
+                let Some(connection) = &mut self.connection else { return };
+                let events = connection.transport.handle_bytes(cx.now, &bytes);
                 self.on_transport_events(cx, events);
             }
         }
@@ -378,14 +389,10 @@ impl Client {
         self.act_after(cx, lane, wait);
     }
 
-    /// Abandons the connection by a close, a reset or silence, chosen at random.
+    /// Abandons the connection and the calls on it.
     fn abandon_connection(&mut self, cx: &mut SimContext) {
         let Some(link) = self.connection.as_ref().map(|connection| connection.link) else { return };
-        match cx.rng.below(3) {
-            0 => cx.close(link, Side::Client),
-            1 => cx.abort(link, Side::Client),
-            _ => cx.vanish(link),
-        }
+        abandon(cx, link);
         self.lost(cx);
     }
 
@@ -395,23 +402,13 @@ impl Client {
     }
 
     pub(super) fn stream_ended(&mut self, cx: &mut SimContext, stream: u32) {
-        let now = cx.now;
         let mut ended = Vec::new();
         for (number, lane) in self.lanes.iter_mut().enumerate() {
             if lane.stream == Some(stream) {
                 lane.stream = None;
             }
-            let busy = lane.busy.take_if(|busy| busy.stream() == stream);
-            match busy {
-                None => continue,
-                Some(InFlight::Restore { .. }) => {}
-                Some(InFlight::Call { operation, .. }) => cx.history.end(operation, now, Outcome::Unknown),
-                Some(InFlight::Events { subscription, .. }) => {
-                    if let Some(seen) = cx.history.subscriptions.get_mut(subscription) {
-                        seen.ended = Some(now);
-                    }
-                }
-            }
+            let Some(busy) = lane.busy.take_if(|busy| busy.stream() == stream) else { continue };
+            busy.record_end(cx);
             ended.push(number);
         }
         for lane in ended {
@@ -514,22 +511,13 @@ impl Client {
 
     fn lost(&mut self, cx: &mut SimContext) {
         self.connection = None;
-        let now = cx.now;
         for number in 0..self.lanes.len() {
             let Some(lane) = self.lanes.get_mut(number) else { continue };
             lane.stream = None;
-            match lane.busy.take() {
-                None => continue,
-                Some(InFlight::Restore { .. }) => {}
-                Some(InFlight::Call { operation, request, .. }) => {
-                    cx.history.end(operation, now, Outcome::Unknown);
-                    lane.role.learn(cx, &request, &Outcome::Unknown);
-                }
-                Some(InFlight::Events { subscription, .. }) => {
-                    if let Some(seen) = cx.history.subscriptions.get_mut(subscription) {
-                        seen.ended = Some(now);
-                    }
-                }
+            let Some(busy) = lane.busy.take() else { continue };
+            busy.record_end(cx);
+            if let InFlight::Call { request, .. } = busy {
+                lane.role.learn(cx, &request, &Outcome::Unknown);
             }
             let wait = cx.rng.jitter(Duration::from_millis(800));
             self.act_after(cx, number, wait);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::wire::entry::var::VarOpKind;
 
 use super::variables::{FIRST_LOCK, PATHS, PREFIXES, PathNumber, VarReply, VarRequest, VarWrite};
-use super::workload::LaneAction;
+use super::workload::{LaneAction, pick};
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
 
@@ -49,10 +49,6 @@ struct Held {
     stale: bool,
 }
 
-fn pick<T: Copy>(cx: &mut SimContext, from: &[T], or: T) -> T {
-    from.get(cx.rng.below(from.len() as u64) as usize).copied().unwrap_or(or)
-}
-
 /// Builds a write without conditions, with a nonce if its kind has items.
 pub(in crate::sim) fn write(cx: &mut SimContext, kind: VarOpKind, path: PathNumber) -> VarWrite {
     let has_items = !matches!(kind, VarOpKind::Delete | VarOpKind::DeleteCas | VarOpKind::LockRelease);
@@ -89,7 +85,7 @@ impl Keeper {
             roll @ 70..86 => {
                 VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: roll < 80 && cx.options.servers > 1 }
             }
-            _ => VarRequest::List { prefix: pick(cx, &PREFIXES, ""), min: 0, wait_nanos: 0 },
+            _ => VarRequest::List { prefix: pick(cx, &PREFIXES), min: 0, wait_nanos: 0 },
         };
         LaneAction::Ask(Request::Var(request))
     }
@@ -129,7 +125,7 @@ impl Keeper {
 impl Follower {
     /// Chooses the next action.
     pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
-        let wait_nanos = pick(cx, &[2, 9, 20], 2) * 1_000_000_000;
+        let wait_nanos = pick(cx, &[2, 9, 20]) * 1_000_000_000;
         let min = if cx.rng.chance(1, 20) { 0 } else { self.seen };
         LaneAction::Ask(Request::Var(match self.path {
             Some(path) => VarRequest::Read { path, min, wait_nanos, consistent: false },
@@ -148,7 +144,7 @@ impl Follower {
     /// Creates a follower of a random path or prefix.
     pub fn any(cx: &mut SimContext) -> Follower {
         let path = cx.rng.below(PATHS.len() as u64) as usize;
-        let prefix = pick(cx, &PREFIXES, "");
+        let prefix = pick(cx, &PREFIXES);
         let one = cx.rng.chance(1, 2);
         Follower { path: one.then_some(path), prefix, seen: 0 }
     }
@@ -205,9 +201,9 @@ impl Locker {
 
     fn acquire(&mut self, cx: &mut SimContext) -> LaneAction {
         self.lock_id = cx.rng.uuid();
-        let ttl = Duration::from_secs(pick(cx, &[2, 3, 5], 2));
-        let delay = Duration::from_millis(pick(cx, &[1, 1000, 2500], 1));
-        let wait = Duration::from_secs(pick(cx, &[0, 0, 6, 20], 0));
+        let ttl = Duration::from_secs(pick(cx, &[2, 3, 5]));
+        let delay = Duration::from_millis(pick(cx, &[1, 1000, 2500]));
+        let wait = Duration::from_secs(pick(cx, &[0, 0, 6, 20]));
         let lock_id = self.lock_id.clone();
         let acquire = VarWrite { lock_id, ttl, delay, wait, ..write(cx, VarOpKind::LockAcquire, self.path) };
         LaneAction::Ask(Request::Var(VarRequest::Apply(acquire)))

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
-use crate::sim::options::REGION;
 use crate::wire::body::kv::{
     KvEntry, KvListRequest, KvOperation, KvReadRequest, KvReadResponse, KvSessionCreateRequest,
     KvSessionCreateResponse, KvSessionRequest, KvWriteRequest, KvWriteResponse,
 };
-use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericResponse, QueryOptions};
 use crate::wire::class::without_prefixes;
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::{Bytes, Msg};
 
-use super::workload::LaneAction;
+use super::requests::{nanos, options, write_request};
+use super::workload::{LaneAction, pick};
 
 /// The keys that sessions hold. Only a session's end deletes one, since anybody's deletion would break the lock.
 const LOCK_KEYS: [&str; 2] = ["lock/a", "lock/b"];
@@ -91,15 +91,14 @@ impl KvRequest {
 
     /// Returns the method and the encoded body.
     pub(super) fn encode(&self) -> (&'static str, Vec<u8>) {
-        let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
-        let nanos = |time: &Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+        let write = write_request();
         match self {
             KvRequest::Create { nonce, ttl, lock_delay, deletes } => {
                 let request = KvSessionCreateRequest {
                     name: nonce.to_string(),
                     node: String::new(),
                     ttl: format!("{}ms", ttl.as_millis()),
-                    lock_delay: nanos(lock_delay),
+                    lock_delay: nanos(*lock_delay),
                     behavior: if *deletes { "delete" } else { "release" }.to_owned(),
                     write,
                 };
@@ -122,9 +121,8 @@ impl KvRequest {
                 (method, KvWriteRequest { ops: ops.iter().map(operation).collect(), write }.to_bytes())
             }
             KvRequest::Read { key, min } => {
-                let (region, key) = (REGION.to_owned(), (*key).to_owned());
-                let query =
-                    QueryOptions { region, min_query_index: *min, max_query_time: nanos(&WATCH), ..Default::default() };
+                let key = (*key).to_owned();
+                let query = QueryOptions { max_query_time: nanos(WATCH), ..options(*min, 0, "") };
                 if key.ends_with('/') {
                     let query = QueryOptions { prefix: key, ..query };
                     ("Holdfast.KVList", KvListRequest { query, ..KvListRequest::default() }.to_bytes())
@@ -178,10 +176,6 @@ pub enum KvRole {
     Holder { session: Option<String>, seen: u64 },
     /// Follows a key or a prefix from the index `seen`.
     Watcher { key: &'static str, seen: u64 },
-}
-
-fn pick(cx: &mut SimContext, keys: &[&'static str]) -> &'static str {
-    keys.get(cx.rng.below(keys.len() as u64) as usize).copied().unwrap_or_default()
 }
 
 impl KvRole {

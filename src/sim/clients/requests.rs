@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::state::node::NodeStatus;
 use crate::wire::body::event::EventStreamRequest;
@@ -26,30 +27,26 @@ pub const NONCE: &str = "sim.nonce";
 
 /// Returns the method and encoded body of a request.
 pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
-    let none = || Vec::new();
     let of = |node: &NodeNumber| fleet.get(*node);
     let id = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.id.clone());
-    let write =
-        |token: String| WriteRequest { region: REGION.to_owned(), auth_token: token, ..WriteRequest::default() };
     let secret = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.secret.clone());
+    let by_node = |node: &NodeNumber| WriteRequest { auth_token: secret(node), ..write_request() };
+    let write = write_request();
     let meta = |nonce: &u64| BTreeMap::from([(NONCE.to_owned(), nonce.to_string())]);
     match request {
         Request::Ping => ("Status.Ping", vec![0x80]),
         Request::Register { node, nonce } => {
-            let raw = of(node).map_or_else(none, |node| node_map(node, *nonce));
+            let raw = of(node).map_or_else(Vec::new, |node| node_map(node, *nonce));
             let node_argument = NodeArgument { head: None, raw: Raw(Arc::from(raw)) };
-            let request = NodeRegisterRequest {
-                node: node_argument,
-                write: write(secret(node)),
-                ..NodeRegisterRequest::default()
-            };
+            let request =
+                NodeRegisterRequest { node: node_argument, write: by_node(node), ..NodeRegisterRequest::default() };
             ("Node.Register", request.to_bytes())
         }
         Request::Status { node, status } => {
             let request = NodeUpdateStatusRequest {
                 node_id: id(node),
                 status: status.as_str().to_owned(),
-                write: write(secret(node)),
+                write: by_node(node),
                 ..NodeUpdateStatusRequest::default()
             };
             ("Node.UpdateStatus", request.to_bytes())
@@ -62,7 +59,7 @@ pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>
                 ..NodeEvent::default()
             };
             let node_events = BTreeMap::from([(id(node), vec![event])]);
-            ("Node.EmitEvents", EmitNodeEventsRequest { node_events, write: write(secret(node)) }.to_bytes())
+            ("Node.EmitEvents", EmitNodeEventsRequest { node_events, write: by_node(node) }.to_bytes())
         }
         Request::Drain { node, nonce } => {
             let strategy = DrainStrategy {
@@ -74,7 +71,7 @@ pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>
                 node_id: id(node),
                 drain_strategy: Some(strategy),
                 meta: meta(nonce),
-                write: write(String::new()),
+                write,
                 ..NodeUpdateDrainRequest::default()
             };
             ("Node.UpdateDrain", request.to_bytes())
@@ -84,7 +81,7 @@ pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>
                 node_id: id(node),
                 mark_eligible: *mark,
                 meta: meta(nonce),
-                write: write(String::new()),
+                write,
                 ..NodeUpdateDrainRequest::default()
             };
             ("Node.UpdateDrain", request.to_bytes())
@@ -93,13 +90,13 @@ pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>
             let request = NodeUpdateEligibilityRequest {
                 node_id: id(node),
                 eligibility: if *eligible { "eligible" } else { "ineligible" }.to_owned(),
-                write: write(String::new()),
+                write,
                 ..NodeUpdateEligibilityRequest::default()
             };
             ("Node.UpdateEligibility", request.to_bytes())
         }
         Request::Deregister { node } => {
-            ("Node.Deregister", NodeDeregisterRequest { node_id: id(node), write: write(String::new()) }.to_bytes())
+            ("Node.Deregister", NodeDeregisterRequest { node_id: id(node), write }.to_bytes())
         }
         Request::Get { node, min, wait_nanos } => {
             let query = options(*min, *wait_nanos, "");
@@ -110,26 +107,36 @@ pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>
             ("Node.List", NodeListRequest { query, ..NodeListRequest::default() }.to_bytes())
         }
         Request::Transfer { to } => {
-            let request =
-                RaftPeerRequest { id: server_id(*to), write: write(String::new()), ..RaftPeerRequest::default() };
+            let request = RaftPeerRequest { id: server_id(*to), write, ..RaftPeerRequest::default() };
             ("Operator.TransferLeadershipToPeer", request.to_bytes())
         }
-        Request::Key(request) => keys::request(request, write(String::new())),
+        Request::Key(request) => keys::request(request, write),
         Request::Remove { site: host } => {
-            let request = RaftPeerByIdRequest { id: server_id(*host), write: write(String::new()) };
+            let request = RaftPeerByIdRequest { id: server_id(*host), write };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
         }
         Request::Var(request) => variables::request(request),
         Request::Stamped(stamped) => sessions::stamped_request(stamped),
         Request::Session(request) => sessions::request(request),
         Request::Kv(request) => request.encode(),
-        Request::Service(request) => request.encode(write(String::new())),
+        Request::Service(request) => request.encode(write),
         Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
-        Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", none()),
+        Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", Vec::new()),
     }
 }
 
+/// Converts a duration to the nanoseconds of the protocol.
+pub(in crate::sim) fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Returns the options of a write without a token.
+pub(super) fn write_request() -> WriteRequest {
+    WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() }
+}
+
+/// Returns the options of a read, which blocks if `min` is above 0.
 pub(super) fn options(min: u64, wait_nanos: u64, prefix: &str) -> QueryOptions {
     QueryOptions {
         region: REGION.to_owned(),
@@ -146,8 +153,7 @@ pub fn event_stream(from: i64, node: Option<&str>) -> Vec<u8> {
         Some(id) => BTreeMap::from([("Node".to_owned(), vec![id.to_owned()])]),
         None => BTreeMap::new(),
     };
-    let query = QueryOptions { region: REGION.to_owned(), ..QueryOptions::default() };
-    EventStreamRequest { topics, index: from, query }.to_bytes()
+    EventStreamRequest { topics, index: from, query: options(0, 0, "") }.to_bytes()
 }
 
 /// The argument of Event.Stream for the topic of services.

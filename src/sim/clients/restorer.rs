@@ -5,13 +5,11 @@ use std::time::Duration;
 use crate::state::snapshot;
 use crate::wire::archive::{self, Meta};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
-use crate::wire::body::query::WriteRequest;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck};
 
 use super::client::{Client, InFlight};
 use crate::sim::context::SimContext;
-use crate::sim::options::REGION;
 
 /// Most entries that a restore goes back.
 const MAX_UNDONE: u64 = 80;
@@ -25,7 +23,7 @@ fn upload(cx: &mut SimContext) -> Vec<u8> {
     let eof = StreamError { message: "EOF".to_owned(), code: None };
     let frames = pieces.iter().map(|piece| StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) });
     let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
-    let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
+    let write = super::requests::write_request();
     // The snapshot may need a key that has been removed since.
     let argument = match cx.options.rotations {
         true => SnapshotRestoreRequest { force: true, write }.to_bytes(),

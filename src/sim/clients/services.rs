@@ -13,7 +13,7 @@ use crate::wire::body::service::{
 use crate::wire::msgpack::{self, Msg};
 
 use super::requests::options;
-use super::workload::LaneAction;
+use super::workload::{LaneAction, pick};
 
 /// A request about services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,7 +145,7 @@ impl ServiceRole {
             3..5 => Request::EndDrain { node, mark: cx.rng.chance(1, 2), nonce: cx.nonce() },
             5..9 => Request::Eligibility { node, eligible: cx.rng.chance(3, 4) },
             9 => Request::Deregister { node },
-            _ => read(SERVICES.get(cx.rng.below(SERVICES.len() as u64) as usize).copied(), 0, 0),
+            _ => read(Some(pick(cx, &SERVICES)), 0, 0),
         })
     }
 

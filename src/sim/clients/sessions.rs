@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::forward::patch::{Patch, patched};
-use crate::wire::body::query::{GenericResponse, WriteRequest};
+use crate::wire::body::query::GenericResponse;
 use crate::wire::body::session::{KEY_BYTES, SessionKey, SessionOpenRequest, SessionReply, SessionRequest, WriteStamp};
 use crate::wire::class::Class;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
 use super::keepers::write;
-use super::variables::{self, FIRST_LOCK, VarRequest, VarWrite};
+use super::requests::{nanos, write_request};
+use super::variables::{self, FIRST_LOCK, VarRequest};
 use super::workload::LaneAction;
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::sim::mutants::fault::Mutant;
-use crate::sim::options::REGION;
 
 /// Number of recent writes kept for clients that replay them.
 const SENT_KEPT: usize = 24;
@@ -63,12 +63,11 @@ pub enum SessionOp {
 
 /// Returns the method and encoded body of a session request.
 pub fn request(request: &SessionOp) -> (&'static str, Vec<u8>) {
-    let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
+    let write = write_request();
     let of = |id: &u64, key: &SessionKey, write| SessionRequest { id: *id, key: key.clone(), write }.to_bytes();
     match request {
         SessionOp::Open { ttl } => {
-            let ttl = i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX);
-            let name = "sim".to_owned();
+            let (ttl, name) = (nanos(*ttl), "sim".to_owned());
             ("Session.Open", SessionOpenRequest { ttl, name, write, ..SessionOpenRequest::default() }.to_bytes())
         }
         SessionOp::KeepAlive { id, key } => ("Session.KeepAlive", of(id, key, write)),
@@ -250,13 +249,13 @@ fn keep(cx: &mut SimContext, of: usize) -> LaneAction {
 fn a_write(cx: &mut SimContext) -> VarRequest {
     let path = cx.rng.below(FIRST_LOCK as u64) as usize;
     let one = |cx: &mut SimContext, path| {
-        let (kind, check) = match cx.rng.below(10) {
-            0..6 => (VarOpKind::Set, 0),
+        let kind = match cx.rng.below(10) {
+            0..6 => VarOpKind::Set,
             // Succeeds only if the variable does not exist, so it usually conflicts.
-            6..9 => (VarOpKind::Cas, 0),
-            _ => (VarOpKind::Delete, 0),
+            6..9 => VarOpKind::Cas,
+            _ => VarOpKind::Delete,
         };
-        VarWrite { check, ..write(cx, kind, path) }
+        write(cx, kind, path)
     };
     if cx.rng.chance(1, 8) {
         let other = (path + 1) % FIRST_LOCK;

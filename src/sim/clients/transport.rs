@@ -163,15 +163,13 @@ impl Transport {
 
     /// Takes bytes from the wire.
     pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
-        if self.mux.is_none() {
+        let Some(mux) = &mut self.mux else {
             if let Some(held) = self.streams.get_mut(&0) {
                 held.input.extend(bytes);
             }
             return vec![TransportEvent::Data(0)];
-        }
-        if let Some(mux) = &mut self.mux {
-            mux.handle_bytes(now, bytes);
-        }
+        };
+        mux.handle_bytes(now, bytes);
         self.events(now, bytes)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
-use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{
     TxnOp, TxnRequest, TxnResponse, Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse,
     VariablesListResponse, VariablesReadRequest, VariablesReadResponse, VariablesRenewLockRequest,
@@ -15,7 +15,7 @@ use crate::wire::entry::var::{EncryptedItems, VarOpKind};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, patched};
 
-use crate::sim::options::REGION;
+use super::requests::{nanos, options, write_request};
 
 /// The variable paths used in a simulation; locks are taken on the last two.
 pub const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"];
@@ -180,10 +180,6 @@ impl VarRequest {
     }
 }
 
-fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
-}
-
 fn variable(write: &VarWrite) -> Variable {
     let lock = VariableLock { id: write.lock_id.clone(), ttl: nanos(write.ttl), lock_delay: nanos(write.delay) };
     let padding = (write.padding_bytes > 0).then(|| ("padding".to_owned(), "x".repeat(write.padding_bytes)));
@@ -200,14 +196,7 @@ fn variable(write: &VarWrite) -> Variable {
 
 /// Returns the method and encoded body of a request.
 pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
-    let write = || WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
-    let query = |min: u64, wait_nanos: u64, prefix: &str| QueryOptions {
-        region: REGION.to_owned(),
-        min_query_index: min,
-        max_query_time: i64::try_from(wait_nanos).unwrap_or(i64::MAX),
-        prefix: prefix.to_owned(),
-        ..QueryOptions::default()
-    };
+    let write = write_request();
     let path_of = |path: &PathNumber| PATHS.get(*path).copied().unwrap_or_default().to_owned();
     match request {
         VarRequest::Apply(one) => {
@@ -216,7 +205,7 @@ pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
                 var: Some(variable(one)),
                 fence: one.fence,
                 wait_time: nanos(one.wait),
-                write: write(),
+                write,
                 ..VariablesApplyRequest::default()
             };
             ("Variables.Apply", request.to_bytes())
@@ -227,24 +216,24 @@ pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
                 var: Some(variable(one)),
                 fence: one.fence,
             };
-            let request = TxnRequest { ops: writes.iter().map(op).collect(), write: write() };
+            let request = TxnRequest { ops: writes.iter().map(op).collect(), write };
             ("Holdfast.VariablesTxn", request.to_bytes())
         }
         VarRequest::Renew { path, lock_id } => {
-            let request = VariablesRenewLockRequest { path: path_of(path), lock_id: lock_id.clone(), write: write() };
+            let request = VariablesRenewLockRequest { path: path_of(path), lock_id: lock_id.clone(), write };
             ("Variables.RenewLock", request.to_bytes())
         }
         VarRequest::Read { path, min, wait_nanos, consistent } => {
-            let body = VariablesReadRequest { path: path_of(path), query: query(*min, *wait_nanos, "") }.to_bytes();
+            let body = VariablesReadRequest { path: path_of(path), query: options(*min, *wait_nanos, "") }.to_bytes();
             let marked = consistent.then(|| patched(&body, &Patch { consistent: true, ..Patch::default() }));
             ("Variables.Read", marked.flatten().unwrap_or(body))
         }
         VarRequest::Glance { path } => {
-            let query = QueryOptions { allow_stale: true, ..query(0, 0, "") };
+            let query = QueryOptions { allow_stale: true, ..options(0, 0, "") };
             ("Variables.Read", VariablesReadRequest { path: path_of(path), query }.to_bytes())
         }
         VarRequest::List { prefix, min, wait_nanos } => {
-            ("Variables.List", GenericRequest { query: query(*min, *wait_nanos, prefix) }.to_bytes())
+            ("Variables.List", GenericRequest { query: options(*min, *wait_nanos, prefix) }.to_bytes())
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::rng::Rng;
 use crate::state::node::NodeStatus;
 
 use super::keepers::{Follower, Keeper, Locker};
@@ -106,8 +105,9 @@ pub enum LaneAction {
     Sleep(Duration),
 }
 
-fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> Option<T> {
-    from.get(rng.below(from.len() as u64) as usize).copied()
+/// Picks an element at random. `from` must not be empty.
+pub(super) fn pick<T: Copy>(cx: &mut SimContext, from: &[T]) -> T {
+    from[cx.rng.below(from.len() as u64) as usize]
 }
 
 impl Role {
@@ -128,7 +128,7 @@ impl Role {
             }
             Role::Operator => operator(cx),
             Role::Watcher { node, seen } => {
-                let wait_nanos = pick(&mut cx.rng, &[2, 9, 20]).unwrap_or(2) * 1_000_000_000;
+                let wait_nanos = pick(cx, &[2, 9, 20]) * 1_000_000_000;
                 let min = match cx.rng.below(20) {
                     0 => 0,
                     1 => *seen + 2,

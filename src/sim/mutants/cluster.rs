@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::base::crc32c::crc32c;
-use crate::base::id::{ConnId, Index, ReplicaId, Term};
+use crate::base::id::{ConnId, ReplicaId, Term};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::consensus::raft::{self, Persist};
@@ -14,6 +14,7 @@ use crate::state::snapshot;
 use crate::wire::raft::RaftMessage;
 
 use super::fault::Mutant;
+use super::find;
 use crate::sim::context::SimContext;
 use crate::sim::final_checks::sum;
 use crate::sim::host::disk::snapshot_bytes;
@@ -43,8 +44,6 @@ const INTEGERS: [(u8, usize); 4] = [(0xce, 4), (0xcf, 8), (0xd2, 4), (0xd3, 8)];
 pub(in crate::sim) struct ClusterMutants {
     /// Index of a membership change that is being written.
     change: Option<u64>,
-    /// Whether the server was falsely told that it is the leader.
-    lied: bool,
     /// Forged heartbeat responses waiting to be delivered to the replica.
     forged: Vec<RaftMessage>,
 }
@@ -121,7 +120,6 @@ impl ClusterMutants {
                 _ => {}
             }
         }
-        self.lied |= !more.is_empty();
         notices.append(&mut more);
     }
 
@@ -181,7 +179,7 @@ fn corrupted(state: State) -> State {
 fn damaged(state: &State) -> Option<Vec<u8>> {
     let mut bytes = snapshot_bytes(state);
     let time = Some(state.time_unix_nanos()).filter(|time| *time != 0)?.to_be_bytes();
-    let at = bytes.windows(time.len()).position(|part| part == time)?;
+    let at = find(&bytes, &time)?;
     *bytes.get_mut(at + time.len() - 1)? ^= 1;
     // The first chunk: its length stands at byte 12, its content begins at 20 and is followed by its checksum.
     let end = 20 + u32::from_be_bytes(*bytes.get(12..16)?.first_chunk()?) as usize;
@@ -197,7 +195,7 @@ pub(in crate::sim) fn says_just_heard(cx: &mut SimContext, bytes: &[u8]) -> Opti
     }
     let mut output = bytes.to_vec();
     let mut from = 0;
-    while let Some(at) = output.get(from..)?.windows(LAST_CONTACT.len()).position(|part| part == LAST_CONTACT) {
+    while let Some(at) = find(output.get(from..)?, LAST_CONTACT) {
         from += at + LAST_CONTACT.len();
         let length =
             INTEGERS.iter().find(|(marker, _)| output.get(from) == Some(marker)).map_or(0, |(_, length)| *length);
@@ -250,7 +248,7 @@ impl Process {
             from: from.0,
             to: itself.0,
             term: known.term.0,
-            index: Index(last).0,
+            index: last,
             ..RaftMessage::default()
         };
         Some(Input::Raft(raft::Input::Messages(others.map(answer).collect())))

@@ -7,3 +7,8 @@ pub(super) mod relay;
 mod services;
 pub(super) mod sessions;
 pub(super) mod vars;
+
+/// Returns the offset at which `part` first occurs in `bytes`.
+fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
+    bytes.windows(part.len()).position(|window| window == part)
+}

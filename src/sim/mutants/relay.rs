@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::fault::Mutant;
+use super::find;
 use crate::sim::context::SimContext;
 use crate::sim::host::site::HostNumber;
 
@@ -107,8 +108,4 @@ fn payloads(bytes: &[u8]) -> Option<Vec<Range<usize>>> {
         found.push(at - len..at);
     }
     (at == bytes.len()).then_some(found)
-}
-
-fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {
-    bytes.windows(text.len()).position(|window| window == text)
 }

@@ -12,6 +12,7 @@ use crate::wire::entry::Entry;
 use crate::wire::msgpack::{Decoder, Msg};
 
 use super::fault::Mutant;
+use super::find;
 use crate::sim::context::SimContext;
 use crate::sim::host::site::HostNumber;
 
@@ -176,8 +177,4 @@ fn needs_plain_writes(cx: &SimContext) -> bool {
 
 fn is_own_session(command: &Command) -> bool {
     matches!(command, Command::SessionOpen(open) if !open.server_id.is_empty())
-}
-
-fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
-    bytes.windows(what.len()).position(|part| part == what)
 }

@@ -83,9 +83,9 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     idlers.holding = false;
     let ping = bench.ping_body();
     let alive = net.ids();
-    for (asked, link) in alive.iter().enumerate() {
+    for (sent, link) in alive.iter().enumerate() {
         net.call(*link, 0, PING, &ping)?;
-        net.turn_while(&mut idlers, "pinging", |idlers| asked + 1 - idlers.arrived > AT_ONCE)?;
+        net.turn_while(&mut idlers, "pinging", |idlers| sent + 1 - idlers.arrived > AT_ONCE)?;
     }
     net.turn_while(&mut idlers, "pinging", |idlers| idlers.arrived < alive.len())?;
 

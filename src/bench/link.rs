@@ -277,7 +277,7 @@ impl Link {
             if self.take(bytes, clock(), load)? == ConnAction::Close {
                 return Ok(ConnAction::Close);
             }
-            // What arrives later makes a new event (epoll(7), edge-triggered), so a short read needs no second one.
+            // Later bytes cause a new event (epoll(7), edge-triggered), so a short read needs no second one.
             if len < buffer.len() && !after_end && !self.pipe.is_secure() {
                 return Ok(ConnAction::Keep);
             }

@@ -36,31 +36,32 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     let writer = bench.context.client();
     writer.call::<_, Raw>(PING, &GenericRequest { query: bench.context.query() })?;
     let mut net = bench.connect(LinkProtocol::Multiplex, shape)?;
-    let mut told = Subscribers { began: 0, told: 0 };
-    net.turn_for(&mut told, settle)?;
+    let mut received = Subscribers { began: 0, events: 0 };
+    net.turn_for(&mut received, settle)?;
     let empty = bench.meter.memory()?;
-    subscribe(bench, shape, &mut net, &mut told)?;
-    net.turn_for(&mut told, settle)?;
+    subscribe(bench, shape, &mut net, &mut received)?;
+    net.turn_for(&mut received, settle)?;
     let full = bench.meter.memory()?;
     let subscribers = shape.connections * shape.streams;
     report.row("subscribers", "subscribers", subscribers as f64, "");
     memory_rows(&mut report, empty, full, subscribers, "subscriber");
 
     let mut writes_took = Latencies::default();
-    let mut last_told = Latencies::default();
+    let mut last_delivery = Latencies::default();
     let start = bench.meter.read()?;
     for nth in 0..writes {
-        told.told = 0;
+        received.events = 0;
         let request = vars.set(nth % PATHS);
         let write = || writer.call("Variables.Apply", &request);
-        let (begun, latency) = net.turn_during_write(&mut told, write, "telling", |told| told.told < subscribers)?;
+        let (begun, latency) =
+            net.turn_during_write(&mut received, write, "telling", |received| received.events < subscribers)?;
         writes_took.record(latency);
-        last_told.record(net.now() - begun);
+        last_delivery.record(net.now() - begun);
     }
     let usage = bench.meter.since(&start)?;
     report.generator(&usage);
     report.quantiles("write_latency", "writer's own answer", &writes_took);
-    report.quantiles("last_told", "last subscriber told", &last_told);
+    report.quantiles("last_told", "last subscriber told", &last_delivery);
     let each = usage.server_micros_each((writes * subscribers) as u64);
     report.row_if("event_server_cpu_us", "server CPU per event and subscriber, with the write", each, "us");
     if let Err(failure) = vars.remove(bench) {
@@ -70,7 +71,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
 }
 
 /// Opens every stream and waits for its first heartbeat.
-fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscribers) -> Result<(), Failure> {
+fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, received: &mut Subscribers) -> Result<(), Failure> {
     let topics = [("Variable".to_owned(), vec!["*".to_owned()])].into();
     let argument = EventStreamRequest { topics, index: -1, query: bench.context.query() }.to_bytes();
     let mut begun = 0;
@@ -80,7 +81,7 @@ fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscrib
             begun += 1;
         }
         // A server queues few streams that it has not taken yet.
-        net.turn_while(told, "subscribing", |told| told.began < begun)?;
+        net.turn_while(received, "subscribing", |received| received.began < begun)?;
     }
     Ok(())
 }
@@ -90,13 +91,13 @@ struct Subscribers {
     /// Heartbeats received; each stream begins with one.
     began: usize,
     /// Events received since the counter was last reset.
-    told: usize,
+    events: usize,
 }
 
 impl Load for Subscribers {
     fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         if answer.body.len() >= EVENT_BYTES_MIN {
-            self.told += 1;
+            self.events += 1;
             return Ok(ConnAction::Keep);
         }
         let malformed = |error: crate::wire::msgpack::DecodeError| Failure::Other(error.to_string());

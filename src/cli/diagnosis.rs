@@ -16,7 +16,7 @@ use crate::wire::body::var::{LockBreakRequest, VariablesApplyRequest};
 use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
 
-/// Time limit for one question about a failure.
+/// Time limit for one request about a failure.
 const CALL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Replaces each of the failures that only the lack of a leader causes by the same one. A write that may have been
@@ -57,7 +57,7 @@ fn why_leaderless(context: &Context) -> Option<String> {
 
 /// Says what is wrong with the token, or else the permission that the denied request needs.
 pub(super) fn why_denied(context: &Context) -> Option<String> {
-    // Read the record first, because the question below may be denied too.
+    // Read the record first, because the request below may be denied too.
     let denied = context.interactive.as_ref().and_then(|shared| shared.denied());
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
     let holder = match call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {

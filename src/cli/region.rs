@@ -36,7 +36,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
 
 /// The server or relay that answers at `--address`.
 struct Reached {
-    /// Its region.
+    /// The region of the server or relay.
     region: String,
     /// The addresses with its own first, so that the command does not wait for a silent server again.
     address: String,
@@ -62,7 +62,7 @@ pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<Opti
 pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Failure>), Failure> {
     let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
     let named = global.tls_server_name.clone().or_else(|| environment(SERVER_NAME_VARIABLE));
-    // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
+    // The name is not known yet, so this request needs only a certificate of the CA. All other calls check the name.
     let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
     let Reached { region, address, failure } =
         request_region(settings(&Global { tls_server_name, ..global.clone() })?)?;

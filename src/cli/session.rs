@@ -134,7 +134,7 @@ mod tests {
         assert!(listed.contains("billing") && listed.contains("1m"), "{listed}");
         let json: serde_json::Value = serde_json::from_str(&holdfast(&["session", "ls", "--json"])).unwrap();
         assert_eq!((&json[0]["id"], &json[0]["replies"]), (&json!(7), &json!(2)));
-        let told = holdfast(&["session", "outcome", "--secret-file", key.to_str().unwrap(), "7", "3"]);
-        assert!(told.contains("applied") && told.contains("41"), "{told}");
+        let printed = holdfast(&["session", "outcome", "--secret-file", key.to_str().unwrap(), "7", "3"]);
+        assert!(printed.contains("applied") && printed.contains("41"), "{printed}");
     }
 }

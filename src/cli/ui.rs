@@ -65,8 +65,8 @@ fn server_url(context: &Context, servers: &client::Client) -> Result<String, Fai
     }
     // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
     // the RPC port does.
-    let site = Endpoint { address, tls: None, token: "" };
-    let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
+    let endpoint = Endpoint { address, tls: None, token: "" };
+    let speaks_tls = match web::get(endpoint, "/livez", context.settings.timeout, ANSWER_BYTES) {
         Ok(answer) => answer.status == 400,
         Err(_) => context.settings.tls.is_some(),
     };

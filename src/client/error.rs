@@ -169,9 +169,9 @@ mod tests {
             "outcome unknown: connection broke before the answer: reset (session 12, write 3)"
         );
         assert_eq!((error.class(), error.place()), (Class::OutcomeUnknown, Some(place)));
-        let told = Error::answered("rpc error: outcome unknown: the leader was lost").of_write(None);
-        assert_eq!(told.to_string(), "outcome unknown: the leader was lost");
-        assert!(told.is_outcome_unknown() && std::error::Error::source(&told).is_some());
+        let reported = Error::answered("rpc error: outcome unknown: the leader was lost").of_write(None);
+        assert_eq!(reported.to_string(), "outcome unknown: the leader was lost");
+        assert!(reported.is_outcome_unknown() && std::error::Error::source(&reported).is_some());
         for sure in [
             Error::NotSent(String::new()),
             Error::Deadline { sent: false },

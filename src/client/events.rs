@@ -163,11 +163,11 @@ impl Iterator for Events {
 
 /// Parses one JSON document of the stream. Returns `None` for a heartbeat.
 fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
-    let wrong = |what: &str| Error::Malformed(format!("an event cannot be read: {what}"));
-    let json: Value = serde_json::from_slice(document).map_err(|error| wrong(&error.to_string()))?;
+    let malformed = |what: &str| Error::Malformed(format!("an event cannot be read: {what}"));
+    let json: Value = serde_json::from_slice(document).map_err(|error| malformed(&error.to_string()))?;
     let Some(index) = json.get("Index").and_then(Value::as_u64) else { return Ok(None) };
     if let Some(gap) = json.get("Gap") {
-        let bound = |name: &str| gap.get(name).and_then(Value::as_u64).ok_or_else(|| wrong("a gap without bounds"));
+        let bound = |name: &str| gap.get(name).and_then(Value::as_u64).ok_or_else(|| malformed("a gap without bounds"));
         return Ok(Some(Heard::Gap { from: bound("From")?, to: bound("To")? }));
     }
     let events = json.get("Events").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -194,8 +194,8 @@ mod tests {
             panic!("no events")
         };
         assert_eq!((index, events.len()), (9, 1));
-        for wrong in [&b""[..], b"{", b"{\"Index\":1,\"Gap\":{}}"] {
-            assert!(read(wrong).is_err(), "{wrong:?}");
+        for document in [&b""[..], b"{", b"{\"Index\":1,\"Gap\":{}}"] {
+            assert!(read(document).is_err(), "{document:?}");
         }
     }
 

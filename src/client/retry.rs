@@ -63,7 +63,7 @@ struct RetryState<'a> {
     lost: u32,
     /// Number of attempts that failed for lack of a leader.
     leaderless: usize,
-    /// Whether the request itself has been sent, and not only the question for a leader.
+    /// Whether the request itself has been sent, and not only the probe for a leader.
     was_attempted: bool,
     /// Time at which the last attempt began.
     attempted_at: Instant,

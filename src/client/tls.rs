@@ -93,7 +93,7 @@ pub fn load_tls(files: &TlsFiles, name: &ServerName) -> Result<TlsSettings, TlsE
         None => builder.with_no_client_auth(),
         Some((cert_file, key_file)) => {
             let (chain, key) = (load(cert_file, pem::certificates)?, load(key_file, pem::private_key)?);
-            builder.with_client_auth_cert(chain, key).map_err(|error| wrong(&error, cert_file, key_file))?
+            builder.with_client_auth_cert(chain, key).map_err(|error| key_pair_error(&error, cert_file, key_file))?
         }
     };
     let name = rustls_pki_types::ServerName::try_from(name.clone())
@@ -122,7 +122,7 @@ fn load<T>(file: &Path, take: impl Fn(&[u8]) -> Result<T, PemError>) -> Result<T
 
 /// Describes a rejected certificate or key. The text gives rustls's reason for a certificate, but says of a key only
 /// that it does not match.
-fn wrong(error: &rustls::Error, cert_file: &Path, key_file: &Path) -> TlsError {
+fn key_pair_error(error: &rustls::Error, cert_file: &Path, key_file: &Path) -> TlsError {
     let (cert, key) = (secret::path(cert_file), secret::path(key_file));
     TlsError(match error {
         rustls::Error::InconsistentKeys(_) => format!("{cert}: the certificate does not match the key in {key}"),

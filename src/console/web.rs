@@ -35,13 +35,19 @@ pub(crate) struct Endpoint<'a> {
 ///
 /// # Errors
 /// Returns a message if resolving or connecting fails, the request times out, or the response is invalid.
-pub(crate) fn get(site: Endpoint<'_>, path: &str, limit: Duration, bytes_max: usize) -> Result<HttpResponse, String> {
+pub(crate) fn get(
+    endpoint: Endpoint<'_>,
+    path: &str,
+    limit: Duration,
+    bytes_max: usize,
+) -> Result<HttpResponse, String> {
     let deadline = Instant::now() + limit;
-    let mut socket = client::connect(site.address, deadline).map_err(|error| describe_error(&error))?;
-    let token = if site.token.is_empty() { String::new() } else { format!("X-Nomad-Token: {}\r\n", site.token) };
-    let address = site.address;
+    let mut socket = client::connect(endpoint.address, deadline).map_err(|error| describe_error(&error))?;
+    let token =
+        if endpoint.token.is_empty() { String::new() } else { format!("X-Nomad-Token: {}\r\n", endpoint.token) };
+    let address = endpoint.address;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{token}\r\n");
-    let bytes = match site.tls {
+    let bytes = match endpoint.tls {
         None => exchange(&mut socket, request.as_bytes(), bytes_max),
         Some(tls) => {
             let session = tls.connection().map_err(|error| error.to_string())?;

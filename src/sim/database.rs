@@ -171,7 +171,7 @@ impl SimContext {
             Step::LoseEnd => self.lose_end_of_log(),
             Step::DeleteRow => {
                 self.inject("leases deleted");
-                self.trouble(Duration::from_secs(3));
+                self.record_fault(Duration::from_secs(3));
                 self.database.row = None;
             }
         }

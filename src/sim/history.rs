@@ -190,7 +190,7 @@ impl Request {
             Request::Kv(request) => !matches!(request, KvRequest::Read { .. }),
             Request::Service(request) => matches!(request, ServiceRequest::Delete(_)),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
-            // They change who is a member, and nothing that anybody reads.
+            // These requests change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
             Request::Key(_) => false,
             _ => true,

@@ -203,7 +203,7 @@ fn plan_one(cx: &mut SimContext) {
 
 impl SimContext {
     /// Records a fault of this duration, plus the recovery time, in a cluster's history.
-    pub(super) fn trouble(&mut self, lasts: Duration) {
+    pub(super) fn record_fault(&mut self, lasts: Duration) {
         if self.options.servers > 1 {
             self.history.troubles.push((self.now, self.now + lasts + RECOVERY));
         }
@@ -221,7 +221,7 @@ impl SimContext {
     /// Counts a fault and records it with the maximum duration.
     pub(super) fn injected_long(&mut self, kind: &'static str) {
         self.inject(kind);
-        self.trouble(LONGEST);
+        self.record_fault(LONGEST);
     }
 
     pub(super) fn part(&mut self, kind: &'static str, some: &[HostNumber]) {
@@ -255,7 +255,7 @@ impl World {
             }
             Nemesis::Terminate => {
                 self.ground.inject("stops");
-                self.ground.trouble(Duration::from_secs(15));
+                self.ground.record_fault(Duration::from_secs(15));
                 if let Some(process) = self.process_mut(host) {
                     let life = process.life;
                     if let Some(life) = self.ground.history.lives.get_mut(life) {
@@ -266,7 +266,7 @@ impl World {
             }
             Nemesis::Pause(time) => {
                 self.ground.inject("pauses");
-                self.ground.trouble(time);
+                self.ground.record_fault(time);
                 if self.ground.fault(Mutant::ClockStopsInPause, 100) {
                     self.ground.site(host).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
                 }
@@ -287,7 +287,7 @@ impl World {
             Nemesis::SlowDisk(time) => {
                 if time != self.ground.options.sync_time {
                     self.ground.inject("disk stalls");
-                    self.ground.trouble(Duration::from_secs(8));
+                    self.ground.record_fault(Duration::from_secs(8));
                 }
                 self.ground.site(host).sync_time = time;
             }
@@ -367,7 +367,7 @@ impl World {
     /// Asks for a leadership transfer to this server.
     pub(super) fn transfer(&mut self, to: HostNumber) {
         self.ground.inject("leadership transfers");
-        self.ground.trouble(Duration::ZERO);
+        self.ground.record_fault(Duration::ZERO);
         self.administer(Request::Transfer { to }, None);
     }
 

@@ -171,12 +171,12 @@ impl World {
         let servers = self.ground.options.servers;
         let behind: Vec<HostNumber> = (1..=servers / 2).map(|nth| (leader + nth) % servers).collect();
         self.ground.part("partitions", &behind);
-        let heard = self.put_back((leader + servers - 1) % servers) + Duration::from_millis(400);
+        let rejoined = self.put_back((leader + servers - 1) % servers) + Duration::from_millis(400);
         let alone = Duration::from_secs(6);
-        self.ground.trouble(heard + alone);
-        self.ground.after(heard, Event::Cluster(ClusterNemesis::Mend));
-        self.ground.after(heard, Event::Cluster(ClusterNemesis::Part(vec![leader])));
-        self.ground.after(heard + alone, Event::Cluster(ClusterNemesis::Mend));
-        heard + alone
+        self.ground.record_fault(rejoined + alone);
+        self.ground.after(rejoined, Event::Cluster(ClusterNemesis::Mend));
+        self.ground.after(rejoined, Event::Cluster(ClusterNemesis::Part(vec![leader])));
+        self.ground.after(rejoined + alone, Event::Cluster(ClusterNemesis::Mend));
+        rejoined + alone
     }
 }

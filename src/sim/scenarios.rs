@@ -128,7 +128,7 @@ impl World {
     /// Starts one of several kinds of lasting outage.
     fn outage(&mut self, leader: HostNumber, other: HostNumber) {
         let cx = &mut self.ground;
-        cx.trouble(OUTAGE);
+        cx.record_fault(OUTAGE);
         cx.after(OUTAGE, Event::Cluster(ClusterNemesis::Mend));
         let servers = 0..cx.options.servers;
         match cx.rng.below(5) {

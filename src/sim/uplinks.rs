@@ -90,7 +90,7 @@ impl World {
         let is_forwarded = cx.injected.get(KIND).is_some_and(|count| count % 2 == 1);
         cx.inject(KIND);
         // Other writes wait behind the transaction in the log.
-        cx.trouble(Duration::ZERO);
+        cx.record_fault(Duration::ZERO);
         let padding_bytes = TRANSACTION_BYTES / FIRST_LOCK;
         let writes = (0..FIRST_LOCK).map(|path| VarWrite { padding_bytes, ..write(cx, VarOpKind::Set, path) });
         let request = Request::Var(VarRequest::Txn(writes.collect()));

@@ -257,7 +257,7 @@ impl World {
         if let Some(process) = host.and_then(|host| self.process(host))
             && process.paused_until > self.ground.now
         {
-            // Its timers are due before it has read anything.
+            // The paused process's timers are due before it has read anything.
             self.ground.queue.push(process.paused_until + WAKING, Event::Net(net));
             return;
         }
@@ -352,7 +352,7 @@ impl World {
             life.ended = Some(now);
         }
         let wait = Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
-        self.ground.trouble(wait);
+        self.ground.record_fault(wait);
         self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
     }
 

@@ -233,7 +233,7 @@ fn doubled(of: &OfKey<'_>, into: &mut Findings) {
     let mut twice: BTreeMap<&str, String> = BTreeMap::new();
     let mut indexes: BTreeMap<&str, u64> = BTreeMap::new();
     let acknowledged = of.writers.values().filter(|write| write.outcome == Outcome::Ok);
-    let told: BTreeSet<u64> = acknowledged.map(|write| write.index).collect();
+    let write_indexes: BTreeSet<u64> = acknowledged.map(|write| write.index).collect();
     // A value that is a prefix of another is covered by the longer one.
     for value in of.values.last_ones() {
         let mut once = BTreeSet::new();
@@ -249,7 +249,7 @@ fn doubled(of: &OfKey<'_>, into: &mut Findings) {
         }
         let known = *indexes.entry(read.value.as_deref().unwrap_or_default()).or_insert(read.index);
         // A value at the index of another write is misplaced, not duplicated.
-        let is_misplaced = told.contains(&read.index);
+        let is_misplaced = write_indexes.contains(&read.index);
         let written = of.writers.get(newest).filter(|write| write.outcome == Outcome::Ok && !is_misplaced);
         let written = written.map_or(read.index, |write| write.index);
         for other in [known, written] {
@@ -296,16 +296,17 @@ fn stale(of: &OfKey<'_>, into: &mut Findings) {
     let writes = of.writers.values().filter(|write| write.outcome == Outcome::Ok).copied();
     let reads = || of.reads.iter().copied().filter(|read| !read.allows_stale());
     let stays = |one: &&Record| one.index <= last.index && !of.restores.may_undo(one);
-    let mut told: Vec<(u64, u64)> = writes.chain(reads()).filter(stays).map(|one| (one.return_ns, one.index)).collect();
-    told.sort_unstable();
+    let mut replies: Vec<(u64, u64)> =
+        writes.chain(reads()).filter(stays).map(|one| (one.return_ns, one.index)).collect();
+    replies.sort_unstable();
     let mut highest = 0;
-    for (_, index) in &mut told {
+    for (_, index) in &mut replies {
         highest = highest.max(*index);
         *index = highest;
     }
     for read in reads() {
-        let before = told.partition_point(|(at, _)| *at < read.call_ns);
-        let least = before.checked_sub(1).and_then(|at| told.get(at)).map_or(0, |(_, index)| *index);
+        let before = replies.partition_point(|(at, _)| *at < read.call_ns);
+        let least = before.checked_sub(1).and_then(|at| replies.get(at)).map_or(0, |(_, index)| *index);
         if read.index < least {
             into.stale += 1;
             into.say(|| {

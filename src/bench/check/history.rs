@@ -261,27 +261,27 @@ pub(crate) fn read(from: &mut dyn BufRead) -> Result<Vec<Record>, String> {
     loop {
         number += 1;
         line.clear();
-        let wrong = |what: &dyn std::fmt::Display| format!("line {number}: {what}");
-        let count = Read::take(&mut *from, LINE_BYTES_MAX + 1).read_until(b'\n', &mut line).map_err(|e| wrong(&e))?;
+        let invalid = |what: &dyn std::fmt::Display| format!("line {number}: {what}");
+        let count = Read::take(&mut *from, LINE_BYTES_MAX + 1).read_until(b'\n', &mut line).map_err(|e| invalid(&e))?;
         bytes += u64::try_from(count).unwrap_or(u64::MAX);
         if count == 0 {
             return Ok(records);
         }
         if line.len() as u64 > LINE_BYTES_MAX {
-            return Err(wrong(&format!("longer than {LINE_BYTES_MAX} bytes")));
+            return Err(invalid(&format!("longer than {LINE_BYTES_MAX} bytes")));
         }
         if records.len() >= RECORDS_MAX || bytes > HISTORY_BYTES_MAX {
-            return Err(wrong(&format!("more than {RECORDS_MAX} calls, or than {HISTORY_BYTES_MAX} bytes")));
+            return Err(invalid(&format!("more than {RECORDS_MAX} calls, or than {HISTORY_BYTES_MAX} bytes")));
         }
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let record: Record = serde_json::from_slice(&line).map_err(|error| wrong(&error))?;
-        record.check().map_err(|error| wrong(&error))?;
+        let record: Record = serde_json::from_slice(&line).map_err(|error| invalid(&error))?;
+        record.check().map_err(|error| invalid(&error))?;
         if let Some(element) = record.element().or(record.value.as_deref().filter(|_| record.kind == Kind::Acquire))
             && let Some(first) = writers.insert(format!("{} {element}", record.key), number)
         {
-            return Err(wrong(&format!("writes the same as line {first}: nobody could tell them apart")));
+            return Err(invalid(&format!("writes the same as line {first}: nobody could tell them apart")));
         }
         records.push(record);
     }
@@ -323,8 +323,9 @@ mod tests {
             (r#""append""#, r#""restore","snapshot_ns":[2,10]"#, "line 2: a restore needs a snapshot"),
             (r#""process":1"#, r#""process":-1"#, "line 2: invalid value"),
         ] {
-            let told = parse(&format!("{}\n{}", LINE.replace(r#""a""#, r#""z""#), LINE.replace(from, to))).unwrap_err();
-            assert!(told.starts_with(text), "{told}");
+            let error =
+                parse(&format!("{}\n{}", LINE.replace(r#""a""#, r#""z""#), LINE.replace(from, to))).unwrap_err();
+            assert!(error.starts_with(text), "{error}");
         }
         let long = format!("{LINE}\n{}", " ".repeat(2 * 1024 * 1024));
         assert!(parse(&long).unwrap_err().starts_with("line 2: longer than"));

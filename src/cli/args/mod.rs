@@ -417,8 +417,8 @@ mod tests {
         for (name, page) in PAGES {
             let ((flags, names), (defined_flags, defined_names)) = (on_page(page), defined(|top| top == name));
             let own: BTreeSet<String> = defined_flags.difference(&everywhere).cloned().collect();
-            let told: BTreeSet<String> = flags.difference(&everywhere).cloned().collect();
-            assert_eq!((told, names), (own, defined_names), "holdfast-{name}(1)");
+            let documented_flags: BTreeSet<String> = flags.difference(&everywhere).cloned().collect();
+            assert_eq!((documented_flags, names), (own, defined_names), "holdfast-{name}(1)");
         }
     }
 }

@@ -102,7 +102,7 @@ impl Bundle {
     ///
     /// # Errors
     /// Fails if a file name is not valid in an archive.
-    pub(super) fn pack(mut self, unix_seconds: u64) -> Result<Vec<u8>, String> {
+    pub(super) fn into_archive(mut self, unix_seconds: u64) -> Result<Vec<u8>, String> {
         let index = format!("{:#}\n", json!({ "files": self.index }));
         self.files.insert(0, ("index.json".to_owned(), index.into_bytes()));
         archive::pack(&self.files, unix_seconds).map_err(|error| error.to_string())
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(bundle.index[3]["error"], format!("refused: {}", redact::REDACTED));
         let text = String::from_utf8(bundle.files[0].1.clone()).unwrap();
         assert!(!text.contains("s3cret") && !text.contains("\"x\""), "{text}");
-        assert!(!bundle.pack(0).unwrap().is_empty());
+        assert!(!bundle.into_archive(0).unwrap().is_empty());
     }
 
     #[test]

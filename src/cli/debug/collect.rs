@@ -71,7 +71,7 @@ pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture)
     let configuration = agent_self(&client, context);
     // If the server does not report whether HTTP uses TLS, assume the same as for RPC.
     let secure = match &configuration {
-        Ok(told) => told.pointer("/config/TLSConfig/EnableHTTP") == Some(&Value::Bool(true)),
+        Ok(reply) => reply.pointer("/config/TLSConfig/EnableHTTP") == Some(&Value::Bool(true)),
         Err(_) => context.settings.tls.is_some(),
     };
     let metrics = |when: &str, query: &str, end: &str| {
@@ -89,7 +89,7 @@ pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture)
     items.push(json_of_text(metrics("end", "", "json")));
     items.push(metrics("end", "?format=prometheus", "prom"));
     items.push(item("raft-end.json", "Status.RaftStats", fetch("Status.RaftStats")));
-    let at_end = agent_self(&client, context).map(|told| told.get("stats").cloned().unwrap_or_default());
+    let at_end = agent_self(&client, context).map(|reply| reply.get("stats").cloned().unwrap_or_default());
     items.push(item("stats-end.json", "Holdfast.AgentSelf", at_end.map(Content::Json)));
     items
 }
@@ -104,9 +104,9 @@ fn call(client: &Client, method: &str, query: QueryOptions) -> Result<Content, S
 /// Fetches the server's effective configuration and its statistics, which include its log position and state digest.
 fn agent_self(client: &Client, context: &Context) -> Result<Value, String> {
     let request = GenericRequest { query: context.query() };
-    let told: AgentSelfResponse = client.call("Holdfast.AgentSelf", &request).map_err(|error| error.to_string())?;
+    let reply: AgentSelfResponse = client.call("Holdfast.AgentSelf", &request).map_err(|error| error.to_string())?;
     let read = |text: &str| serde_json::from_str::<Value>(text).map_err(|error| error.to_string());
-    Ok(json!({ "config": read(&told.config_json)?, "stats": read(&told.stats_json)? }))
+    Ok(json!({ "config": read(&reply.config_json)?, "stats": read(&reply.stats_json)? }))
 }
 
 fn web_text(context: &Context, target: &Target, secure: bool, path: &str) -> Result<Content, String> {
@@ -117,8 +117,8 @@ fn web_text(context: &Context, target: &Target, secure: bool, path: &str) -> Res
     if secure && tls.is_none() {
         return Err("its HTTP port requires TLS: see --ca-file".to_owned());
     }
-    let site = web::Endpoint { address: &target.http, tls, token: &context.token };
-    let answer = web::get(site, path, context.settings.timeout, FILE_BYTES_MAX)?;
+    let endpoint = web::Endpoint { address: &target.http, tls, token: &context.token };
+    let answer = web::get(endpoint, path, context.settings.timeout, FILE_BYTES_MAX)?;
     if answer.status != 200 {
         return Err(format!("status {}: {}", answer.status, String::from_utf8_lossy(&answer.body).trim()));
     }

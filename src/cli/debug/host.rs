@@ -37,8 +37,8 @@ fn disk_space(place: &str) -> Option<Value> {
 
 fn memory(info: &str) -> Value {
     let lines = info.lines().filter_map(|line| line.split_once(':'));
-    let told = lines.filter(|(name, _)| MEMORY.contains(name));
-    Value::Object(told.map(|(name, value)| (name.to_owned(), value.trim().into())).collect())
+    let reported = lines.filter(|(name, _)| MEMORY.contains(name));
+    Value::Object(reported.map(|(name, value)| (name.to_owned(), value.trim().into())).collect())
 }
 
 #[cfg(test)]

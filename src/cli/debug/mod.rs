@@ -64,7 +64,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     });
     bundle.add(Item::new("client.json", "this program", Ok(Content::Json(about))));
     let (files, missing) = bundle.counts();
-    let bytes = bundle.pack(u64::try_from(began.unix_seconds()).unwrap_or(0)).map_err(Failure::Other)?;
+    let bytes = bundle.into_archive(u64::try_from(began.unix_seconds()).unwrap_or(0)).map_err(Failure::Other)?;
     to.write_and_keep(&bytes)?;
     if context.json {
         output::json(out, &json!({ "file": file, "bytes": bytes.len(), "files": files, "missing": missing }))?;

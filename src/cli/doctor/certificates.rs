@@ -21,8 +21,8 @@ use super::finding::Finding;
 const HINT: &str = "see holdfast-tls(1)";
 
 /// Checks all TLS files of the configuration.
-pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
-    let config = &site.config;
+pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
+    let config = &server.config;
     if !config.tls.rpc && !config.tls.http && !config.tls.dials {
         let detail = "off: whoever can reach the ports can read and write";
         if config.listen_rpc.ip().is_loopback() && config.listen_http.ip().is_loopback() {
@@ -60,18 +60,18 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
     }
     found.extend(material.faults.iter().map(Finding::of_fault));
     found.extend(material.warnings.iter().map(|warning| Finding::warn("certificate", warning.clone(), HINT)));
-    let is_told = |end: &CertificateExpiry| {
+    let is_reported = |end: &CertificateExpiry| {
         end.unix_seconds <= now.unix_seconds()
             && material.faults.iter().any(|fault| end.name.split('#').next() == Some(fault.file.as_str()))
     };
-    found.extend(material.ends.iter().filter(|end| !is_told(end)).map(|end| check_expiry(end, now)));
+    found.extend(material.ends.iter().filter(|end| !is_reported(end)).map(|end| check_expiry(end, now)));
     if let Some(file) = tls.crl_file.as_deref() {
         found.extend(lists(file, now));
     }
     found
 }
 
-/// Reports how a client would judge the chain and the name of an otherwise valid certificate.
+/// Reports how a client would assess the chain and the name of an otherwise valid certificate.
 fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     let name = format!("server.{region}.nomad");
     if tls.dials {

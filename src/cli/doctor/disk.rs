@@ -47,7 +47,7 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
     found.extend(space(dir, config.min_free_bytes));
     found.extend(kind(dir));
     found.push(match time_syncs(dir) {
-        Ok(times) => judge(times, config.election_timeout),
+        Ok(times) => check_sync_times(times, config.election_timeout),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Finding::note(
             "sync",
             format!("this user cannot measure it: {error}"),
@@ -113,20 +113,20 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
         }
     }
     let (name, dir) = (&user.name, dir.display());
-    let told = |paths: &[PathBuf]| match paths {
+    let describe = |paths: &[PathBuf]| match paths {
         [one] => one.display().to_string(),
         [first, rest @ ..] => format!("{} and {} more", first.display(), rest.len()),
         [] => String::new(),
     };
     Some(if !unusable.is_empty() {
-        let detail = format!("the user {name}, who runs the server, may not read and write {}", told(&unusable));
+        let detail = format!("the user {name}, who runs the server, may not read and write {}", describe(&unusable));
         Finding::fail(
             "files",
             detail,
             format!("with the server stopped: chown -R {name}: {dir} && chmod -R u+rwX {dir}"),
         )
     } else if !open.is_empty() {
-        let detail = format!("users other than {name} can change {}", told(&open));
+        let detail = format!("users other than {name} can change {}", describe(&open));
         Finding::fail("files", detail, format!("chmod -R go-w {dir}"))
     } else {
         Finding::ok(
@@ -143,7 +143,7 @@ fn space(dir: &Path, floor_bytes: u64) -> Option<Finding> {
     let log = || file_sizes(&dir.join(log_store::FOLDER), |_| Some(0)).iter().map(|(_, bytes)| bytes).sum();
     let snapshot_bytes = snapshots.iter().max().map_or_else(log, |(_, bytes)| *bytes);
     let surplus_bytes = total.saturating_sub(snapshot_bytes);
-    Some(judge_space(DiskStatus {
+    Some(check_space(DiskStatus {
         free_bytes: free_bytes(dir)?,
         floor_bytes,
         is_short: false,
@@ -158,7 +158,7 @@ fn file_sizes(folder: &Path, key: impl Fn(&Path) -> Option<u64>) -> Vec<(u64, u6
     entries.filter_map(|entry| Some((key(&entry.path())?, entry.metadata().ok()?.len()))).collect()
 }
 
-fn judge_space(disk: DiskStatus) -> Finding {
+fn check_space(disk: DiskStatus) -> Finding {
     let (free, reserve, snapshot) = (disk.free_bytes >> 20, disk.reserve_bytes() >> 20, disk.snapshot_bytes >> 20);
     let detail =
         format!("{free} MiB free, writes are refused below {reserve} MiB; a snapshot takes about {snapshot} MiB");
@@ -218,7 +218,7 @@ fn time_syncs(dir: &Path) -> io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-fn judge(mut times: Vec<Duration>, election_timeout: Duration) -> Finding {
+fn check_sync_times(mut times: Vec<Duration>, election_timeout: Duration) -> Finding {
     times.sort();
     let half = times.get(times.len() / 2).copied().unwrap_or_default();
     let worst = times.last().copied().unwrap_or_default();
@@ -249,7 +249,7 @@ mod tests {
         let times = |millis: u64, worst: u64| {
             let mut times = vec![Duration::from_millis(millis); 31];
             times.push(Duration::from_millis(worst));
-            judge(times, Duration::from_secs(1)).verdict
+            check_sync_times(times, Duration::from_secs(1)).verdict
         };
         assert_eq!((times(1, 9), times(11, 12), times(1, 1001)), (Verdict::Ok, Verdict::Warn, Verdict::Fail));
         assert_eq!(times(1, 900), Verdict::Ok, "once is no rule");
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn free_space_is_checked_against_the_floor_and_the_snapshot() {
         let verdict = |free_bytes, floor_bytes, snapshot_bytes| {
-            judge_space(DiskStatus { free_bytes, floor_bytes, snapshot_bytes, ..DiskStatus::default() }).verdict
+            check_space(DiskStatus { free_bytes, floor_bytes, snapshot_bytes, ..DiskStatus::default() }).verdict
         };
         for (free, expected) in [(99, Verdict::Fail), (150, Verdict::Warn), (200, Verdict::Ok)] {
             assert_eq!((verdict(free, 100, 0), verdict(free, 10, 90)), (expected, expected), "{free}");
@@ -289,7 +289,7 @@ mod tests {
         fs::write(inner.join("1.raftlog"), "").unwrap();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         let meta = fs::metadata(dir).unwrap();
-        // As root is no user to judge by, its group stands for it.
+        // Root may use any file, so the test checks another user of the owner's group.
         for (path, mode) in [(dir, 0o770), (inner.as_path(), 0o770), (inner.join("1.raftlog").as_path(), 0o640)] {
             set(path, mode);
         }

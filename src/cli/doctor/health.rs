@@ -8,10 +8,10 @@ use super::finding::Finding;
 use super::ports::own_rpc;
 
 /// Asks the server for its conditions. Finds nothing if none answers, which the check of the ports reports.
-pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
-    let Ok(client) = site.client(&own_rpc(site), &site.config.region) else { return Vec::new() };
+pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
+    let Ok(client) = server.client(&own_rpc(server), &server.config.region) else { return Vec::new() };
     let reply = client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default());
-    if site.config.relay.is_some() && reply.as_ref().is_ok_and(|reply| reply.conditions.is_empty()) {
+    if server.config.relay.is_some() && reply.as_ref().is_ok_and(|reply| reply.conditions.is_empty()) {
         return vec![Finding::ok("conditions", "the relay reports none")];
     }
     reply.map(|reply| check_conditions(&reply.conditions)).unwrap_or_default()

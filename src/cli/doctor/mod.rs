@@ -113,8 +113,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
     report.add("configuration", found);
     if let Some(config) = config {
         let user = ServiceUser::find(source.file.as_deref(), config.data_dir.as_deref());
-        let site = InspectedServer { config: Arc::new(config), token: context.token.clone(), user };
-        look(&site, &mut report);
+        let server = InspectedServer { config: Arc::new(config), token: context.token.clone(), user };
+        look(&server, &mut report);
     }
     if context.json {
         output::json(out, &report.to_json())?;
@@ -129,13 +129,13 @@ type Check = fn(&InspectedServer) -> Vec<Finding>;
 
 /// The groups of checks, in the order of the report.
 const CHECKS: [(&str, Check); 11] = [
-    ("secrets", |site| settings::check(&site.config, site.user.as_ref())),
-    ("data", |site| disk::check(&site.config, site.user.as_ref())),
+    ("secrets", |server| settings::check(&server.config, server.user.as_ref())),
+    ("data", |server| disk::check(&server.config, server.user.as_ref())),
     ("database", check_database),
     ("ports", ports::check),
     ("certificates", certificates::check),
     ("clock", |_| host::check_clock()),
-    ("limits", |site| host::check_limits(&site.config)),
+    ("limits", |server| host::check_limits(&server.config)),
     ("conditions", health::check),
     ("relay", relay::check),
     ("peers", peers::check_peers),
@@ -143,8 +143,8 @@ const CHECKS: [(&str, Check); 11] = [
 ];
 
 /// Checks the database, if the servers keep their log in one.
-fn check_database(site: &InspectedServer) -> Vec<Finding> {
-    let Some(postgres) = &site.config.postgres else { return Vec::new() };
+fn check_database(server: &InspectedServer) -> Vec<Finding> {
+    let Some(postgres) = &server.config.postgres else { return Vec::new() };
     let finding = |seen: database::DatabaseFinding| match seen.severity {
         0 => Finding::ok(seen.what, seen.detail),
         1 => Finding::note(seen.what, seen.detail, seen.hint),
@@ -155,11 +155,11 @@ fn check_database(site: &InspectedServer) -> Vec<Finding> {
 }
 
 /// Runs all checks concurrently. A check that has not finished by the deadline fails.
-fn look(site: &InspectedServer, report: &mut Report) {
+fn look(server: &InspectedServer, report: &mut Report) {
     let deadline = Instant::now() + RUN_MAX;
     let jobs = CHECKS.map(|(_, check)| {
-        let site = site.clone();
-        move || check(&site)
+        let server = server.clone();
+        move || check(&server)
     });
     for ((group, _), found) in CHECKS.iter().zip(run_concurrently(jobs, deadline)) {
         let late = || vec![Finding::fail(*group, format!("not done within {} s", RUN_MAX.as_secs()), "it hangs")];

@@ -29,25 +29,25 @@ const ADDRESSES_MAX: usize = 64;
 const CLOCK_DIFFERENCE_MAX_MILLIS: i64 = 1_000;
 
 /// Checks every configured peer address.
-pub(super) fn check_peers(site: &InspectedServer) -> Vec<Finding> {
-    let config = &site.config;
+pub(super) fn check_peers(server: &InspectedServer) -> Vec<Finding> {
+    let config = &server.config;
     let own =
         |address: &String| config.advertise_rpc.as_ref() == Some(address) || *address == config.listen_rpc.to_string();
     let ours =
-        site.servers().iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address.clone()));
+        server.servers().iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address.clone()));
     let others = config.regions.iter().flat_map(|(region, list)| list.iter().map(|one| (region.clone(), one.clone())));
-    let asked: Vec<(String, String)> = ours.chain(others).take(ADDRESSES_MAX).collect();
+    let peers: Vec<(String, String)> = ours.chain(others).take(ADDRESSES_MAX).collect();
     let uses_tls = config.tls.rpc || config.tls.dials;
-    if let Some(why) = uses_tls.then(|| site.tls(&config.region).err()).flatten().filter(|_| !asked.is_empty()) {
+    if let Some(why) = uses_tls.then(|| server.tls(&config.region).err()).flatten().filter(|_| !peers.is_empty()) {
         return vec![Finding::note("peers", format!("cannot be asked with these files: {why}"), "")];
     }
     let deadline = Instant::now() + GROUP_MAX;
-    let jobs = asked.iter().map(|(region, address)| {
-        let (site, region, address) = (site.clone(), region.clone(), address.clone());
-        move || look(&site, &region, &address)
+    let jobs = peers.iter().map(|(region, address)| {
+        let (server, region, address) = (server.clone(), region.clone(), address.clone());
+        move || look(&server, &region, &address)
     });
     let late = |address: &String| Finding::fail(address, "no answer in time", "is its name server slow?");
-    asked
+    peers
         .iter()
         .zip(run_concurrently(jobs, deadline))
         .flat_map(|((_, address), found)| found.unwrap_or_else(|| vec![late(address)]))
@@ -55,7 +55,7 @@ pub(super) fn check_peers(site: &InspectedServer) -> Vec<Finding> {
 }
 
 /// Checks one address: name resolution, the connection, the identity of the server, and its clock.
-fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
+fn look(server: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let began = Instant::now();
     let resolved: Vec<_> = match address.to_socket_addrs() {
         Ok(found) => found.collect(),
@@ -77,11 +77,11 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
             Finding::fail(address, detail, "is the machine up, and does a firewall allow the connection?")
         }];
     }
-    if site.config.relay.as_ref().is_some_and(|relay| relay.proxy_protocol) {
+    if server.config.relay.as_ref().is_some_and(|relay| relay.proxy_protocol) {
         return vec![Finding::note(address, "accepts connections; only the relay can send it a PROXY header", "")];
     }
     let (dialling, asking) = (dialling.elapsed(), Instant::now());
-    let members = match site.fetch_members(address, region) {
+    let members = match server.fetch_members(address, region) {
         Ok(Some(members)) => members,
         Ok(None) => {
             return vec![Finding::note(address, "a server answers; a token is needed to identify it", TOKEN_HINT)];
@@ -93,7 +93,7 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let name = format!("{}.{}", members.server_name, members.server_region);
     if members.server_region != region {
         let detail = format!("{name} is of another region than {region}");
-        let hint = match site.config.relay {
+        let hint = match server.config.relay {
             Some(_) => "give the relay the region of its servers",
             None => "servers of other regions belong under [regions]",
         };
@@ -102,11 +102,11 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let member = members.members.iter().find(|member| member.name == name);
     let build = member.and_then(|member| member.tags.get("holdfast")).cloned().unwrap_or_default();
     let mut found = vec![check_build(address, &build, format!("{name}, {times}"))];
-    if region == site.config.region {
-        found.extend(round_trip::check(site, address));
+    if region == server.config.region {
+        found.extend(round_trip::check(server, address));
     }
     if let Some(http) = member.and_then(|member| member.tags.get("http_addr")).filter(|http| !http.is_empty()) {
-        found.push(look_at_clock(site, region, address, http));
+        found.push(look_at_clock(server, region, address, http));
     }
     found
 }
@@ -123,15 +123,15 @@ fn check_build(address: &str, build: &str, detail: String) -> Finding {
     }
 }
 
-fn look_at_clock(site: &InspectedServer, region: &str, address: &str, http: &str) -> Finding {
+fn look_at_clock(server: &InspectedServer, region: &str, address: &str, http: &str) -> Finding {
     let what = format!("clock of {address}");
-    let asked = site.http_tls(region).and_then(|tls| {
+    let reading = server.http_tls(region).and_then(|tls| {
         let before = clock::wall();
-        let asked = web::Endpoint { address: http, tls: tls.as_ref(), token: "" };
-        let answer = web::get(asked, "/livez", WAIT_MAX, 64 * 1024)?;
+        let endpoint = web::Endpoint { address: http, tls: tls.as_ref(), token: "" };
+        let answer = web::get(endpoint, "/livez", WAIT_MAX, 64 * 1024)?;
         Ok((answer.date, before, clock::wall()))
     });
-    match asked {
+    match reading {
         Ok((date, before, after)) => check_clock(&what, &date, before, after),
         Err(why) => Finding::note(what, format!("cannot be checked over HTTP at {http}: {why}"), ""),
     }
@@ -158,12 +158,12 @@ fn check_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Fin
 }
 
 /// Checks the cluster's members, leader and health, as reported by the first server that answers.
-pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
-    let (own, joined) = (own_rpc(site), site.servers().iter().cloned());
-    let is_relay = site.config.relay.is_some();
+pub(super) fn check_cluster(server: &InspectedServer) -> Vec<Finding> {
+    let (own, joined) = (own_rpc(server), server.servers().iter().cloned());
+    let is_relay = server.config.relay.is_some();
     let query = QueryOptions {
-        region: site.config.region.clone(),
-        auth_token: site.token.clone(),
+        region: server.config.region.clone(),
+        auth_token: server.token.clone(),
         allow_stale: true,
         ..QueryOptions::default()
     };
@@ -172,7 +172,7 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     let mut last = "no server is configured".to_owned();
     let answers =
         std::iter::once(own).chain(joined).take_while(|_| began.elapsed() < LOOKING_MAX).find_map(|address| {
-            let client = site.client(&address, &site.config.region).map_err(|why| last = why).ok()?;
+            let client = server.client(&address, &server.config.region).map_err(|why| last = why).ok()?;
             let leader = client.call::<_, String>("Status.Leader", &request);
             leader.map_err(|error| last = error.to_string()).ok().map(|leader| (client, leader))
         });
@@ -181,15 +181,15 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     };
     let mut found = match client.call::<_, ServerMembersResponse>("Status.Members", &request) {
         // A relay does not know how many servers to expect, and the postgres engine expects no number.
-        Ok(members) if is_relay || site.config.postgres.is_some() => {
+        Ok(members) if is_relay || server.config.postgres.is_some() => {
             check_members(&members.members, members.members.len() as u64)
         }
-        Ok(members) => check_members(&members.members, site.config.bootstrap_expect),
+        Ok(members) => check_members(&members.members, server.config.bootstrap_expect),
         Err(client::Error::Answered { text, .. }) => vec![Finding::note("servers", text, TOKEN_HINT)],
         Err(error) => vec![Finding::note("servers", format!("cannot be checked: {error}"), "")],
     };
     found.push(match leader.as_str() {
-        "" if site.config.postgres.is_some() => {
+        "" if server.config.postgres.is_some() => {
             Finding::fail("leader", "no leader is known", "one member must be up and able to write to the database")
         }
         "" => {

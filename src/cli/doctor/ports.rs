@@ -17,16 +17,18 @@ use super::peers::TOKEN_HINT;
 use super::{InspectedServer, WAIT_MAX, relay};
 
 /// Checks the RPC and HTTP ports.
-pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
-    let (config, tls) = (&site.config, &site.config.tls);
+pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
+    let (config, tls) = (&server.config, &server.config.tls);
     // Without usable TLS files, the process on the port cannot be identified.
-    let blind = |is_on: bool| is_on.then(|| site.tls(&config.region).err()).flatten();
-    let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(site, address));
-    let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(site, address));
+    let blind = |is_on: bool| is_on.then(|| server.tls(&config.region).err()).flatten();
+    let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(server, address));
+    let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(server, address));
     let mut found = vec![rpc, http];
-    found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, told)| match told.is_doubtful() {
-        false => Finding::ok(key, format!("not set: other machines connect to {}", told.address)),
-        true => Finding::warn(key, format!("not set: advertising {told}"), format!("set {key}")),
+    found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, advertised)| {
+        match advertised.is_doubtful() {
+            false => Finding::ok(key, format!("not set: other machines connect to {}", advertised.address)),
+            true => Finding::warn(key, format!("not set: advertising {advertised}"), format!("set {key}")),
+        }
     }));
     found
 }
@@ -71,14 +73,16 @@ fn listener(
     }
 }
 
-/// Compares the id that a server told with the one in the data folder.
-fn check_id(data_dir: Option<&Path>, told: Option<&str>, who: &str) -> Holder {
+/// Compares the id that a server reported with the one in the data folder.
+fn check_id(data_dir: Option<&Path>, reported: Option<&str>, who: &str) -> Holder {
     let read = data_dir.map(|dir| fs::read_to_string(dir.join("server-id")));
-    match (read, told) {
-        (Some(Ok(own)), Some(told)) if own.trim() == told => Holder::Ours(format!("{who}, which answers")),
-        (Some(Ok(own)), Some(told)) => Holder::Other(format!("{who} has the id {told}, data_dir has {}", own.trim())),
-        (Some(Err(error)), Some(told)) if error.kind() == io::ErrorKind::NotFound => {
-            Holder::Other(format!("{who} has the id {told}, and no server has used data_dir yet"))
+    match (read, reported) {
+        (Some(Ok(own)), Some(reported)) if own.trim() == reported => Holder::Ours(format!("{who}, which answers")),
+        (Some(Ok(own)), Some(reported)) => {
+            Holder::Other(format!("{who} has the id {reported}, data_dir has {}", own.trim()))
+        }
+        (Some(Err(error)), Some(reported)) if error.kind() == io::ErrorKind::NotFound => {
+            Holder::Other(format!("{who} has the id {reported}, and no server has used data_dir yet"))
         }
         // The data folder is in use, so assume that its server is the one that answered.
         _ if data_dir.is_some_and(service_user::is_in_use) => Holder::Ours(format!("{who}, which answers")),
@@ -97,16 +101,16 @@ fn reached_at(address: SocketAddr) -> String {
 }
 
 /// Returns the address at which the server's own RPC listener is reachable from this host.
-pub(super) fn own_rpc(site: &InspectedServer) -> String {
-    reached_at(site.config.listen_rpc)
+pub(super) fn own_rpc(server: &InspectedServer) -> String {
+    reached_at(server.config.listen_rpc)
 }
 
-fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
-    if site.config.relay.is_some() {
-        return relay::answers_rpc(site, address);
+fn answers_rpc(server: &InspectedServer, address: &str) -> Result<Holder, String> {
+    if server.config.relay.is_some() {
+        return relay::answers_rpc(server, address);
     }
-    let members = site.fetch_members(address, &site.config.region)?;
-    let data_dir = site.config.data_dir.as_deref();
+    let members = server.fetch_members(address, &server.config.region)?;
+    let data_dir = server.config.data_dir.as_deref();
     let Some(members) = members else { return Ok(check_id(data_dir, None, "a server")) };
     let name = format!("{}.{}", members.server_name, members.server_region);
     let id = members.members.iter().find(|member| member.name == name).and_then(|member| member.tags.get("id"));
@@ -114,23 +118,23 @@ fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> 
 }
 
 /// Identifies the server on an HTTP port by its liveness and member endpoints, which work without a leader.
-fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String> {
-    if site.config.relay.is_some() {
-        return relay::answers_http(site, address);
+fn answers_http(server: &InspectedServer, address: &str) -> Result<Holder, String> {
+    if server.config.relay.is_some() {
+        return relay::answers_http(server, address);
     }
-    let tls = site.http_tls(&site.config.region)?;
+    let tls = server.http_tls(&server.config.region)?;
     let get = |path, token| web::get(web::Endpoint { address, tls: tls.as_ref(), token }, path, WAIT_MAX, 1024 * 1024);
     let alive = get("/livez", "")?;
     if alive.status != 200 || alive.body != b"ok" {
         return Err(format!("its answer is {}", alive.status));
     }
-    let known = get("/v1/agent/members", &site.token).ok().filter(|answer| answer.status == 200);
+    let known = get("/v1/agent/members", &server.token).ok().filter(|answer| answer.status == 200);
     let known: Value = known.and_then(|answer| serde_json::from_slice(&answer.body).ok()).unwrap_or_default();
     let name = format!("{}.{}", text(&known["ServerName"]), text(&known["ServerRegion"]));
     let members = known["Members"].as_array().map(Vec::as_slice).unwrap_or_default();
     let id =
         members.iter().find(|member| member["Name"] == name.as_str()).and_then(|member| member["Tags"]["id"].as_str());
-    Ok(check_id(site.config.data_dir.as_deref(), id, if id.is_some() { &name } else { "a server" }))
+    Ok(check_id(server.config.data_dir.as_deref(), id, if id.is_some() { &name } else { "a server" }))
 }
 
 fn text(value: &Value) -> &str {
@@ -145,7 +149,7 @@ mod tests {
     #[test]
     fn a_server_is_known_by_its_id() {
         let folder = tempfile::tempdir().unwrap();
-        let checked = |told| check_id(Some(folder.path()), told, "hf1.global");
+        let checked = |reported| check_id(Some(folder.path()), reported, "hf1.global");
         assert!(matches!(checked(Some("a-1")), Holder::Other(_)), "this one was never started");
         fs::write(folder.path().join("server-id"), "a-1\n").unwrap();
         assert!(matches!(checked(Some("a-1")), Holder::Ours(_)));

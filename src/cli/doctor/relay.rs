@@ -17,11 +17,11 @@ use super::{InspectedServer, WAIT_MAX};
 /// Checks the token file and the settings. Finds nothing for a server.
 ///
 /// Whether the servers accept the token is among the conditions of the running relay.
-pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
-    let Some(relay) = &site.config.relay else { return Vec::new() };
+pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
+    let Some(relay) = &server.config.relay else { return Vec::new() };
     let warning = |text| Finding::warn("settings", text, "see holdfast-relay(7)");
     // Placeholders are reported with the configuration.
-    let warnings = site.config.warnings().into_iter().filter(|text| !site.config.placeholders.contains(text));
+    let warnings = server.config.warnings().into_iter().filter(|text| !server.config.placeholders.contains(text));
     let mut found: Vec<Finding> = warnings.map(warning).collect();
     let what = "relay.token_file";
     found.extend(match relay.token_file.as_deref() {
@@ -34,13 +34,13 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
             (_, Ok(_)) => key_finding(what, file),
         },
     });
-    found.extend(check_node(site));
+    found.extend(check_node(server));
     found
 }
 
 /// Checks the files of the node agent, if it is enabled.
-fn check_node(site: &InspectedServer) -> Vec<Finding> {
-    let config = &site.config.node;
+fn check_node(server: &InspectedServer) -> Vec<Finding> {
+    let config = &server.config.node;
     if !config.enabled {
         return Vec::new();
     }
@@ -52,35 +52,35 @@ fn check_node(site: &InspectedServer) -> Vec<Finding> {
     if let Some(error) = paths.find_map(|path| std::fs::File::open(path).err().filter(is_denied)) {
         return vec![Finding::unseen("node", &error)];
     }
-    match node::diagnose(&site.config, site.user.as_ref()) {
+    match node::diagnose(&server.config, server.user.as_ref()) {
         Ok(()) => tokens.filter_map(|(key, file)| key_finding(key, file)).collect(),
         Err(why) => vec![Finding::fail("node", why, "see holdfast-services(7)")],
     }
 }
 
 /// Identifies the process on the relay's RPC port.
-pub(super) fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
-    let client = site.client(address, &site.config.region)?;
+pub(super) fn answers_rpc(server: &InspectedServer, address: &str) -> Result<Holder, String> {
+    let client = server.client(address, &server.config.region)?;
     match client.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest::default()) {
-        Ok(reply) => Ok(identify_holder(site, reply.relay.is_some(), &reply.health.name)),
+        Ok(reply) => Ok(identify_holder(server, reply.relay.is_some(), &reply.health.name)),
         Err(client::Error::Answered { .. }) => Ok(Holder::Other("a server or an older relay".to_owned())),
         Err(error) => Err(error.to_string()),
     }
 }
 
 /// Identifies the process on the relay's HTTP port.
-pub(super) fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String> {
-    let tls = site.http_tls(&site.config.region)?;
+pub(super) fn answers_http(server: &InspectedServer, address: &str) -> Result<Holder, String> {
+    let tls = server.http_tls(&server.config.region)?;
     let endpoint = web::Endpoint { address, tls: tls.as_ref(), token: "" };
     let answer = web::get(endpoint, "/v1/holdfast/health", WAIT_MAX, 1024 * 1024)?;
     let reply: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let name = reply["Name"].as_str().ok_or_else(|| format!("its answer is {}", answer.status))?;
-    Ok(identify_holder(site, reply["Relay"].is_object(), name))
+    Ok(identify_holder(server, reply["Relay"].is_object(), name))
 }
 
-fn identify_holder(site: &InspectedServer, is_relay: bool, name: &str) -> Holder {
+fn identify_holder(server: &InspectedServer, is_relay: bool, name: &str) -> Holder {
     match is_relay {
-        true if name == site.config.name => Holder::Ours(format!("the relay {name}, which answers")),
+        true if name == server.config.name => Holder::Ours(format!("the relay {name}, which answers")),
         true => Holder::Other(format!("the relay {name}")),
         false => Holder::Other(format!("{name}, which is not a relay")),
     }

@@ -17,16 +17,16 @@ const ROUND_TRIPS_MIN: u32 = 5;
 const ROUND_TRIPS_ADVISED: u32 = 10;
 
 /// Measures the round trip to a server of this region. Returns `None` without raft, or if the server does not answer.
-pub(super) fn check(site: &InspectedServer, address: &str) -> Option<Finding> {
-    if site.config.relay.is_some() || site.config.postgres.is_some() {
+pub(super) fn check(server: &InspectedServer, address: &str) -> Option<Finding> {
+    if server.config.relay.is_some() || server.config.postgres.is_some() {
         return None;
     }
-    let client = site.client(address, &site.config.region).ok()?;
+    let client = server.client(address, &server.config.region).ok()?;
     let ping = |_| {
         let began = Instant::now();
         client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).ok().map(|_| began.elapsed())
     };
-    Some(check_round_trip(address, (0..PINGS).map_while(ping).min()?, site.config.election_timeout))
+    Some(check_round_trip(address, (0..PINGS).map_while(ping).min()?, server.config.election_timeout))
 }
 
 fn check_round_trip(address: &str, round_trip: Duration, election_timeout: Duration) -> Finding {

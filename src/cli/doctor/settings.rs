@@ -194,11 +194,11 @@ mod tests {
             found.iter().filter(|one| one.verdict == Verdict::Fail).map(|one| format!("{one:?}")).collect()
         };
         assert_eq!(failed(&[54_321, gid]), [""; 0]);
-        let told = failed(&[54_321]);
-        assert_eq!(told.len(), 3, "{told:#?}");
+        let failures = failed(&[54_321]);
+        assert_eq!(failures.len(), 3, "{failures:#?}");
         assert!(
-            told[2].contains("tls.key_file") && told[2].contains("keeper") && told[2].contains("chgrp"),
-            "{told:#?}"
+            failures[2].contains("tls.key_file") && failures[2].contains("keeper") && failures[2].contains("chgrp"),
+            "{failures:#?}"
         );
     }
 }

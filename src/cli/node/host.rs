@@ -45,7 +45,7 @@ wire_structs! {
     }
 }
 
-/// Returns the labelled facts that the attributes contain: address, operating system, CPUs and memory.
+/// Returns the labelled values that the attributes contain: address, operating system, CPUs and memory.
 pub(super) fn host_info(attributes: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
     let joined = |names: &[&str]| {
         let values: Vec<&str> = names.iter().filter_map(|name| attributes.get(*name)).map(String::as_str).collect();

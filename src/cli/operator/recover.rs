@@ -18,21 +18,21 @@ use crate::edge::daemon::recover::{Dropped, Plan};
 /// Fails if the folder is in use, is damaged, or is not a server's data folder.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
     let plan = recover::plan(data_dir).map_err(Failure::Other)?;
-    let mut told = to_json(&plan);
+    let mut report = to_json(&plan);
     if !context.json {
         print(out, &plan)?;
         // Recovery cannot be undone, so the plan must be visible even if the next step fails.
         out.flush()?;
     }
     if !yes {
-        return context.print(out, &told, "\nNothing was changed. Run again with --yes to recover.");
+        return context.print(out, &report, "\nNothing was changed. Run again with --yes to recover.");
     }
     let progress = Progress::new(context, "Writing the recovered state");
     let done = recover::perform(plan).map_err(Failure::Other)?;
     progress.end();
     if context.json {
-        told["done"] = json!({ "cluster_id": done.cluster_id, "index": done.index.0 });
-        output::json(out, &told)?;
+        report["done"] = json!({ "cluster_id": done.cluster_id, "index": done.index.0 });
+        output::json(out, &report)?;
     } else {
         writeln!(out, "\nDone: cluster {}, index {}.", output::clean(&done.cluster_id), done.index.0)?;
         writeln!(out, "Start this server, then others with empty data directories, as holdfastd(8) adds a server.")?;

@@ -215,7 +215,7 @@ fn variables(injected: InjectedFault) -> String {
             return plain::reply(&answer);
         }
         held.1 += 1;
-        // Only writes that take place are counted: harm to one that is refused would go unseen.
+        // Only writes that take place are counted: a mutant in one that is refused would go unseen.
         held.2 += u64::from(request.op == "cas");
         let is_its_turn = request.op == "cas" && (held.2 == 3 || held.2.is_multiple_of(20));
         let (index, fault) = (held.1, if is_its_turn { injected } else { InjectedFault::None });
@@ -288,7 +288,7 @@ enum InjectedFault {
     Evict,
 }
 
-// A checker that finds nothing proves nothing: each kind of harm is planted once in a while.
+// A checker that finds nothing proves nothing: each mutant takes effect once in a while.
 #[test]
 fn failover_distinguishes_violations_from_failed_calls() {
     let every = [

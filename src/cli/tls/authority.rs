@@ -99,7 +99,7 @@ pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Iss
     // Many verifiers, among them older servers, find a revocation list by the subject of its CA alone.
     let unique = hex::encode(serial()?.to_bytes());
     params.distinguished_name.push(DnType::OrganizationalUnitName, unique);
-    // It signs certificates of servers and clients, never of other authorities.
+    // The CA signs certificates of servers and clients, never of other authorities.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate().map_err(|error| error.to_string())?;

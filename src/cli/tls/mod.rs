@@ -45,7 +45,7 @@ fn ca(context: &Context, out: &mut dyn Write, args: &CaArgs) -> Result<Exit, Fai
     let made = authority::make_authority(&args.name, args.days, clock::wall()).map_err(Failure::Usage)?;
     files.write(&made)?;
     if context.json {
-        return files.tell_json(out, &made);
+        return files.print_json(out, &made);
     }
     writeln!(out, "{}  the CA: on every server and client, tls.ca_file; until {}", files.cert(), until(&made))?;
     writeln!(out, "{}  its key: keep it off the servers; anyone who has it can make certificates", files.key())?;
@@ -64,7 +64,7 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     let made = authority.issue(&CertRequest { role, region, dns, ip, days }, clock::wall()).map_err(Failure::Usage)?;
     files.write(&made)?;
     if context.json {
-        return files.tell_json(out, &made);
+        return files.print_json(out, &made);
     }
     writeln!(out, "{}  good for {}; until {}", files.cert(), made.names.join(", "), until(&made))?;
     writeln!(out, "{}  its key: only the user that runs the program may read it", files.key())?;
@@ -106,9 +106,9 @@ fn relay_certs(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Resul
     listener.write(&listens)?;
     client.write(&dials)?;
     if context.json {
-        let mut told = listener.json(&listens);
-        told["client"] = client.json(&dials);
-        output::json(out, &told)?;
+        let mut report = listener.json(&listens);
+        report["client"] = client.json(&dials);
+        output::json(out, &report)?;
         return Ok(Exit::Done);
     }
     for (files, made, purpose) in [(&listener, &listens, "to listen"), (&client, &dials, "to connect")] {
@@ -249,7 +249,7 @@ impl Files {
         json!({ "cert_file": self.cert(), "key_file": self.key(), "names": made.names, "until": until(made) })
     }
 
-    fn tell_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
+    fn print_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
         output::json(out, &self.json(made))?;
         Ok(Exit::Done)
     }

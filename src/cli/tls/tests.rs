@@ -66,11 +66,11 @@ fn mode(file: PathBuf) -> u32 {
 fn certificates_are_good_for_their_names_and_their_time() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
-    let told = tls(at, &["ca"]);
-    assert!(told.contains("ca.pem") && told.contains("ca-key.pem"), "{told}");
-    let told = tls(at, &["cert", "--server", "--dns", "hf1.example.com", "--ip", "10.0.0.1"]);
-    assert!(told.contains("server.global.nomad, localhost, hf1.example.com, 127.0.0.1, ::1, 10.0.0.1"), "{told}");
-    assert!(told.contains("[tls]\nrpc = true\n") && told.contains("server-key.pem\""), "{told}");
+    let printed = tls(at, &["ca"]);
+    assert!(printed.contains("ca.pem") && printed.contains("ca-key.pem"), "{printed}");
+    let printed = tls(at, &["cert", "--server", "--dns", "hf1.example.com", "--ip", "10.0.0.1"]);
+    assert!(printed.contains("server.global.nomad, localhost, hf1.example.com, 127.0.0.1, ::1, 10.0.0.1"), "{printed}");
+    assert!(printed.contains("[tls]\nrpc = true\n") && printed.contains("server-key.pem\""), "{printed}");
 
     for name in ["server.global.nomad", "localhost", "127.0.0.1", "::1", "hf1.example.com", "10.0.0.1"] {
         assert_eq!(verify(at, "server.pem", name, 0), Ok(()), "{name}");
@@ -98,8 +98,8 @@ fn certificates_are_valid_only_for_their_role() {
     let at = folder.path();
     tls(at, &["ca", "--days", "10"]);
     tls(at, &["cert", "--client", "--region", "west"]);
-    let told = tls(at, &["cert", "--cli", "--name", "anna", "--region", "west"]);
-    assert!(told.contains("--region west status"), "{told}");
+    let printed = tls(at, &["cert", "--cli", "--name", "anna", "--region", "west"]);
+    assert!(printed.contains("--region west status"), "{printed}");
     assert_eq!(verify(at, "client.pem", "client.west.nomad", 0), Ok(()));
     assert_eq!((as_client(at, "client.pem"), as_client(at, "anna.pem")), (Ok(()), Ok(())));
     assert!(verify(at, "anna.pem", "cli.west.nomad", 0).is_err(), "a caller cannot pose as a server");
@@ -217,8 +217,8 @@ fn a_relay_gets_one_certificate_to_listen_and_one_to_dial() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
     tls(at, &["ca"]);
-    let told = tls(at, &["cert", "--relay"]);
-    assert!(told.contains("[relay]") && told.contains("trusted_relays = [\"relay.global.nomad\"]"), "{told}");
+    let printed = tls(at, &["cert", "--relay"]);
+    assert!(printed.contains("[relay]") && printed.contains("trusted_relays = [\"relay.global.nomad\"]"), "{printed}");
     assert!(verify(at, "relay.pem", "server.global.nomad", 0).is_ok() && as_client(at, "relay.pem").is_err());
     assert!(verify(at, "relay-client.pem", "localhost", 0).is_err() && as_client(at, "relay-client.pem").is_ok());
     assert_eq!((mode(at.join("relay-key.pem")), mode(at.join("relay-client-key.pem"))), (0o600, 0o600));

@@ -37,30 +37,30 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     let connection = Connection::new(context, global, &args.namespace);
     let paths: Vec<String> = args.paths.iter().map(|typed| path::resolve(context, &args.namespace, typed)).collect();
     let items = paths.iter().map(|path| changes::read(&connection, path)).collect::<Result<_, _>>()?;
-    let sources = Sources { args, paths, items };
-    let environment = sources.environment()?;
+    let variables = Variables { args, paths, items };
+    let environment = variables.environment()?;
     environment.warnings.iter().for_each(|warning| say(warning));
     if !args.watch {
         return Ok(guard::execute(Command::new(program).args(arguments).envs(&environment.values), &mut io::stderr()));
     }
     let supervisor = Supervisor::new()?;
-    for (nth, path) in sources.paths.iter().enumerate() {
+    for (nth, path) in variables.paths.iter().enumerate() {
         changes::follow(connection.clone(), nth, path.clone(), supervisor.mailbox());
     }
     drop(connection);
-    let problems = sources.paths.iter().map(|_| Problem::default()).collect();
+    let problems = variables.paths.iter().map(|_| Problem::default()).collect();
     let unusable = Problem::default();
-    Restarter { supervisor, sources, environment, problems, unusable, phase: Phase::Running }.run()
+    Restarter { supervisor, variables, environment, problems, unusable, phase: Phase::Running }.run()
 }
 
 /// The variables, with their last known items.
-struct Sources<'a> {
+struct Variables<'a> {
     args: &'a ExecArgs,
     paths: Vec<String>,
     items: Vec<Items>,
 }
 
-impl Sources<'_> {
+impl Variables<'_> {
     fn environment(&self) -> Result<Environment, Failure> {
         let prefix = self.args.name_prefix.as_deref().unwrap_or_default();
         environment::build(self.paths.iter().zip(&self.items), prefix, &self.args.allow)
@@ -81,7 +81,7 @@ enum Phase {
 /// Restarts the command when its environment changes.
 struct Restarter<'a> {
     supervisor: Supervisor<Reading>,
-    sources: Sources<'a>,
+    variables: Variables<'a>,
     /// The environment of the running command; during a restart, that of the next one.
     environment: Environment,
     /// The state of reading each path.
@@ -101,7 +101,7 @@ impl Restarter<'_> {
                 Event::Signal(Signal::INT | Signal::QUIT | Signal::TERM) => self.phase = Phase::Ending,
                 Event::Timeout if self.update_environment() => {
                     self.phase = Phase::Restarting;
-                    self.supervisor.terminate(now(), self.sources.args.kill_after);
+                    self.supervisor.terminate(now(), self.variables.args.kill_after);
                     say("an item has changed: restarting the command");
                 }
                 Event::Timeout => self.phase = Phase::Running,
@@ -117,7 +117,7 @@ impl Restarter<'_> {
 
     fn start(&mut self) -> Result<(), Failure> {
         self.phase = Phase::Running;
-        let args = self.sources.args;
+        let args = self.variables.args;
         let leftovers = Leftovers::Terminate(args.kill_after);
         self.supervisor
             .start(&Program { line: &args.run, env: &self.environment.values, is_main: true, leftovers }, None)
@@ -125,7 +125,7 @@ impl Restarter<'_> {
 
     fn on_reading(&mut self, (nth, read): Reading) {
         let (Some(path), Some(known), Some(problem)) =
-            (self.sources.paths.get(nth), self.sources.items.get_mut(nth), self.problems.get_mut(nth))
+            (self.variables.paths.get(nth), self.variables.items.get_mut(nth), self.problems.get_mut(nth))
         else {
             return;
         };
@@ -143,7 +143,7 @@ impl Restarter<'_> {
 
     /// Builds the environment from the last known items, and returns whether its values have changed.
     fn update_environment(&mut self) -> bool {
-        match self.sources.environment() {
+        match self.variables.environment() {
             Err(failure) => {
                 self.unusable.report(&failure, "the command keeps its environment");
                 false

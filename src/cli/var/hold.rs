@@ -132,8 +132,8 @@ fn release(connection: &mut Connection, claim: &mut Claim) -> Result<(), Failure
 /// Returns the deadlines for SIGTERM and for SIGKILL, for a lock that was renewed at `since`.
 fn limits(args: &LockArgs, since: Instant) -> (Instant, Instant) {
     let last = since + last_of(args);
-    let asked = last_of(args).saturating_sub(args.kill_after).min(args.ttl);
-    (since + asked, last)
+    let term_after = last_of(args).saturating_sub(args.kill_after).min(args.ttl);
+    (since + term_after, last)
 }
 
 /// Returns the time after a renewal by which the command must have ended.
@@ -299,12 +299,12 @@ mod tests {
     #[test]
     fn term_and_kill_deadlines_precede_the_end_of_the_lock_delay() {
         let since = Instant::from_nanos(7);
-        for (ttl, delay, kill_after, asked, gone) in
+        for (ttl, delay, kill_after, term_after, gone) in
             [(15, 15, 5, 15_000, 29_000), (10, 0, 2, 7_000, 9_000), (10, 2, 4, 7_000, 11_000), (2, 1, 1, 1_800, 2_800)]
         {
             let (ask, end) = limits(&args(ttl, delay, kill_after), since);
             let millis = |at: Instant| at.since(since).as_millis();
-            assert_eq!((millis(ask), millis(end)), (asked, gone), "{ttl} {delay} {kill_after}");
+            assert_eq!((millis(ask), millis(end)), (term_after, gone), "{ttl} {delay} {kill_after}");
             assert_eq!(check_times(&args(ttl, delay, kill_after)), Ok(()));
         }
     }

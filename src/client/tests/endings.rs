@@ -96,7 +96,7 @@ fn any_disconnect_between_calls_is_detected_before_the_next() {
         if accepted > 1 {
             until_dead(&client);
         } else {
-            // What came is awaited: a look at it changes nothing.
+            // These bytes are expected, so the check of the connection changes nothing.
             std::thread::yield_now();
         }
         write(&client).unwrap_or_else(|error| panic!("{name}: {error:?}"));
@@ -107,7 +107,7 @@ fn any_disconnect_between_calls_is_detected_before_the_next() {
         } else {
             assert_eq!(counters.iter().filter(|(name, _)| name.contains("discard")).count(), 0, "{name}: {counters:?}");
         }
-        // What came together with the answer is known before the next look.
+        // Bytes that came with the reply are known before the next check.
         assert!(counters.value("holdfast.pool.check_dead") < accepted, "{name}");
         assert_eq!(counters.value("holdfast.pool.open"), 1, "{name}");
     }

@@ -113,7 +113,7 @@ fn a_read_goes_on_to_the_next_server_and_a_write_does_not() {
         let outcome = client.call::<_, Raw>(write, &GenericRequest::default());
         assert!(matches!(outcome, Err(Error::OutcomeUnknown { place: None, .. })), "{write}: {outcome:?}");
         assert_eq!(client.counters().errors(Class::OutcomeUnknown), 1);
-        // What is asked next goes there again: it may be well by now.
+        // The next request goes to the same server, which may have recovered.
         assert_eq!(client.address(), dying);
     }
 }

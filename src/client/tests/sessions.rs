@@ -28,7 +28,7 @@ struct World {
     seen: Vec<u64>,
     opened: u64,
     /// Replies that a session can keep.
-    room: Option<usize>,
+    replies_max: Option<usize>,
     /// The session that is from before the conversion of secrets, if any.
     outdated: Option<u64>,
 }
@@ -96,7 +96,7 @@ impl World {
         assert!(stamp.sequence >= *below, "write {} was acknowledged: below {below}", stamp.sequence);
         *below = (*below).max(stamp.acknowledged_below);
         *replies = replies.split_off(below);
-        if self.room == Some(replies.len()) && !replies.contains_key(&stamp.sequence) {
+        if self.replies_max == Some(replies.len()) && !replies.contains_key(&stamp.sequence) {
             return Err("session 1 has 4096 unacknowledged answers");
         }
         let index = *replies.entry(stamp.sequence).or_insert_with(|| {
@@ -276,7 +276,7 @@ fn unqueried_unknown_outcome_does_not_fill_the_session() {
     let lost_below = Arc::new(AtomicU64::new(u64::MAX));
     let limit = Arc::clone(&lost_below);
     let (address, world) = server(move |nth| nth < limit.load(Ordering::SeqCst));
-    world.lock().unwrap().room = Some(5);
+    world.lock().unwrap().replies_max = Some(5);
     let session = muxed(&address).session(options(Duration::from_secs(600))).unwrap();
     let write =
         |seconds| session.call_within::<_, GenericResponse>(WRITE, &WriteMeta::default(), Duration::from_secs(seconds));
@@ -292,8 +292,12 @@ fn unqueried_unknown_outcome_does_not_fill_the_session() {
 
 /// Runs `work` in a session while one of its writes, with this wait time, is kept waiting by the server. Returns the
 /// server's state after that write has been answered.
-fn beside_a_slow_write(wait_time: i64, room: usize, work: impl FnOnce(&Session)) -> (Session, Arc<Mutex<World>>) {
-    let world = Arc::new(Mutex::new(World { room: Some(room), ..World::default() }));
+fn beside_a_slow_write(
+    wait_time: i64,
+    replies_max: usize,
+    work: impl FnOnce(&Session),
+) -> (Session, Arc<Mutex<World>>) {
+    let world = Arc::new(Mutex::new(World { replies_max: Some(replies_max), ..World::default() }));
     let ((arrived, has_arrived), (release, is_released)) = (mpsc::channel(), mpsc::channel::<()>());
     let (shared, is_released) = (Arc::clone(&world), Mutex::new(is_released));
     let address = serve(None, move |method, body| {

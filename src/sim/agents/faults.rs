@@ -109,7 +109,7 @@ impl World {
             }
             MachineFault::PowerServers(is_on) => {
                 self.ground.inject("all servers powered on or off");
-                self.ground.trouble(if is_on { Duration::ZERO } else { LONGEST });
+                self.ground.record_fault(if is_on { Duration::ZERO } else { LONGEST });
                 (0..self.ground.options.servers).for_each(|server| self.power(server, is_on));
             }
         }

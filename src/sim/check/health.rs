@@ -1,4 +1,4 @@
-//! Checks that health tells the truth: valid calls never keep failing at a server or relay for 10 s while it reports no
+//! Checks that health is accurate: valid calls never keep failing at a server or relay for 10 s while it reports no
 //! condition.
 
 use std::collections::BTreeMap;

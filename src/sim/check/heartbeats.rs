@@ -52,9 +52,9 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
         let led = case.history.lives.get(expiry.life).into_iter().flat_map(|life| &life.led);
         let since = led.map(|(from, _)| *from).filter(|from| *from <= at).max();
         let began = since.map_or(began, |since| since.min(began));
-        let heard = case.history.operations.iter().filter(|one| one.asked.node() == node && one.invoked >= began);
-        let heard = heard.filter(|one| one.returned <= at).filter_map(reset).filter(|reset| reset.sure);
-        let last = heard.max_by_key(|reset| reset.from);
+        let beats = case.history.operations.iter().filter(|one| one.asked.node() == node && one.invoked >= began);
+        let beats = beats.filter(|one| one.returned <= at).filter_map(reset).filter(|reset| reset.sure);
+        let last = beats.max_by_key(|reset| reset.from);
         // A heartbeat whose answer was lost may have set a shorter time, and so may one that was asked before.
         let unsure = |from: Instant| {
             let others = case.history.operations.iter().filter(|one| one.asked.node() == node && one.returned >= from);
@@ -172,13 +172,13 @@ mod tests {
 
     /// Returns the violations for a node that gets a TTL of 12 s during `heard` and is marked down at `down`. One
     /// process ends at 10 s and the next starts at 12 s.
-    fn violations(life: usize, heard: (u64, u64), down: u64) -> Vec<String> {
+    fn violations(life: usize, beat_times: (u64, u64), down: u64) -> Vec<String> {
         let beat = Operation {
             client: 0,
             life,
             asked: Request::Status { node: 0, status: NodeStatus::Ready },
-            invoked: at(heard.0),
-            returned: at(heard.1),
+            invoked: at(beat_times.0),
+            returned: at(beat_times.1),
             outcome: Outcome::Done(Reply::Heard(0, 12_000_000_000)),
         };
         let request = Request::Expire { node: 0, expected: 1 };

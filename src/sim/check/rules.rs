@@ -244,7 +244,7 @@ impl Replay {
                     expired: false,
                     graced: false,
                 }),
-                // Its holder took it once more.
+                // The holder acquired the lock again.
                 Some(lock) if by_write && old.lock.as_ref() != Some(lock) => {
                     if let Some(hold) = self.holds.iter_mut().rev().find(|hold| hold.id == lock.id) {
                         hold.renewed = index;

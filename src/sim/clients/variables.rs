@@ -305,9 +305,9 @@ pub fn sealer(key_id: &str) -> Option<VariableCipher> {
 }
 
 /// The nonce in the items of an entry; 0 for no items.
-pub fn sealed_nonce(path: &str, sealed: Option<&EncryptedItems>) -> Option<u64> {
-    let Some(sealed) = sealed else { return Some(0) };
-    let plain = sealer(&sealed.key_id)?.open(NAMESPACE, path, sealed).ok()?;
+pub fn sealed_nonce(path: &str, encrypted: Option<&EncryptedItems>) -> Option<u64> {
+    let Some(encrypted) = encrypted else { return Some(0) };
+    let plain = sealer(&encrypted.key_id)?.open(NAMESPACE, path, encrypted).ok()?;
     let items: BTreeMap<String, String> = Msg::from_bytes(&plain).ok()?;
     Some(nonce_in(&items))
 }

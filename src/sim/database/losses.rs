@@ -96,7 +96,7 @@ impl SimContext {
             return;
         }
         self.inject("ends of the log lost");
-        self.trouble(Duration::from_secs(10));
+        self.record_fault(Duration::from_secs(10));
         self.truth.truncate(last);
         let database = &mut self.database;
         let lost = database.kept.split_off(&(last + 1));

@@ -317,7 +317,7 @@ mod tests {
             assert_eq!(recovered.entries.len(), if whole { 5 } else { 2 }, "{offset}");
             assert_eq!(recovered.hard_state.commit, Index(if whole { 2 } else { 0 }));
             assert_eq!(cut.len(), if whole { disk.len() } else { synced });
-            // What is written afterwards is found again.
+            // An entry that is written afterwards is recovered too.
             cut.write(&persist(3, 1));
             assert_eq!(cut.recover().unwrap().entries.len(), 3);
         }

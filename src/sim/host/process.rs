@@ -107,7 +107,7 @@ impl Process {
         let identity = cx.identity(host);
         let mut writer = ConsensusThread::new(&cx.options, identity, seed, recovered, began)?;
         writer.channels.inputs.extend(cx.recall(host).map(|input| vec![input]));
-        let current_state = Arc::new(ArcSwap::from(writer.replica_root()));
+        let current_state = Arc::new(ArcSwap::from(writer.replica_state()));
         let cluster = cx.site(host).cluster.clone();
         let secrets = ClusterSecrets { kept: cx.site(host).secret.clone(), ..cx.options.belonging() };
         let (server_id, replica) = (server_id(identity), cx.options.replica_id(identity));
@@ -156,8 +156,8 @@ impl Process {
             if cx.options.fault == Some(Mutant::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
         let server = self.server.poll_timeout().map(|at| if at == Instant::ZERO { at } else { at + late });
         let server = server.map(|at| match self.unskewed(cx, at) {
-            // What came before the deadline is read first.
-            due if due <= cx.now && at > self.heard(cx) => cx.now + TURN,
+            // Input that arrived before the deadline is read first.
+            due if due <= cx.now && at > self.input_read_until(cx) => cx.now + TURN,
             due => due,
         });
         let is_relay = cx.options.is_relay(self.site);
@@ -186,7 +186,7 @@ impl Process {
     }
 
     /// Returns the time up to which all input has been read, on the event loop's clock.
-    pub(in crate::sim) fn heard(&self, cx: &SimContext) -> Instant {
+    pub(in crate::sim) fn input_read_until(&self, cx: &SimContext) -> Instant {
         let unread = cx.now.since(cx.heard_at(self.site));
         let shown = self.loop_now(cx).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
@@ -320,10 +320,10 @@ impl Process {
         let now = cx.now;
         for notice in notices {
             if let Notice::Heard(at) = notice {
-                let heard = cx.when(self.site, *at);
+                let contact = cx.when(self.site, *at);
                 if let Some(life) = cx.history.lives.get_mut(self.life) {
-                    let place = life.heard.partition_point(|at| *at <= heard);
-                    life.heard.insert(place, heard);
+                    let place = life.heard.partition_point(|at| *at <= contact);
+                    life.heard.insert(place, contact);
                 }
             }
             let Notice::Leadership(known) = notice else { continue };

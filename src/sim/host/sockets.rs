@@ -8,7 +8,7 @@ use crate::server::io::{Input, Listener};
 
 use super::process::Process;
 use crate::sim::context::{Event, NetEvent, ProcessEvent, SimContext};
-use crate::sim::mutants::cluster::says_just_heard;
+use crate::sim::mutants::cluster::zero_last_contact;
 use crate::sim::mutants::fault::Mutant;
 use crate::sim::network::{LinkId, Party, ReadResult, Side, WriteResult};
 
@@ -23,12 +23,12 @@ pub(in crate::sim) struct Socket {
     /// The bytes left to send in a lingering close.
     pub(super) lingering: Option<VecDeque<u8>>,
     /// Number of bytes whose write a mutant has concealed from the server.
-    pub(in crate::sim) untold: usize,
+    pub(in crate::sim) unreported: usize,
 }
 
 impl Socket {
     pub(in crate::sim) fn new(link: LinkId, side: Side) -> Socket {
-        Socket { link, side, lingering: None, untold: 0 }
+        Socket { link, side, lingering: None, unreported: 0 }
     }
 }
 
@@ -145,7 +145,7 @@ impl Process {
             }
             let whole = bytes.len();
             let output = match side {
-                Side::Server if !leads => says_just_heard(cx, bytes).or_else(|| self.relay_mutants.torn(cx, bytes)),
+                Side::Server if !leads => zero_last_contact(cx, bytes).or_else(|| self.relay_mutants.torn(cx, bytes)),
                 Side::Server => None,
                 Side::Client => {
                     self.session_mutants.restamped(cx, bytes).or_else(|| self.relay_mutants.altered(cx, bytes))
@@ -157,7 +157,7 @@ impl Process {
                     cx.trace.step("wrote", &[conn.0, taken as u64]);
                     cx.trace.bytes(self.server.to_send(conn).get(..taken).unwrap_or_default());
                     if taken == whole && side == Side::Client && cx.fault(Mutant::RetrySentWrite, 100) {
-                        socket.untold = taken;
+                        socket.unreported = taken;
                         return;
                     }
                     let short = taken < whole && cx.fault(Mutant::ForgetShortWrite, 30);
@@ -184,7 +184,7 @@ impl Process {
         }
         if socket.lingering.is_none() {
             socket.lingering = Some(tail);
-            // What the peer still sends is read and dropped, so that it reads our last bytes.
+            // Further bytes from the peer are read and dropped, so that it reads our last bytes.
             cx.set_reading(link, side, true);
             cx.after(LINGER_TIMEOUT, Event::Process(self.life, ProcessEvent::Parting(link, side)));
             self.continue_linger(cx, conn);

@@ -106,7 +106,7 @@ impl Process {
         if host.space.foreign.is_none_or(|(from, _)| from != fill.from) {
             host.space.foreign = Some((fill.from, size.saturating_sub(own + fill.free_bytes)));
             cx.inject("filled disks");
-            cx.trouble(fill.to.since(now));
+            cx.record_fault(fill.to.since(now));
         }
         Some((own + cx.site(self.site).space.foreign.map_or(0, |(_, bytes)| bytes), size))
     }

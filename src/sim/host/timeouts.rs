@@ -47,10 +47,10 @@ impl Process {
         }
         // Computing the read progress is slow, so first check that a timer is due at all.
         let Some(due) = self.server.poll_timeout().filter(|at| *at <= self.loop_now(cx)) else { return };
-        let heard = self.heard(cx);
-        if due <= heard {
+        let read_until = self.input_read_until(cx);
+        if due <= read_until {
             let real_lease = self.lease_at_deadline(cx);
-            self.feed(cx, Input::Heard(heard));
+            self.feed(cx, Input::Heard(read_until));
             self.feed(cx, Input::Timeout);
             if let Some(lease) = real_lease {
                 self.feed(cx, Input::Notices(vec![Notice::Lease(lease)]));

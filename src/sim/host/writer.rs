@@ -93,7 +93,7 @@ impl ConsensusThread {
         })
     }
 
-    pub(in crate::sim) fn replica_root(&self) -> Arc<State> {
+    pub(in crate::sim) fn replica_state(&self) -> Arc<State> {
         self.replica.root()
     }
 
@@ -147,7 +147,7 @@ impl ConsensusThread {
 impl Process {
     /// The state that the replica has reached.
     pub fn replica_root(&self) -> Arc<State> {
-        self.writer.replica_root()
+        self.writer.replica_state()
     }
 
     /// Whether nothing is under way on the disk.

@@ -189,7 +189,7 @@ fn damaged(state: &State) -> Option<Vec<u8>> {
 }
 
 /// Sets `LastContact` in outgoing replies to zero. Returns `None` if nothing changed.
-pub(in crate::sim) fn says_just_heard(cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+pub(in crate::sim) fn zero_last_contact(cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
     if cx.options.fault != Some(Mutant::SayJustHeard) {
         return None;
     }
@@ -224,10 +224,10 @@ impl Process {
     /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
     /// believes that they were never sent.
     pub(in crate::sim) fn report_written(&mut self, cx: &mut SimContext, conn: ConnId) {
-        let untold = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.untold));
-        if untold > 0 {
+        let unreported = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.unreported));
+        if unreported > 0 {
             let now = self.loop_now(cx);
-            self.server.sent(now, conn, untold);
+            self.server.sent(now, conn, unreported);
             self.drain_outputs(cx);
         }
     }

@@ -1,5 +1,5 @@
-//! Mutants: bugs injected into the simulated I/O layer, never into the product. Each represents a mistake that the real
-//! I/O layer could make, and proves that the checkers can fail (R7.2).
+//! Mutants: bugs injected into the simulated I/O layer, never into the product. Each represents a bug that the real
+//! I/O layer could have, and proves that the checkers can fail (R7.2).
 
 /// A mutant: a bug injected into the simulated I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -73,7 +73,7 @@ fn correct_histories_are_accepted() {
     }
 }
 
-// R2.34: each kind of harm is told by its name.
+// R2.34: each kind of violation is reported by its name.
 #[test]
 fn injected_violations_are_found() {
     let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
@@ -139,9 +139,14 @@ fn each_kind_of_read_is_checked_against_its_own_guarantee() {
     for (value, index) in [("", 0), ("a", 5)] {
         for consistency in Consistency::ALL {
             let findings = check(&[a(), b(), probe(consistency, read("list", value, (5, 6), index)), last()]);
-            let wrong = u64::from(consistency != Consistency::Stale);
-            assert_eq!(found(&findings), [0, 0, wrong, 0, 0, wrong], "{consistency:?} {:?}", findings.examples);
-            assert_eq!(findings.examples.iter().any(|text| text.contains("at s2:4647")), wrong == 1);
+            let violations = u64::from(consistency != Consistency::Stale);
+            assert_eq!(
+                found(&findings),
+                [0, 0, violations, 0, 0, violations],
+                "{consistency:?} {:?}",
+                findings.examples
+            );
+            assert_eq!(findings.examples.iter().any(|text| text.contains("at s2:4647")), violations == 1);
             assert_eq!(findings.calls, 3, "a probe is not a call of the load");
         }
     }
@@ -239,7 +244,7 @@ impl Model {
             return self.see(call);
         }
         match self.rng.below(100) {
-            chance if chance < self.troubled => {
+            draw if draw < self.troubled => {
                 *call = unknown(call.clone());
                 match self.rng.below(3) {
                     0 => drop(self.apply(call)),
@@ -247,7 +252,7 @@ impl Model {
                     _ => {}
                 }
             }
-            chance if chance < 2 * self.troubled => *call = refused(call.clone(), "not-leader"),
+            draw if draw < 2 * self.troubled => *call = refused(call.clone(), "not-leader"),
             _ => match self.apply(call) {
                 Some(index) => (call.index, call.outcome) = (index, Outcome::Ok),
                 None => *call = refused(call.clone(), CONFLICT),
@@ -354,7 +359,7 @@ fn mutate(records: &mut [Record], how: usize) -> bool {
 type Process = (Option<(Record, bool)>, BTreeMap<String, u64>);
 
 proptest! {
-    // R2.34: whatever a cluster that is right does is accepted, and each harm that is done to it afterwards is found.
+    // R2.34: every history of a correct cluster is accepted, and each mutant of that history is caught.
     #[test]
     fn model_histories_pass_and_their_mutants_fail(seed: u64, calls in 1u64..150, lists in 1u64..4) {
         let records = Model::run(seed, calls, lists, 10);

@@ -171,9 +171,9 @@ fn from_snapshot(
             |why: String| wrong(output::clean(&format!("{} in namespace {}: {why}", var.path, var.namespace)));
         let items = match &var.sealed {
             None => BTreeMap::new(),
-            Some(sealed) => {
+            Some(encrypted) => {
                 let plain =
-                    cipher.open(&var.namespace, &var.path, sealed).map_err(|why| unreadable(why.to_string()))?;
+                    cipher.open(&var.namespace, &var.path, encrypted).map_err(|why| unreadable(why.to_string()))?;
                 BTreeMap::<String, String>::from_bytes(&plain).map_err(|why| unreadable(why.to_string()))?
             }
         };

@@ -78,12 +78,12 @@ fn all_three_are_restarted_one_after_another() {
     report.assert_sound(GAP_MAX);
 }
 
-// R8.23 and the lease: who led and stood still must not answer as if it led.
+// R8.23 and the lease: a leader that has stalled must not answer as if it still led.
 #[test]
 fn paused_leader_serves_no_stale_reply_after_resuming() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
-    // Its own clients too: they wait while it stands, and then hear the truth.
+    // The leader's own clients wait while it is stalled, and then get the current state.
     let load = Load::start(&cluster, Work::through(&[0, 1, 2]));
     load.until_more(100);
     cluster.pause(leader);

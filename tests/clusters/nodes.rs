@@ -1,5 +1,5 @@
 //! Nodes on several servers: a call for a node reaches it over whichever server has its session, and neither a change of
-//! leader nor a server that stood still marks anybody down (R1.57 to R1.62, the failover TTL).
+//! leader nor a server that has stalled marks anybody down (R1.57 to R1.62, the failover TTL).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

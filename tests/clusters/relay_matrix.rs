@@ -256,7 +256,7 @@ impl Clients {
     }
 }
 
-/// Does harm to the leader and then to a follower, while clients of every kind go on.
+/// Injects a fault into the leader and then into a follower, while clients of every kind go on.
 fn all_go_on(what: &str, fault: fn(&mut Cluster, usize), heal: fn(&mut Cluster, usize)) {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let leader = cluster.until_leader();

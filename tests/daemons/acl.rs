@@ -27,16 +27,16 @@ fn secret_of(token: &Value) -> String {
 fn bootstrap_token_manages_acls_and_survives_a_restart() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     assert_eq!(call(&daemon, "", "Node.List", json!({})).err(), "Permission denied");
-    let root = secret_of(&bootstrap(&daemon));
+    let management = secret_of(&bootstrap(&daemon));
     let policy = json!({ "Policies": [{ "Name": "readers", "Rules": "node {\n  policy = \"read\"\n}\n" }] });
-    call(&daemon, &root, "ACL.UpsertPolicies", policy).ok();
+    call(&daemon, &management, "ACL.UpsertPolicies", policy).ok();
     let request = json!({ "Tokens": [{ "Name": "r", "Type": "client", "Policies": ["readers"] }] });
-    let reader = secret_of(&call(&daemon, &root, "ACL.UpsertTokens", request).ok()["Tokens"][0]);
+    let reader = secret_of(&call(&daemon, &management, "ACL.UpsertTokens", request).ok()["Tokens"][0]);
     let check = |daemon: &Daemon| {
         call(daemon, &reader, "Node.List", json!({})).ok();
         assert_eq!(call(daemon, &reader, "Node.Deregister", json!({ "NodeID": NODE })).err(), "Permission denied");
         assert_eq!(call(daemon, &reader, "ACL.ListTokens", json!({})).err(), "Permission denied");
-        assert_eq!(call(daemon, &root, "ACL.ListTokens", json!({})).ok()["Tokens"].as_array().unwrap().len(), 2);
+        assert_eq!(call(daemon, &management, "ACL.ListTokens", json!({})).ok()["Tokens"].as_array().unwrap().len(), 2);
         let who = call(daemon, &reader, "ACL.WhoAmI", json!({})).ok();
         assert_eq!(who["Identity"]["ACLToken"]["Name"], json!("r"));
     };
@@ -45,7 +45,7 @@ fn bootstrap_token_manages_acls_and_survives_a_restart() {
     check(&daemon);
     // R8.15: no secret is ever in the log.
     let lines = daemon.log.lines();
-    for secret in [&root, &reader] {
+    for secret in [&management, &reader] {
         assert!(lines.iter().all(|line| !line.contains(secret)), "{lines:?}");
     }
 }
@@ -80,10 +80,10 @@ fn a_lost_first_token_is_replaced_with_the_file() {
 #[test]
 fn roles_and_tokens_can_be_edited_after_their_links_are_deleted() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let root = secret_of(&bootstrap(&daemon));
-    let acl = |line: &[&str]| daemon.holdfast_as(&root, &[&["--json", "acl"], line].concat());
+    let management = secret_of(&bootstrap(&daemon));
+    let acl = |line: &[&str]| daemon.holdfast_as(&management, &[&["--json", "acl"], line].concat());
     let policies = ["a", "b"].map(|name| json!({ "Name": name, "Rules": "node { policy = \"read\" }" }));
-    call(&daemon, &root, "ACL.UpsertPolicies", json!({ "Policies": policies })).ok();
+    call(&daemon, &management, "ACL.UpsertPolicies", json!({ "Policies": policies })).ok();
     acl(&["role", "create", "--name", "r", "--policy", "a", "--policy", "b"]).ok();
     acl(&["policy", "delete", "b"]).ok();
     assert_eq!(acl(&["role", "update", "--description", "new", "r"]).json()["description"], "new");
@@ -128,8 +128,9 @@ fn agents_go_on_with_acls_on() {
 fn a_restore_does_not_make_a_used_reset_file_valid_again() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     let first = bootstrap(&daemon);
-    let (root, archive) = (secret_of(&first), daemon.setup.folder().join("first.snap"));
-    let snapshot = |verb| daemon.holdfast_as(&root, &["operator", "snapshot", verb, archive.to_str().unwrap()]).status;
+    let (management, archive) = (secret_of(&first), daemon.setup.folder().join("first.snap"));
+    let snapshot =
+        |verb| daemon.holdfast_as(&management, &["operator", "snapshot", verb, archive.to_str().unwrap()]).status;
     let file = daemon.setup.data_dir().join("acl-bootstrap-reset");
     assert_eq!(snapshot("save"), Some(0));
     fs::write(&file, first["CreateIndex"].to_string()).unwrap();
@@ -147,11 +148,12 @@ fn a_secret_given_in_place_of_an_accessor_is_neither_audited_nor_called_gone() {
     let setup = rig::Setup::new("");
     let audit = setup.folder().join("audit.log");
     let daemon = setup.config(&format!("[acl]\nenabled = true\n[audit]\nfile = {audit:?}\n")).start();
-    let root = secret_of(&bootstrap(&daemon));
+    let management = secret_of(&bootstrap(&daemon));
     let leaked = secret_of(
-        &call(&daemon, &root, "ACL.UpsertTokens", json!({ "Tokens": [{ "Type": "management" }] })).ok()["Tokens"][0],
+        &call(&daemon, &management, "ACL.UpsertTokens", json!({ "Tokens": [{ "Type": "management" }] })).ok()["Tokens"]
+            [0],
     );
-    let error = daemon.holdfast_as(&root, &["acl", "token", "delete", &leaked]).failed(1);
+    let error = daemon.holdfast_as(&management, &["acl", "token", "delete", &leaked]).failed(1);
     assert!(error.contains("not its accessor") && !error.contains(&leaked), "{error}");
     let lines =
         rig::eventually("the line", || fs::read_to_string(&audit).ok().filter(|all| all.contains("DeleteTokens")));
@@ -159,20 +161,21 @@ fn a_secret_given_in_place_of_an_accessor_is_neither_audited_nor_called_gone() {
 }
 
 /// Creates a token with these capabilities on all variables, and returns its secret.
-fn variables_token(daemon: &Daemon, root: &str, capability: &str) -> String {
+fn variables_token(daemon: &Daemon, management: &str, capability: &str) -> String {
     let rules = format!(r#"namespace "default" {{ variables {{ path "*" {{ capabilities = ["{capability}"] }} }} }}"#);
-    call(daemon, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": capability, "Rules": rules }] })).ok();
+    call(daemon, management, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": capability, "Rules": rules }] }))
+        .ok();
     let token = json!({ "Tokens": [{ "Type": "client", "Policies": [capability] }] });
-    secret_of(&call(daemon, root, "ACL.UpsertTokens", token).ok()["Tokens"][0])
+    secret_of(&call(daemon, management, "ACL.UpsertTokens", token).ok()["Tokens"][0])
 }
 
 #[test]
 fn events_show_locks_only_to_tokens_that_may_read_them() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let root = secret_of(&bootstrap(&daemon));
-    call(&daemon, &root, "Variables.Apply", json!({ "Op": "lock-acquire", "Var": { "Path": "job" } })).ok();
+    let management = secret_of(&bootstrap(&daemon));
+    call(&daemon, &management, "Variables.Apply", json!({ "Op": "lock-acquire", "Var": { "Path": "job" } })).ok();
     for (capability, sees_lock) in [("read", true), ("list", false)] {
-        let header = format!("X-Nomad-Token: {}", variables_token(&daemon, &root, capability));
+        let header = format!("X-Nomad-Token: {}", variables_token(&daemon, &management, capability));
         let mut stream = HttpClient::dial(daemon.http);
         stream.peer.write(&rig::http::request("GET", "/v1/event/stream?index=0&topic=Variable", &[&header], b""));
         assert_eq!(stream.head().status, 200);
@@ -210,10 +213,10 @@ fn with_acls_other_origins_and_hosts_need_a_valid_token() {
         assert_eq!(request("POST /v1/acl/bootstrap", visitor, token).status, 403, "{visitor} {token}");
         assert_eq!(request("GET /readyz", visitor, token).status, 200, "{visitor} {token}");
     }
-    let root = secret_of(&bootstrap(&daemon));
-    assert_eq!(request("POST /v1/acl/bootstrap", page, &root).status, 403);
+    let management = secret_of(&bootstrap(&daemon));
+    assert_eq!(request("POST /v1/acl/bootstrap", page, &management).status, 403);
     let anonymous = json!({ "Policies": [{ "Name": "anonymous", "Rules": "namespace \"*\" { policy = \"write\" }" }] });
-    call(&daemon, &root, "ACL.UpsertPolicies", anonymous).ok();
+    call(&daemon, &management, "ACL.UpsertPolicies", anonymous).ok();
     for (line, visitor) in [
         ("DELETE /v1/var/a", page),
         ("GET /v1/vars", rebound),
@@ -221,11 +224,11 @@ fn with_acls_other_origins_and_hosts_need_a_valid_token() {
         ("GET /v1/regions", rebound),
     ] {
         assert_eq!(["", JUNK].map(|token| request(line, visitor, token).status), [403; 2], "{line}");
-        assert!(request(line, visitor, &root).status < 300, "{line}");
+        assert!(request(line, visitor, &management).status < 300, "{line}");
     }
     let may_read = |line, token| request(line, page, token).header("access-control-allow-origin").is_some();
     assert_eq!(
-        [may_read("GET /v1/vars", ""), may_read("GET /v1/vars", &root), may_read("OPTIONS /v1/var/a", "")],
+        [may_read("GET /v1/vars", ""), may_read("GET /v1/vars", &management), may_read("OPTIONS /v1/var/a", "")],
         [false, true, true]
     );
 }
@@ -237,12 +240,12 @@ fn operations_without_a_log_entry_of_their_own_are_audited() {
     let (audit, archive) = (setup.folder().join("audit.log"), setup.folder().join("state.snap"));
     let mut daemon = setup.config(&format!("[acl]\nenabled = true\n[audit]\nfile = {audit:?}\n")).start();
     let token = bootstrap(&daemon);
-    let (root, archive) = (secret_of(&token), archive.to_str().unwrap());
+    let (management, archive) = (secret_of(&token), archive.to_str().unwrap());
     rig::eventually("the key ring", || {
-        daemon.holdfast_as(&root, &["var", "put", "a", "k=v"]).status.filter(|s| *s == 0)
+        daemon.holdfast_as(&management, &["var", "put", "a", "k=v"]).status.filter(|s| *s == 0)
     });
-    daemon.holdfast_as(&root, &["operator", "snapshot", "save", archive]).ok();
-    daemon.holdfast_as(&root, &["operator", "snapshot", "restore", archive]).ok();
+    daemon.holdfast_as(&management, &["operator", "snapshot", "save", archive]).ok();
+    daemon.holdfast_as(&management, &["operator", "snapshot", "restore", archive]).ok();
     let calls = [
         "ACL.GetTokens",
         "Keyring.Rotate",
@@ -252,7 +255,7 @@ fn operations_without_a_log_entry_of_their_own_are_audited() {
         "Holdfast.Drain",
     ];
     for method in calls {
-        call(&daemon, &root, method, json!({})).ok();
+        call(&daemon, &management, method, json!({})).ok();
     }
     assert_eq!(daemon.exit().code(), Some(0));
     let lines: Vec<Value> = fs::read_to_string(&audit).unwrap().lines().map(|line| line.parse().unwrap()).collect();

@@ -21,13 +21,13 @@ fn a_denial_names_the_permission_or_the_fault_of_the_token() {
     let empty = daemon.holdfast_reads(b"\n", &words("acl bootstrap --secret-file -")).failed(2);
     assert!(empty.contains("the input is empty"), "{empty}");
     let field = |shown: &Value, name: &str| shown[name].as_str().unwrap().to_owned();
-    let root = field(&daemon.holdfast(&words("acl bootstrap --json")).json(), "secret");
+    let management = field(&daemon.holdfast(&words("acl bootstrap --json")).json(), "secret");
     let file = daemon.setup.folder().join("rules.hcl");
     fs::write(&file, RULES).unwrap();
-    daemon.holdfast_as(&root, &["acl", "policy", "apply", "reader", file.to_str().unwrap()]).ok();
-    let long = daemon.holdfast_as(&root, &words("acl token create --policy reader --ttl 49h")).failed(1);
+    daemon.holdfast_as(&management, &["acl", "policy", "apply", "reader", file.to_str().unwrap()]).ok();
+    let long = daemon.holdfast_as(&management, &words("acl token create --policy reader --ttl 49h")).failed(1);
     assert!(long.contains("more than 48h0m0s") && long.contains("acl.max_token_ttl"), "{long}");
-    let made = daemon.holdfast_as(&root, &words("acl token create --policy reader --ttl 48h --json")).json();
+    let made = daemon.holdfast_as(&management, &words("acl token create --policy reader --ttl 48h --json")).json();
     let (reader, accessor) = (made["secret"].as_str().unwrap(), made["accessor"].as_str().unwrap());
     for (token, line, detail) in [
         (reader, "var put app/db k=v", r#"needs variables:write on "app/db" in the namespace "default"; the token"#),
@@ -51,9 +51,9 @@ fn a_denial_names_the_permission_or_the_fault_of_the_token() {
 
     for input in ["", " \n", "# nothing\n", "// web\n{\"node\":{\"policy\":\"read\"}}"] {
         fs::write(&file, input).unwrap();
-        daemon.holdfast_as(&root, &["acl", "policy", "apply", "reader", file.to_str().unwrap()]).failed(2);
+        daemon.holdfast_as(&management, &["acl", "policy", "apply", "reader", file.to_str().unwrap()]).failed(2);
     }
-    assert_eq!(daemon.holdfast_as(&root, &words("acl policy info --json reader")).json()["rules"], RULES);
+    assert_eq!(daemon.holdfast_as(&management, &words("acl policy info --json reader")).json()["rules"], RULES);
 }
 
 #[test]

@@ -151,9 +151,9 @@ fn doctor_reports_taken_ports_and_unreachable_or_silent_servers() {
     let (_, report) = doctor(shut.setup.folder(), &config, |_| ());
     assert_eq!(found(&report, "ports", "ok").len(), 2, "{report:#}");
     assert!(found(&report, "cluster", "note").iter().any(|one| one.contains("Permission denied")), "{report:#}");
-    let root = shut.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
+    let management = shut.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
     let (_, report) = doctor(shut.setup.folder(), &config, |command| {
-        command.env("HOLDFAST_TOKEN", &root);
+        command.env("HOLDFAST_TOKEN", &management);
     });
     assert!(found(&report, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{report:#}");
 
@@ -168,8 +168,8 @@ fn doctor_does_not_fail_checks_that_its_user_cannot_run() {
     let folder = setup.folder();
     closed(&setup.data_dir());
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
-    let root = rustix::process::geteuid().is_root();
-    if !root {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
         // Its owner sees a folder that is closed to him as others do.
         fs::set_permissions(setup.data_dir(), fs::Permissions::from_mode(0o000)).unwrap();
     }
@@ -181,7 +181,7 @@ fn doctor_does_not_fail_checks_that_its_user_cannot_run() {
     fs::write(folder.join("doctor.toml"), config).unwrap();
     let mut command = Command::new(&copy);
     command.args(["doctor", "--json", "-c"]).arg(folder.join("doctor.toml"));
-    if root {
+    if is_root {
         command.uid(NOBODY).gid(NOBODY);
     }
     let output = command.output().unwrap();
@@ -205,26 +205,28 @@ fn debug_archive_has_diagnostics_and_no_secret() {
     const VALUE: &str = "the-value-of-a-variable";
     const LOCK: &str = "10c40001-0000-4000-8000-000000000001";
     let daemon = Daemon::start("[acl]\nenabled = true\n");
-    let root = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
+    let management = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
     eventually("a key ring", || {
-        let ran = daemon.holdfast_as(&root, &["var", "put", "--force", "app/db", &format!("password={VALUE}")]);
+        let ran = daemon.holdfast_as(&management, &["var", "put", "--force", "app/db", &format!("password={VALUE}")]);
         (ran.status == Some(0)).then_some(())
     });
-    let made =
-        daemon.holdfast_as(&root, &["acl", "token", "create", "--management", "--name", "second", "--json"]).json();
+    let made = daemon
+        .holdfast_as(&management, &["acl", "token", "create", "--management", "--name", "second", "--json"])
+        .json();
     let second = made["secret"].as_str().unwrap().to_owned();
     let lock = json!({ "ID": LOCK, "TTL": 3_600_000_000_000_u64, "LockDelay": 0 });
     let var = json!({ "Path": "jobs/nightly", "Lock": lock, "Items": { "k": VALUE } });
-    let body = json!({ "Region": "global", "AuthToken": root, "Op": "lock-acquire", "Var": var, "Owner": "tester" });
+    let body =
+        json!({ "Region": "global", "AuthToken": management, "Op": "lock-acquire", "Var": var, "Owner": "tester" });
     call_once(daemon.rpc, "Variables.Apply", &body).ok();
-    let open = json!({ "Region": "global", "AuthToken": root, "Name": "billing", "TTL": 3_600_000_000_000_u64 });
+    let open = json!({ "Region": "global", "AuthToken": management, "Name": "billing", "TTL": 3_600_000_000_000_u64 });
     let opened = call_once(daemon.rpc, "Session.Open", &open).ok();
     let id = nodes::id(7);
     let _node = nodes::session(daemon.rpc, &id);
 
     let archive = daemon.setup.folder().join("debug.tar.gz");
     let line = ["operator", "debug", "--json", "--duration", "1s", "-o", archive.to_str().unwrap()];
-    let report = daemon.holdfast_as(&root, &line).json();
+    let report = daemon.holdfast_as(&management, &line).json();
     assert_eq!(report["missing"], 0, "{report}");
     assert_eq!(fs::metadata(&archive).unwrap().permissions().mode() & 0o777, 0o600);
     let unpacked = tempfile::tempdir().unwrap();
@@ -253,7 +255,7 @@ fn debug_archive_has_diagnostics_and_no_secret() {
     assert!(of("metrics-end.prom").contains("# TYPE holdfast_") && of("connections.json").contains(&id));
     assert!(of("log.txt").contains("DEBUG") || of("log.txt").contains("TRACE") || of("log.txt").is_empty());
 
-    let mut secrets = vec![root, second, VALUE.to_owned(), LOCK.to_owned(), nodes::SECRET.to_owned()];
+    let mut secrets = vec![management, second, VALUE.to_owned(), LOCK.to_owned(), nodes::SECRET.to_owned()];
     secrets.push(key_of(&opened));
     let mut all = Vec::new();
     files(unpacked.path(), &mut all);

@@ -147,15 +147,15 @@ fn services_are_shown_with_their_health_and_follow_their_node() {
 fn a_narrow_token_sees_its_own_services_and_learns_what_it_lacks() {
     let server = Daemon::start(&format!("[acl]\nenabled = true\n{LONG_TTL}"));
     let secret = |ran: Ran| ran.json()["secret"].as_str().unwrap().to_owned();
-    let root = secret(run(&server, "acl bootstrap --json"));
+    let management = secret(run(&server, "acl bootstrap --json"));
     let with = |token: &str, line: &str| server.holdfast_as(token, &line.split(' ').collect::<Vec<_>>());
     let rules = server.setup.folder().join("rules.hcl");
     std::fs::write(&rules, r#"namespace "shop" { capabilities = ["read-job"] }"#).unwrap();
-    with(&root, "namespace apply shop").ok();
-    with(&root, &format!("acl policy apply shop {}", rules.display())).ok();
-    let token = secret(with(&root, "acl token create --policy shop --json"));
+    with(&management, "namespace apply shop").ok();
+    with(&management, &format!("acl policy apply shop {}", rules.display())).ok();
+    let token = secret(with(&management, "acl token create --policy shop --json"));
     let services = [instance("default/web", 80, ""), instance("shop/cart", 90, "")];
-    Node::register(&server, "11", "web-03").publish(&server, &root, &services);
+    Node::register(&server, "11", "web-03").publish(&server, &management, &services);
 
     let shown = with(&token, "service ls --namespace *").ok();
     assert!(shown.contains("cart") && !shown.contains("web"), "{shown}");

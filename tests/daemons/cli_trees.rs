@@ -111,14 +111,15 @@ fn denial_names_the_variable_that_the_token_may_not_access() {
         HttpClient::dial(daemon.http).request("PUT", target, &[&header], body.to_string().as_bytes())
     };
     let secret = |token: Value| token["SecretID"].as_str().unwrap().to_owned();
-    let root = secret(request("", "/v1/acl/bootstrap", &json!({})).json());
+    let management = secret(request("", "/v1/acl/bootstrap", &json!({})).json());
     let rules = r#"namespace "*" { variables {
         path "app/db" { capabilities = ["read", "write"] }
         path "app/motd" { capabilities = ["read"] }
         path "other/*" { capabilities = ["list", "destroy"] } } }"#;
-    assert_eq!(request(&root, "/v1/acl/policy/narrow", &json!({"Name": "narrow", "Rules": rules})).status, 200);
-    let narrow = secret(request(&root, "/v1/acl/token", &json!({"Type": "client", "Policies": ["narrow"]})).json());
-    let put = || daemon.holdfast_as(&root, &["var", "put", "other/a", "k=v"]).status == Some(0);
+    assert_eq!(request(&management, "/v1/acl/policy/narrow", &json!({"Name": "narrow", "Rules": rules})).status, 200);
+    let narrow =
+        secret(request(&management, "/v1/acl/token", &json!({"Type": "client", "Policies": ["narrow"]})).json());
+    let put = || daemon.holdfast_as(&management, &["var", "put", "other/a", "k=v"]).status == Some(0);
     crate::rig::eventually("a key ring", || put().then_some(()));
     let name = file(&daemon, "1.jsonl");
     fs::write(&name, FIXTURE).unwrap();

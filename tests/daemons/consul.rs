@@ -247,19 +247,20 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
         HttpClient::dial(daemon.http).request("PUT", path, &[&header], body.to_string().as_bytes())
     };
     let secret = |response: crate::rig::http::Response| response.json()["SecretID"].as_str().unwrap().to_owned();
-    let root = secret(post("/v1/acl/bootstrap", "", json!({})));
+    let management = secret(post("/v1/acl/bootstrap", "", json!({})));
     let token = |namespace: &str| {
         let paths = r#"path "pg/*" { capabilities = ["read", "write", "destroy"] }"#;
         let rules = format!("namespace {namespace:?} {{\n variables {{\n {paths}\n }}\n}}\n");
         assert_eq!(
-            post(&format!("/v1/acl/policy/{namespace}"), &root, json!({"Name": namespace, "Rules": rules})).status,
+            post(&format!("/v1/acl/policy/{namespace}"), &management, json!({"Name": namespace, "Rules": rules}))
+                .status,
             200
         );
-        secret(post("/v1/acl/token", &root, json!({"Type": "client", "Policies": [namespace]})))
+        secret(post("/v1/acl/token", &management, json!({"Type": "client", "Policies": [namespace]})))
     };
     let (nobody, own_token) = (Consul::of(&daemon), token("db"));
     let (admin, own, stranger) =
-        (nobody.with_token(&root).ready(), nobody.with_token(&own_token), nobody.with_token(&token("default")));
+        (nobody.with_token(&management).ready(), nobody.with_token(&own_token), nobody.with_token(&token("default")));
     assert!(admin.put("other", "hidden") && own.put("pg/a", "top-secret"));
     assert_eq!(own.get("kv/?recurse").json().as_array().unwrap().len(), 1);
     for (who, method, path) in [

@@ -1,4 +1,4 @@
-//! Peers that mean harm, against the real daemon over real sockets: it lives, serves others, gives back what they
+//! Hostile peers, against the real daemon over real sockets: it lives, serves others, gives back what they
 //! took, and stays small.
 //!
 //! A few seconds as part of the suite. `HOLDFAST_HOSTILE_SECONDS` makes the noise longer, `HOLDFAST_SEED` repeats it.
@@ -42,7 +42,7 @@ fn assert_growth(daemon: &Daemon, max_kib: u64, attack: impl FnOnce()) {
     assert!(grown <= max_kib, "memory rose by {grown} KiB, more than {max_kib}");
 }
 
-/// A client that does no harm is served while all of this goes on.
+/// A well-behaved client is served while all of this goes on.
 struct Healthy<'a> {
     stop: &'a AtomicBool,
     calls: &'a AtomicU64,
@@ -85,7 +85,7 @@ fn beside_a_healthy_client(address: SocketAddr, attack: impl FnOnce()) {
     });
 }
 
-/// One connection's worth of harm.
+/// The hostile input of one connection.
 fn send_invalid_input(
     rng: &mut Rng,
     samples: &[Vec<Vec<u8>>],
@@ -547,7 +547,7 @@ fn small_pairs(count: u32) -> Vec<u8> {
     e.out
 }
 
-/// The lines of harm that msgpack can do in few bytes.
+/// Hostile msgpack values of few bytes.
 fn invalid_bodies() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let nested = |depth: usize, marker: &[u8]| [marker.repeat(depth), vec![0xc0]].concat();
     let array = |of: &[u8], count: u32| [&[0xdd][..], &count.to_be_bytes(), &of.repeat(count as usize)].concat();

@@ -227,7 +227,7 @@ fn no_write_during_a_graceful_stop_has_an_unknown_outcome() {
         daemon = setup.start();
     }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     let mut session = RpcConn::dial(daemon.rpc, 1);
     for (path, fate) in &all {
         let name = match fate {
@@ -245,9 +245,15 @@ fn no_write_during_a_graceful_stop_has_an_unknown_outcome() {
             Fate::Unknown(_) => false,
         };
         if !fits {
-            wrong.push(format!("{path}: {fate:?}, applied: {is_there}"));
+            violations.push(format!("{path}: {fate:?}, applied: {is_there}"));
         }
     }
     let _ = writeln!(std::io::stderr(), "{counts:?}");
-    assert!(wrong.is_empty(), "{} of {}: {:#?}", wrong.len(), all.len(), &wrong[..wrong.len().min(20)]);
+    assert!(
+        violations.is_empty(),
+        "{} of {}: {:#?}",
+        violations.len(),
+        all.len(),
+        &violations[..violations.len().min(20)]
+    );
 }

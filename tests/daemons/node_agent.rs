@@ -1,4 +1,4 @@
-//! The node agent of a relay with a real server: registration, services, restarts, rights, clones and calls to it.
+//! The node agent of a relay with a real server: registration, services, restarts, permissions, clones and calls.
 
 use std::fs;
 use std::net::TcpListener;
@@ -84,10 +84,10 @@ fn until_conditions(agent: &Daemon, wanted: &[&str]) {
     });
 }
 
-fn token_with(server: &Daemon, root: &str, name: &str, rules: &str) -> String {
-    call(server, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": name, "Rules": rules }] })).ok();
+fn token_with(server: &Daemon, management: &str, name: &str, rules: &str) -> String {
+    call(server, management, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": name, "Rules": rules }] })).ok();
     let request = json!({ "Tokens": [{ "Type": "client", "Policies": [name] }] });
-    text(&call(server, root, "ACL.UpsertTokens", request).ok()["Tokens"][0]["SecretID"])
+    text(&call(server, management, "ACL.UpsertTokens", request).ok()["Tokens"][0]["SecretID"])
 }
 
 fn bootstrap(server: &Daemon) -> String {
@@ -183,19 +183,19 @@ fn the_node_outlasts_a_restart_of_the_server_and_a_purge_but_not_its_agent() {
 #[test]
 fn services_and_calls_to_the_node_need_their_permissions() {
     let server = Daemon::start(ACLS);
-    let root = bootstrap(&server);
-    let nodes = token_with(&server, &root, "nodes", "node {\n policy = \"read\"\n}\n");
-    let logs = token_with(&server, &root, "logs", "agent {\n policy = \"read\"\n}\n");
+    let management = bootstrap(&server);
+    let nodes = token_with(&server, &management, "nodes", "node {\n policy = \"read\"\n}\n");
+    let logs = token_with(&server, &management, "logs", "agent {\n policy = \"read\"\n}\n");
     let rules = "namespace \"default\" {\n capabilities = [\"submit-job\"]\n}\n";
-    let publisher = token_with(&server, &root, "publisher", rules);
+    let publisher = token_with(&server, &management, "publisher", rules);
     let file = secret_file(&server, "token", &nodes);
     let agent = start_agent(&server, &format!("relay.token_file = {file:?}\nnode.token_file = {file:?}\n{DB}"));
     until_conditions(&agent, &["services_refused"]);
     agent.log.until("the servers refuse a service: service=db");
-    until_listed(&server, &root, "db", 0);
+    until_listed(&server, &management, "db", 0);
     secret_file(&server, "token", &publisher);
     agent.reload();
-    until_listed(&server, &root, "db", 1);
+    until_listed(&server, &management, "db", 1);
     until_conditions(&agent, &[]);
 
     let id = identity(&server, "id");
@@ -209,7 +209,8 @@ fn services_and_calls_to_the_node_need_their_permissions() {
 
     let path = format!("/v1/agent/monitor?node_id={id}&plain=true");
     assert_eq!(get(&server, &nodes, &path).status, 403);
-    let monitor = rig::cli::Follow::start(server.cli().env("HOLDFAST_TOKEN", &root).args(["monitor", "--node", &id]));
+    let monitor =
+        rig::cli::Follow::start(server.cli().env("HOLDFAST_TOKEN", &management).args(["monitor", "--node", &id]));
     eventually("the relay's log", || {
         agent.reload();
         (monitor.out.count("configuration reloaded") > 0).then_some(())
@@ -222,16 +223,16 @@ fn services_and_calls_to_the_node_need_their_permissions() {
 #[test]
 fn an_introduction_token_must_fit_until_it_expires() {
     let server = Daemon::start(ACLS);
-    let root = bootstrap(&server);
+    let management = bootstrap(&server);
     let introduce = |name: &str, seconds: u64| {
         let request = json!({ "NodeName": name, "NodePool": "default", "TTL": seconds * 1_000_000_000 });
         let made = eventually("a key to sign with", || {
-            Some(call(&server, &root, "ACL.CreateClientIntroductionToken", request.clone()))
+            Some(call(&server, &management, "ACL.CreateClientIntroductionToken", request.clone()))
                 .filter(|it| it.error.is_empty())
         });
         secret_file(&server, "intro", &text(&made.ok()["JWT"]))
     };
-    let (file, token) = (introduce("another", 300), secret_file(&server, "token", &root));
+    let (file, token) = (introduce("another", 300), secret_file(&server, "token", &management));
     let mut agent = start_agent(&server, &format!("relay.token_file = {token:?}\nnode.intro_token_file = {file:?}"));
     until_conditions(&agent, &["node_not_registered"]);
     introduce("n1", 300);

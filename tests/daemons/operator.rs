@@ -392,7 +392,7 @@ fn unread_log_does_not_block_the_daemon() {
         rustix::process::kill_process(pid, Signal::USR1).unwrap();
         conn.call(0, "Status.Ping", &json!({})).ok();
     }
-    // Facts of the process are as old as ten seconds.
+    // The statistics of the process can be ten seconds old.
     let lost = || {
         let mut peer = Peer::dial(http);
         peer.write(b"GET /v1/metrics?format=prometheus HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");

@@ -34,11 +34,11 @@ fn bootstrap(server: &Daemon) -> String {
 }
 
 /// Creates a token that has `level` in one block of a policy. Returns its secret and its accessor.
-fn token_with(server: &Daemon, root: &str, block: &str, level: &str) -> (String, String) {
+fn token_with(server: &Daemon, management: &str, block: &str, level: &str) -> (String, String) {
     let rules = format!("{block} {{\n  policy = \"{level}\"\n}}\n");
-    call(server, root, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": block, "Rules": rules }] })).ok();
+    call(server, management, "ACL.UpsertPolicies", json!({ "Policies": [{ "Name": block, "Rules": rules }] })).ok();
     let request = json!({ "Tokens": [{ "Type": "client", "Policies": [block] }] });
-    let token = call(server, root, "ACL.UpsertTokens", request).ok()["Tokens"][0].clone();
+    let token = call(server, management, "ACL.UpsertTokens", request).ok()["Tokens"][0].clone();
     (text(&token["SecretID"]), text(&token["AccessorID"]))
 }
 
@@ -80,9 +80,9 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
 #[test]
 fn servers_check_the_token_of_a_relay_command() {
     let server = Daemon::start(ACLS);
-    let root = bootstrap(&server);
-    let (reader, _) = token_with(&server, &root, "operator", "read");
-    let (writer, accessor) = token_with(&server, &root, "agent", "write");
+    let management = bootstrap(&server);
+    let (reader, _) = token_with(&server, &management, "operator", "read");
+    let (writer, accessor) = token_with(&server, &management, "agent", "write");
     let address = server.rpc.to_string();
     for lines in ["audit.file = \"stderr\"", "acl.enabled = true"] {
         let mut relay = relay_to(&server, lines).start();
@@ -97,13 +97,13 @@ fn servers_check_the_token_of_a_relay_command() {
             }
             if command[1] != "drain" {
                 relay.holdfast_as(allowed, command).ok();
-                relay.holdfast_as(&root, command).ok();
+                relay.holdfast_as(&management, command).ok();
             }
         }
         for (token, server, error) in [
             (&reader, &*address, "Permission denied"),
             (&writer, &address, "is alive"),
-            (&root, "b:1", "no such server"),
+            (&management, "b:1", "no such server"),
         ] {
             let ran = relay.holdfast_as(token, &["operator", "relay", "move", server]);
             assert!(ran.status != Some(0) && ran.err.contains(error), "{ran:?}");
@@ -132,11 +132,11 @@ fn servers_check_the_token_of_a_relay_command() {
 #[test]
 fn the_owner_needs_no_server_on_the_unix_socket() {
     let mut server = Daemon::start(ACLS);
-    let root = bootstrap(&server);
+    let management = bootstrap(&server);
     let socket = server.setup.folder().join("relay.sock");
     let mut relay = relay_to(&server, &format!("listen.unix = {socket:?}\nrpc.hold_timeout = \"200ms\"")).start();
     server.stop();
-    let ran = relay.holdfast_as(&root, &["operator", "drain"]);
+    let ran = relay.holdfast_as(&management, &["operator", "drain"]);
     assert!(ran.err.contains("the servers cannot check the token"), "{ran:?}");
     let address = format!("unix:{}", socket.display());
     for command in ["connections", "relay", "drain"] {
@@ -149,7 +149,7 @@ fn the_owner_needs_no_server_on_the_unix_socket() {
 #[test]
 fn a_missing_or_refused_token_is_reported_and_a_reload_mends_it() {
     let server = Daemon::start(ACLS);
-    let root = bootstrap(&server);
+    let management = bootstrap(&server);
     let relay = relay_to(&server, "").start();
     until_conditions(&relay, &["the relay has no token"]);
     relay.log.until("health condition began: name=no_session");
@@ -161,11 +161,11 @@ fn a_missing_or_refused_token_is_reported_and_a_reload_mends_it() {
     fs::write(&file, "00000000-0000-4000-8000-000000000000").unwrap();
     relay.reload();
     until_conditions(&relay, &["refuse the relay's token"]);
-    fs::write(&file, &root).unwrap();
+    fs::write(&file, &management).unwrap();
     relay.reload();
     until_conditions(&relay, &[]);
-    relay.holdfast_as(&root, &["namespace", "apply", "one"]).ok();
-    assert_eq!(call(&server, &root, "Session.List", json!({})).ok()["Sessions"].as_array().unwrap().len(), 1);
+    relay.holdfast_as(&management, &["namespace", "apply", "one"]).ok();
+    assert_eq!(call(&server, &management, "Session.List", json!({})).ok()["Sessions"].as_array().unwrap().len(), 1);
     assert_eq!(relay.log.count("need a restart"), 0);
 }
 

@@ -120,7 +120,7 @@ pub fn run_if_child() {
     let clock = SystemClock::start();
     let replica =
         RaftReplica::new(ReplicaId(1), 1, limits(), dir.recovered, Some(vec![ReplicaId(1)]), clock.now()).unwrap();
-    let root = Arc::new(ArcSwap::new(replica.root().clone()));
+    let current_state = Arc::new(ArcSwap::new(replica.root().clone()));
     let (commands, receiver) = crossbeam_channel::bounded(16);
     let (sender, notices) = crossbeam_channel::bounded(16);
     let snapshots = dir.snapshots;
@@ -130,7 +130,7 @@ pub fn run_if_child() {
         write_snapshot: Arc::new(move |meta, state| snapshots.write(meta, state)),
         commands: receiver,
         inputs: crossbeam_channel::never(),
-        root: root.clone(),
+        root: current_state.clone(),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(clock),
@@ -143,7 +143,7 @@ pub fn run_if_child() {
     loop {
         for notice in notices.recv().unwrap() {
             match notice {
-                Notice::Leadership(leadership) if leadership.ready => first = print_state(&root, &mut out),
+                Notice::Leadership(leadership) if leadership.ready => first = print_state(&current_state, &mut out),
                 Notice::Resolved { id, resolution: Resolution::Applied { index, .. } } => {
                     writeln!(out, "ack {} {} {index}", id.0 % NODES, id.0).unwrap();
                     out.flush().unwrap();
@@ -167,8 +167,8 @@ pub fn run_if_child() {
 }
 
 /// Says what there is; gives the first mark to write next.
-fn print_state(root: &ArcSwap<holdfast::state::State>, out: &mut impl Write) -> u64 {
-    let state = root.load();
+fn print_state(current_state: &ArcSwap<holdfast::state::State>, out: &mut impl Write) -> u64 {
+    let state = current_state.load();
     let mut newest = 0;
     for number in 0..NODES {
         let Some(node) = state.node(&nodes::node_id(number)) else { continue };

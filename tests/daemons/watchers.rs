@@ -120,21 +120,21 @@ fn other_nodes_do_not_answer_a_watcher_of_a_missing_node() {
 fn a_list_changes_with_the_permissions_of_its_token() {
     let daemon = Daemon::start("[acl]\nenabled = true\n");
     let first = call_once(daemon.rpc, "ACL.Bootstrap", &with("", json!({}))).ok();
-    let root = first["Tokens"][0]["SecretID"].as_str().unwrap();
-    let call = |method: &str, body: Value| call_once(daemon.rpc, method, &with(root, body)).ok();
+    let management = first["Tokens"][0]["SecretID"].as_str().unwrap();
+    let call = |method: &str, body: Value| call_once(daemon.rpc, method, &with(management, body)).ok();
     let policy = |name: &str, path: &str| {
         let rules =
             format!("namespace \"default\" {{ variables {{ path \"{path}\" {{ capabilities = [\"list\"] }} }} }}");
         call("ACL.UpsertPolicies", json!({ "Policies": [{ "Name": name, "Rules": rules }] }));
     };
-    ["a/1", "b/1", "b/2", "c/1"].iter().for_each(|path| write(&daemon, root, "set", path));
+    ["a/1", "b/1", "b/2", "c/1"].iter().for_each(|path| write(&daemon, management, "set", path));
     policy("own", "a/*");
     policy("shared", "c/*");
     let mut token =
         call("ACL.UpsertTokens", json!({ "Tokens": [{ "Type": "client", "Policies": ["own"] }] }))["Tokens"][0].clone();
     let mut watcher = Watcher::new(&daemon, token["SecretID"].as_str().unwrap(), "Variables.List", json!({}));
     let mut length_after = |change: &dyn Fn()| {
-        write(&daemon, root, "set", "hidden");
+        write(&daemon, management, "set", "hidden");
         policy("unrelated", "*");
         watcher.request();
         until_parked(&daemon, 1);

@@ -367,8 +367,8 @@ fn the_protocol_page_has_every_field() {
     ] {
         assert!(method(&format!("Session.{name}")).is_ok());
         let text = section(&page, &format!(".Ss Session.{name}"));
-        let (asked, told) = text.split_once("\nReply:\n").unwrap_or((text.as_str(), ""));
-        assert_eq!((named(asked), named(told)), (own(request), own(reply)), "{name}");
+        let (request_part, reply_part) = text.split_once("\nReply:\n").unwrap_or((text.as_str(), ""));
+        assert_eq!((named(request_part), named(reply_part)), (own(request), own(reply)), "{name}");
     }
     for header in [http::SESSION, http::SEQUENCE, http::ACKNOWLEDGED_BELOW, http::SEEN] {
         assert!(section(&page, ".Ss Headers").contains(&format!(".It Li {header} : ")), "{header}");

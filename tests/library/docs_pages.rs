@@ -36,14 +36,14 @@ fn pages() -> BTreeMap<String, String> {
 }
 
 /// Returns the words of each row in a table of `tests/rights.txt`, which a unit test compares with running servers.
-fn rights_table(heading: &str) -> Vec<Vec<String>> {
+fn permission_table(heading: &str) -> Vec<Vec<String>> {
     let tables = read("tests/rights.txt");
     let rows = tables.split(&format!("\n== {heading}\n")).nth(1).unwrap().lines().take_while(|row| !row.is_empty());
     rows.map(|row| row.split_whitespace().map(str::to_owned).collect()).collect()
 }
 
 /// Returns the permission of each row of holdfast-rights(7), and the methods in the comments after it.
-fn rights_rows() -> Vec<(String, Vec<String>)> {
+fn permission_rows() -> Vec<(String, Vec<String>)> {
     let mut rows: Vec<(String, Vec<String>)> = Vec::new();
     for line in read("man/holdfast-rights.7").lines() {
         if let Some((_, permission)) = line.split_once(" Ta ") {
@@ -60,8 +60,8 @@ fn the_rights_page_has_the_permission_of_every_guarded_method() {
     let by_method = |(permission, methods): (String, Vec<String>)| {
         methods.into_iter().map(move |method| (method, permission.clone()))
     };
-    let mut on_page: BTreeMap<String, String> = rights_rows().into_iter().flat_map(by_method).collect();
-    for row in rights_table("METHODS") {
+    let mut on_page: BTreeMap<String, String> = permission_rows().into_iter().flat_map(by_method).collect();
+    for row in permission_table("METHODS") {
         let (method, needed) = (&row[0], row[1..row.len() - 3].join(" "));
         if let Some(shown) = on_page.remove(method) {
             // The page's text has the alternatives and additions that follow a comma.
@@ -81,7 +81,7 @@ fn the_rights_page_has_the_permission_of_every_guarded_method() {
 
 #[test]
 fn a_policy_can_grant_every_permission_of_the_rights_page() {
-    let (rows, language) = (rights_rows(), read("man/holdfast-policy.5"));
+    let (rows, language) = (permission_rows(), read("man/holdfast-policy.5"));
     let permissions: BTreeSet<(&str, &str)> = rows.iter().filter_map(|row| row.0.split_once(':')).collect();
     assert!(permissions.len() > 15, "{permissions:?}");
     for (block, word) in permissions {
@@ -135,7 +135,7 @@ fn the_http_page_has_every_route_and_no_other() {
         }
     }
     let route = |row: &Vec<String>| format!("{} {}", row[0], row[1].replace(':', "*"));
-    let served: BTreeSet<String> = rights_table("PATHS").iter().map(route).collect();
+    let served: BTreeSet<String> = permission_table("PATHS").iter().map(route).collect();
     let differing: Vec<&String> = on_page.symmetric_difference(&served).collect();
     assert!(differing.is_empty(), "only on the page, or only served: {differing:?}");
 }

@@ -103,38 +103,39 @@ fn every_layer_uses_only_its_allowed_dependencies() {
     let (rows, src) = (rows(), root().join("src"));
     let mut files = Vec::new();
     sources(&src, &mut files);
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for file in files {
         let inside = file.strip_prefix(&src).expect("below src");
         let name = inside.display().to_string();
         let text = fs::read_to_string(&file).expect("a source file");
         if !text.starts_with("//!") {
-            wrong.push(format!("{name}: open it with `//!`: what it is, what it never does, the source it follows"));
+            violations
+                .push(format!("{name}: open it with `//!`: what it is, what it never does, the source it follows"));
         }
         let Some(layer) = inside.iter().next().and_then(|part| part.to_str()).filter(|_| inside.iter().count() > 1)
         else {
             continue;
         };
         let Some(row) = rows.get(layer) else {
-            wrong.push(format!("{name}: the layer `{layer}` has no row in the table of src/lib.rs"));
+            violations.push(format!("{name}: the layer `{layer}` has no row in the table of src/lib.rs"));
             continue;
         };
         let code = code(&text);
         for other in imports(&code) {
             let above = rows.get(&other).is_none_or(|its| its < row);
             if other != layer && !above {
-                wrong.push(format!("{name}: imports `{other}`, which is not in a row above `{layer}`"));
+                violations.push(format!("{name}: imports `{other}`, which is not in a row above `{layer}`"));
             }
         }
         if !EFFECTS.contains(&layer) {
             // That one hides the order of its map.
             let may = |what: &str| (name.as_str(), what) == ("base/unordered_map.rs", "HashMap");
             for (what, instead) in KERNEL.iter().filter(|(what, _)| code.contains(what) && !may(what)) {
-                wrong.push(format!("{name}: `{what}` in a sans-IO layer: {instead}"));
+                violations.push(format!("{name}: `{what}` in a sans-IO layer: {instead}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
 /// For each module in a folder below `src`, the names that it imports from that folder: its siblings, and items of

@@ -75,23 +75,23 @@ struct Row {
 }
 
 /// The rows of the list. A line that begins like one and is none is an error.
-fn rows(list: &str, wrong: &mut Vec<String>) -> Vec<Row> {
+fn rows(list: &str, violations: &mut Vec<String>) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for line in list.lines().filter(|line| line.starts_with("| R")) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         let [name, rule, tests] = cells[..] else {
-            wrong.push(format!("{LIST}: not three cells: {line}"));
+            violations.push(format!("{LIST}: not three cells: {line}"));
             continue;
         };
         let Some((number, "")) = number(name) else {
-            wrong.push(format!("{LIST}: {name} is no number"));
+            violations.push(format!("{LIST}: {name} is no number"));
             continue;
         };
         if rule.is_empty() {
-            wrong.push(format!("{LIST}: {name} says nothing"));
+            violations.push(format!("{LIST}: {name} says nothing"));
         }
         if rows.iter().any(|row| row.number == number) {
-            wrong.push(format!("{LIST}: {name} stands twice"));
+            violations.push(format!("{LIST}: {name} stands twice"));
         }
         rows.push(Row { number, tests: tests.split('`').skip(1).step_by(2).map(str::to_owned).collect() });
     }
@@ -122,15 +122,15 @@ fn add_tests(text: &str, into: &mut BTreeSet<String>) {
 
 /// All that is wrong with the list, a line each.
 fn faults(files: &Files) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let rows = rows(&files[LIST], &mut wrong);
+    let mut violations = Vec::new();
+    let rows = rows(&files[LIST], &mut violations);
     let known: BTreeSet<Number> = rows.iter().map(|row| row.number).collect();
     let mut used: BTreeSet<Number> = BTreeSet::new();
     let mut tests = BTreeSet::new();
     for (name, text) in files.iter().filter(|(name, _)| *name != LIST) {
         for (first, last) in cited(text) {
             let ends = BTreeSet::from([first, last]);
-            wrong.extend(
+            violations.extend(
                 ends.difference(&known).map(|(part, place)| format!("{name}: R{part}.{place} has no row in {LIST}")),
             );
             used.extend(known.iter().filter(|number| (first..=last).contains(number)));
@@ -142,18 +142,18 @@ fn faults(files: &Files) -> Vec<String> {
     for Row { number, tests: named } in &rows {
         let name = format!("R{}.{}", number.0, number.1);
         if !used.contains(number) {
-            wrong.push(format!("{LIST}: nothing cites {name}"));
+            violations.push(format!("{LIST}: nothing cites {name}"));
         }
         if named.is_empty() {
-            wrong.push(format!("{LIST}: {name} names no test"));
+            violations.push(format!("{LIST}: {name} names no test"));
         }
         let is_there =
             |test: &&String| if test.contains('/') { files.contains_key(*test) } else { tests.contains(*test) };
-        wrong.extend(
+        violations.extend(
             named.iter().filter(|test| !is_there(test)).map(|test| format!("{LIST}: {name}: there is no test {test}")),
         );
     }
-    wrong
+    violations
 }
 
 #[test]
@@ -163,8 +163,8 @@ fn every_rule_has_a_row_and_a_test() {
     FOLDERS.iter().for_each(|folder| add_files(root, &root.join(folder), &mut files));
     // The numbers below are made up.
     files.remove(file!());
-    let wrong = faults(&files);
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    let violations = faults(&files);
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn each_kind_of_fault_is_found() {
         faults(&files.map(|(name, text)| (name.to_owned(), text.to_owned())).into())
     };
     assert_eq!(found(source, list), Vec::<String>::new());
-    for (more_source, more_rows, told) in [
+    for (more_source, more_rows, reported) in [
         ("// as R1.9 says", "", "src/a.rs: R1.9 has no row in tests/rules.md"),
         ("", "| R1.6 | e | `one` |", "tests/rules.md: nothing cites R1.6"),
         ("// R1.6", "| R1.6 | e | |", "tests/rules.md: R1.6 names no test"),
@@ -185,6 +185,6 @@ fn each_kind_of_fault_is_found() {
         ("", "| R1.5 | e | `one` |", "tests/rules.md: R1.5 stands twice"),
         ("", "| R1.x | e | `one` |", "tests/rules.md: R1.x is no number"),
     ] {
-        assert_eq!(found(&format!("{source}{more_source}\n"), &format!("{list}{more_rows}\n")), [told]);
+        assert_eq!(found(&format!("{source}{more_source}\n"), &format!("{list}{more_rows}\n")), [reported]);
     }
 }

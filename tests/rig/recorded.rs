@@ -234,7 +234,7 @@ impl<'a> Replay<'a> {
     /// Compares by meaning: keys and values, but for those that are the server's own.
     fn same(&self, wanted: &Value, received: &Value, at: &str) -> Result<(), String> {
         let brief = |value: &Value| value.to_string().chars().take(600).collect::<String>();
-        let wrong = |why: &str| Err(format!("{at}: {why}: wanted {}, heard {}", brief(wanted), brief(received)));
+        let mismatch = |why: &str| Err(format!("{at}: {why}: wanted {}, heard {}", brief(wanted), brief(received)));
         match (wanted, received) {
             (Value::Object(w), Value::Object(h)) if !w.contains_key("$raw_hex") => {
                 let missing: Vec<&String> = w.keys().filter(|key| !h.contains_key(*key)).collect();
@@ -242,7 +242,7 @@ impl<'a> Replay<'a> {
                 let extra: Vec<&String> = h.keys().filter(added).collect();
                 // A field that a server of the older line had and the newer one has not is in its table.
                 if !missing.is_empty() || (!extra.is_empty() && !self.older) {
-                    return wrong(&format!("missing {missing:?}, extra {extra:?}"));
+                    return mismatch(&format!("missing {missing:?}, extra {extra:?}"));
                 }
                 for (key, w) in w {
                     // The two lines of servers differ in it.
@@ -260,13 +260,13 @@ impl<'a> Replay<'a> {
             }
             (Value::Array(w), Value::Array(h)) => {
                 if w.len() != h.len() {
-                    return wrong("another length");
+                    return mismatch("another length");
                 }
                 w.iter().zip(h).enumerate().try_for_each(|(n, (w, h))| self.same(w, h, &format!("{at}[{n}]")))
             }
             (Value::String(w), Value::String(h)) => self.same_text(w, h, at),
             (w, h) if w == h => Ok(()),
-            _ => wrong("another value"),
+            _ => mismatch("another value"),
         }
     }
 

@@ -92,8 +92,8 @@ fn a_command_that_makes_its_own_process_group_ends_with_its_lock() {
 #[test]
 fn a_renewed_token_is_taken_up_and_a_revoked_one_ends_no_service() {
     let daemon = Daemon::start("locks.min_ttl = \"2s\"\n[acl]\nenabled = true\n");
-    let root = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
-    let admin = |line: &[&str]| daemon.holdfast_as(&root, line);
+    let management = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
+    let admin = |line: &[&str]| daemon.holdfast_as(&management, line);
     eventually("a key ring", || (admin(&["var", "put", "app", "a=1"]).status == Some(0)).then_some(()));
     let at = |name: &str| daemon.setup.folder().join(name).to_str().unwrap().to_owned();
     let rules = "namespace \"default\" {\n variables {\n path \"app\" { capabilities = [\"read\"] }\n \

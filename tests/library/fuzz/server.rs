@@ -98,7 +98,7 @@ pub fn ctx() -> Ctx {
         voter: true,
         ..ServerEntry::default()
     };
-    let facts = ServerInfo {
+    let info = ServerInfo {
         name: "hf1".into(),
         id: nodes::node_id(99),
         region: "global".into(),
@@ -127,7 +127,7 @@ pub fn ctx() -> Ctx {
         known_leader: true,
         heartbeat_ttl: Duration::from_secs(14),
         seed: 7,
-        ..Ctx::new(facts, WallTime::from_unix_nanos(NOW))
+        ..Ctx::new(info, WallTime::from_unix_nanos(NOW))
     }
 }
 
@@ -149,7 +149,7 @@ fn settings() -> Settings {
 /// The server and its outside.
 pub struct Rig {
     server: Server,
-    root: Arc<ArcSwap<State>>,
+    current_state: Arc<ArcSwap<State>>,
     now: Instant,
     next_conn: u64,
     open: Vec<ConnId>,
@@ -158,10 +158,10 @@ pub struct Rig {
 
 impl Rig {
     pub fn new() -> Rig {
-        let root = Arc::new(ArcSwap::from_pointee(state_with_nodes()));
+        let current_state = Arc::new(ArcSwap::from_pointee(state_with_nodes()));
         let wall = WallTime::from_unix_nanos(NOW);
-        let server = Server::new(settings(), root.clone(), Instant::ZERO, wall);
-        let mut rig = Rig { server, root, now: Instant::ZERO, next_conn: 0, open: Vec::new(), turn: 0 };
+        let server = Server::new(settings(), current_state.clone(), Instant::ZERO, wall);
+        let mut rig = Rig { server, current_state, now: Instant::ZERO, next_conn: 0, open: Vec::new(), turn: 0 };
         let leader = Some(ReplicaId(1));
         let leadership = Leadership { term: Term(2), leader, is_self: true, ready: true, ..Leadership::default() };
         rig.input(Input::Notices(vec![Notice::Leadership(leadership)]));
@@ -231,7 +231,7 @@ impl Rig {
                 self.open.retain(|open| *open != conn);
             }
             Output::Run(job) => {
-                let outcome = run_job(&job, &self.root.load());
+                let outcome = run_job(&job, &self.current_state.load());
                 assert!(!format!("{outcome:?}").contains("Panicked"), "a handler panicked: {outcome:?}");
                 self.server.handle_input(self.now, WallTime::from_unix_nanos(NOW), Input::Ran { job: job.id, outcome });
             }
@@ -253,7 +253,7 @@ impl Rig {
     }
 
     fn apply(&mut self, proposals: Vec<Proposal>) {
-        let mut state = State::clone(&self.root.load());
+        let mut state = State::clone(&self.current_state.load());
         let mut notices = Vec::new();
         for proposal in proposals {
             let index = Index(state.index().0 + 1);
@@ -264,7 +264,7 @@ impl Rig {
             notices.push(Notice::Applied { index, touched: applied.touched, events: applied.events });
             notices.push(Notice::Resolved { id: proposal.id, resolution });
         }
-        self.root.store(Arc::new(state));
+        self.current_state.store(Arc::new(state));
         self.server.handle_input(self.now, WallTime::from_unix_nanos(NOW), Input::Notices(notices));
     }
 

@@ -1,4 +1,4 @@
-//! The invariant that health tells the truth: valid calls never fail at a server for 10 s while it reports no condition.
+//! The invariant that health is accurate: valid calls never fail at a server for 10 s while it reports no condition.
 //!
 //! Every [`Caller`] reports its calls for variables here, so the invariant holds in every test that uses one. A thread
 //! asks a server for its health only while calls fail or hang there, which leaves other tests undisturbed.
@@ -48,7 +48,7 @@ struct Calls {
     outage: Option<(Instant, Instant)>,
     /// The last time at which the server reported a condition or did not answer for its health.
     unwell_at: Option<Instant>,
-    /// The last time at which a question was sent that the server answered with no condition.
+    /// The last time at which a request was sent that the server answered with no condition.
     well_at: Option<Instant>,
 }
 

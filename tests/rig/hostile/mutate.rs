@@ -1,4 +1,4 @@
-//! Bytes to harm with: noise, and conversations of real peers with flips, cuts, repeats and huge lengths.
+//! Hostile bytes: noise, and conversations of real peers with flips, cuts, repeats and huge lengths.
 
 use std::fs;
 use std::path::Path;

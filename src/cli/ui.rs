@@ -43,11 +43,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
             other => drop(other?),
         }
     }
-    if context.json {
-        output::json(out, &json!({ "url": url }))?;
-    } else {
-        writeln!(out, "{url}")?;
-    }
+    context.print(out, &json!({ "url": url }), &url)?;
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if context.is_terminal && has_desktop && !only_print {
         let quiet =
@@ -69,8 +65,8 @@ fn server_url(context: &Context, servers: &client::Client) -> Result<String, Fai
     }
     // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
     // the RPC port does.
-    let site = Endpoint { address, tls: None, token: "" };
-    let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
+    let endpoint = Endpoint { address, tls: None, token: "" };
+    let speaks_tls = match web::get(endpoint, "/livez", context.settings.timeout, ANSWER_BYTES) {
         Ok(answer) => answer.status == 400,
         Err(_) => context.settings.tls.is_some(),
     };

@@ -45,7 +45,7 @@ fn ca(context: &Context, out: &mut dyn Write, args: &CaArgs) -> Result<Exit, Fai
     let made = authority::make_authority(&args.name, args.days, clock::wall()).map_err(Failure::Usage)?;
     files.write(&made)?;
     if context.json {
-        return files.tell_json(out, &made);
+        return files.print_json(out, &made);
     }
     writeln!(out, "{}  the CA: on every server and client, tls.ca_file; until {}", files.cert(), until(&made))?;
     writeln!(out, "{}  its key: keep it off the servers; anyone who has it can make certificates", files.key())?;
@@ -64,7 +64,7 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     let made = authority.issue(&CertRequest { role, region, dns, ip, days }, clock::wall()).map_err(Failure::Usage)?;
     files.write(&made)?;
     if context.json {
-        return files.tell_json(out, &made);
+        return files.print_json(out, &made);
     }
     writeln!(out, "{}  good for {}; until {}", files.cert(), made.names.join(", "), until(&made))?;
     writeln!(out, "{}  its key: only the user that runs the program may read it", files.key())?;
@@ -106,9 +106,9 @@ fn relay_certs(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Resul
     listener.write(&listens)?;
     client.write(&dials)?;
     if context.json {
-        let mut told = listener.json(&listens);
-        told["client"] = client.json(&dials);
-        output::json(out, &told)?;
+        let mut report = listener.json(&listens);
+        report["client"] = client.json(&dials);
+        output::json(out, &report)?;
         return Ok(Exit::Done);
     }
     for (files, made, purpose) in [(&listener, &listens, "to listen"), (&client, &dials, "to connect")] {
@@ -171,9 +171,7 @@ fn crl(context: &Context, out: &mut dyn Write, args: &CrlArgs) -> Result<Exit, F
     let name = args.out.display().to_string();
     let before = before.as_deref().map(|text| (args.out.as_path(), text));
     let list = authority.revoke(&certificates, before, args.days, clock::wall()).map_err(Failure::Usage)?;
-    let mut file = PrivateFile::create_readable(&args.out)?;
-    file.write_all(list.text.as_bytes())?;
-    file.keep()?;
+    PrivateFile::create_readable(&args.out)?.write_and_keep(list.text.as_bytes())?;
     let next = format_rfc3339(list.next_update, 0);
     if context.json {
         output::json(out, &json!({ "file": args.out, "revoked": list.count, "next_update": next }))?;
@@ -196,8 +194,8 @@ fn signer(signer: &Signer, dir: &Path) -> Result<(Authority, PathBuf), Failure> 
     };
     let authority = Authority::read(&read(&ca).map_err(with_hint)?, &read(&ca_key)?);
     let authority = authority.map_err(|error| match error {
-        AuthorityError::Certificate(why) => Failure::Usage(format!("{}: {why}", ca.display())),
-        AuthorityError::Key(why) => Failure::Usage(format!("{}: {why}", ca_key.display())),
+        AuthorityError::Certificate(why) => Failure::in_file(&ca, why),
+        AuthorityError::Key(why) => Failure::in_file(&ca_key, why),
         AuthorityError::CertificateFile(error) => Failure::Usage(error.in_file(&ca)),
         AuthorityError::KeyFile(error) => Failure::Usage(error.in_file(&ca_key)),
     })?;
@@ -223,8 +221,7 @@ impl Files {
             Files { cert_file: below(dir, &format!("{stem}.pem")), key_file: below(dir, &format!("{stem}-key.pem")) };
         for file in [&files.cert_file, &files.key_file] {
             if !replaces && is_there(file) {
-                let file = file.display();
-                return Err(Failure::Usage(format!("{file}: exists already and was not changed; see --force")));
+                return Err(Failure::in_file(file, "exists already and was not changed; see --force"));
             }
         }
         Ok(files)
@@ -252,7 +249,7 @@ impl Files {
         json!({ "cert_file": self.cert(), "key_file": self.key(), "names": made.names, "until": until(made) })
     }
 
-    fn tell_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
+    fn print_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
         output::json(out, &self.json(made))?;
         Ok(Exit::Done)
     }

@@ -7,9 +7,7 @@ mod space;
 
 use super::*;
 use crate::base::id::CallId;
-use crate::consensus::Proposal;
-use crate::consensus::Resolution;
-use crate::consensus::{Input, LogEntry, Notice, Output, SnapshotMeta};
+use crate::consensus::{Input, LogEntry, Notice, Output, Proposal, Resolution, SnapshotMeta};
 use crate::state::ApplyResult;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{LockName, VarApply, VarOp, VarOpKind};
@@ -184,6 +182,14 @@ impl Rig {
         self.input(Input::Propose(ids.into_iter().map(|id| proposal(id, 0)).collect()));
     }
 
+    /// Makes each proposal, and finishes its writes before the next.
+    pub(super) fn commit(&mut self, ids: impl IntoIterator<Item = u64>) {
+        for id in ids {
+            self.propose([id]);
+            self.settle();
+        }
+    }
+
     /// Returns the resolutions since the last call.
     pub(super) fn resolved(&mut self) -> Vec<(u64, Resolution)> {
         let ended = self.notices.drain(..).filter_map(|notice| match notice {
@@ -306,14 +312,12 @@ fn time_never_goes_back_in_the_log() {
     let mut rig = Rig::one(limits());
     for (wall, expected) in [(5_000, 5_000), (4_000, 5_000), (6_000, 6_000)] {
         rig.wall = wall;
-        rig.propose([1]);
-        rig.settle();
+        rig.commit([1]);
         assert_eq!(rig.root.time_unix_nanos(), expected);
     }
     let mut again = Rig::start(1, limits(), rig.disk.clone(), None);
     again.wall = 1;
-    again.propose([9]);
-    again.settle();
+    again.commit([9]);
     assert_eq!(again.root.time_unix_nanos(), 6_000, "nor after a restart");
 }
 
@@ -382,8 +386,7 @@ fn one_proposal_more_than_may_wait_is_rejected() {
     assert!(why.contains("limit 100"), "{why}");
     rig.settle();
     assert_eq!(rig.resolved().len(), 100);
-    rig.propose([102]);
-    rig.settle();
+    rig.commit([102]);
     assert_eq!(rig.resolved(), [(102, applied(103))], "and there is room again");
 }
 
@@ -404,26 +407,19 @@ fn stop_resolves_pending_proposals_and_refuses_new_ones() {
 fn a_snapshot_is_asked_for_by_entries_and_by_bytes() {
     for limits in [Limits { snapshot_entries: 10, ..limits() }, Limits { snapshot_bytes: 1000, ..limits() }] {
         let mut rig = Rig::one(limits.clone());
-        for id in 0..10 {
-            rig.propose([id]);
-            rig.settle();
-        }
+        rig.commit(0..10);
         let (meta, state) = rig.pending_snapshot.clone().unwrap();
         assert_eq!((meta.voters.clone(), meta.learners.clone()), (vec![ReplicaId(1)], vec![]));
         assert_eq!((state.index(), meta.term), (meta.index, Term(2)));
         assert_eq!(state.digest(), replay(&rig.disk.entries, meta.index).digest());
         assert!(rig.snapshot());
         assert_eq!(rig.compacted, [], "the log still reaches back to the beginning");
-        for id in 10..30 {
-            rig.propose([id]);
-            rig.settle();
-        }
+        rig.commit(10..30);
         assert!(rig.snapshot());
         assert_eq!(rig.compacted, [meta.index], "back to the snapshot before");
         assert_eq!(rig.disk.snapshots.len(), 2);
         let before = rig.root.digest();
-        let again = Rig::start(1, limits, rig.disk.clone(), None);
-        let mut again = again;
+        let mut again = Rig::start(1, limits, rig.disk.clone(), None);
         again.settle();
         assert_eq!(again.root.signing_keys().len(), 30);
         assert_ne!(again.root.digest(), before, "its barrier took an index");
@@ -433,8 +429,7 @@ fn a_snapshot_is_asked_for_by_entries_and_by_bytes() {
 #[test]
 fn unreadable_entry_is_fatal() {
     let mut rig = Rig::one(limits());
-    rig.propose([1]);
-    rig.settle();
+    rig.commit([1]);
     let mut disk = rig.disk;
     disk.entries[2].data = vec![0xc1; 5];
     let mut rig = Rig::start(1, limits(), disk, None);

@@ -106,6 +106,13 @@ impl World {
         world
     }
 
+    /// Returns a cluster of three that has elected a leader, and the leader.
+    fn led(seed: u64, limits: Limits) -> (World, u64) {
+        let mut world = World::new(seed, 3, limits);
+        let leader = world.elect();
+        (world, leader)
+    }
+
     fn start(&mut self, n: u64) {
         let disk = self.disks.remove(&n).unwrap_or_default();
         let seed = self.rng.next_u64();
@@ -345,8 +352,7 @@ impl World {
 
 #[test]
 fn bootstrapped_cluster_elects_a_leader_that_holds_a_lease() {
-    let mut world = World::new(1, 3, cluster_limits());
-    let leader = world.elect();
+    let (mut world, leader) = World::led(1, cluster_limits());
     world.run(Duration::from_millis(300));
     assert!(world.leases[&leader] > world.now && world.leases[&leader] != LEASE_FOR_EVER);
     assert_eq!(world.members[&leader].voters, [id(1), id(2), id(3)]);
@@ -403,8 +409,7 @@ fn reported_outcomes_hold_under_random_faults() {
 #[test]
 fn members_are_added_promoted_and_removed() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3, Limits { snapshot_entries: 10, ..cluster_limits() });
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, Limits { snapshot_entries: 10, ..cluster_limits() });
         for call in 1..60 {
             world.propose(leader, call);
             world.step();
@@ -438,8 +443,7 @@ fn members_are_added_promoted_and_removed() {
 
 #[test]
 fn leadership_is_handed_over_and_given_up_before_the_end() {
-    let mut world = World::new(7, 3, cluster_limits());
-    let leader = world.elect();
+    let (mut world, leader) = World::led(7, cluster_limits());
     world.run(Duration::from_millis(500));
     let to = leader % 3 + 1;
     world.input(leader, Input::Transfer { id: CallId(1_000_001), to: Some(id(to)) });
@@ -461,8 +465,7 @@ fn leadership_is_handed_over_and_given_up_before_the_end() {
 /// A cluster whose leader was asked for a write that its disk does not finish.
 fn with_a_stalled_disk() -> (World, u64, Persist) {
     let limits = Limits { stalled_sync: Duration::from_secs(2), ..cluster_limits() };
-    let mut world = World::new(3, 3, limits);
-    let leader = world.elect();
+    let (mut world, leader) = World::led(3, limits);
     world.run(Duration::from_millis(200));
     world.propose(leader, 1);
     let pending = std::mem::take(&mut world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().pending);

@@ -8,7 +8,7 @@ use super::{Disk, Rig, applied, limits};
 use crate::base::id::{CallId, ReplicaId};
 use crate::consensus::applier::tests::lock;
 use crate::consensus::raft::io;
-use crate::consensus::{Input, Notice, Proposal, Replica, Resolution};
+use crate::consensus::{Input, Limits, Notice, Proposal, Replica, Resolution};
 use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
 
@@ -21,10 +21,17 @@ struct Group {
 }
 
 impl Group {
-    fn start() -> Group {
+    fn start(limits: &Limits) -> Group {
         let voters: Vec<ReplicaId> = (1..=3).map(ReplicaId).collect();
-        let rigs = (1..=3).map(|id| Rig::start(id, limits(), Disk::default(), Some(voters.clone()))).collect();
+        let rigs = (1..=3).map(|id| Rig::start(id, limits.clone(), Disk::default(), Some(voters.clone()))).collect();
         Group { rigs, cut: Vec::new(), proposes_when_elected: false }
+    }
+
+    /// Returns a group that has elected a leader, and the leader's position.
+    fn led(limits: &Limits) -> (Group, usize) {
+        let mut group = Group::start(limits);
+        let leader = group.elect(&[1, 2, 3]);
+        (group, leader)
     }
 
     fn deliver(&mut self) {
@@ -58,6 +65,10 @@ impl Group {
         self.deliver();
     }
 
+    fn run(&mut self, ticks: usize) {
+        (0..ticks).for_each(|_| self.tick());
+    }
+
     fn leader(&self, among: &[u64]) -> Option<usize> {
         let ready = |rig: &Rig| rig.replica.leadership().ready && among.contains(&rig.replica.id.0);
         self.rigs.iter().position(ready)
@@ -84,7 +95,7 @@ impl Group {
     fn write(&mut self, leader: usize, command: Command) -> i64 {
         let before = self.rigs[leader].root.index();
         self.rigs[leader].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command }]));
-        (0..3).for_each(|_| self.tick());
+        self.run(3);
         assert!(self.rigs[leader].root.index() > before);
         self.rigs[leader].root.time_unix_nanos()
     }
@@ -97,16 +108,14 @@ fn others(of: u64) -> Vec<u64> {
 #[test]
 fn three_replicas_agree_deterministically() {
     let run = || {
-        let mut group = Group::start();
+        let mut group = Group::start(&limits());
         assert!(group.rigs[0].replica.poll_timeout().is_some(), "a group of several ticks");
         let leader = group.elect(&[1, 2, 3]);
         group.rigs[leader].propose(1..=5);
         group.deliver();
         let first = group.rigs[leader].resolved();
         assert_eq!(first, (1..=5).map(|id| (id, applied(id + 4))).collect::<Vec<_>>());
-        for _ in 0..3 {
-            group.tick();
-        }
+        group.run(3);
         let digests: Vec<_> = group.rigs.iter().map(|rig| rig.root.digest()).collect();
         assert!(digests.iter().all(|digest| *digest == digests[0]));
         (leader, group.rigs[leader].now, group.rigs[leader].replica.leadership().clone())
@@ -117,8 +126,7 @@ fn three_replicas_agree_deterministically() {
 
 #[test]
 fn all_replicas_learn_the_leaders_address() {
-    let mut group = Group::start();
-    let leader = group.elect(&[1, 2, 3]);
+    let (mut group, leader) = Group::led(&limits());
     assert!(group.rigs.iter().all(|rig| rig.replica.leadership().address.is_empty()));
     let rpc_addr = "10.0.0.1:4647".to_owned();
     let replica = group.rigs[leader].replica.id.0;
@@ -126,17 +134,14 @@ fn all_replicas_learn_the_leaders_address() {
     let command = Command::ServerUpsert(record);
     group.rigs[leader].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command }]));
     group.deliver();
-    for _ in 0..3 {
-        group.tick();
-    }
+    group.run(3);
     assert!(group.rigs.iter().all(|rig| rig.replica.leadership().address == "10.0.0.1:4647"));
 }
 
 // Whoever asks for a time-out has something to do then, also when threads are late: else it would use a whole core.
 #[test]
 fn a_read_whose_time_is_over_leaves_no_deadline() {
-    let mut group = Group::start();
-    let leader = group.elect(&[1, 2, 3]);
+    let (mut group, leader) = Group::led(&limits());
     let rig = &mut group.rigs[(leader + 1) % 3];
     // Nobody answers.
     rig.input(Input::ReadIndex { id: CallId(7) });
@@ -152,8 +157,7 @@ fn a_read_whose_time_is_over_leaves_no_deadline() {
 
 #[test]
 fn a_read_is_confirmed_by_an_answer_that_comes_after_the_retry() {
-    let mut group = Group::start();
-    let leader = group.elect(&[1, 2, 3]);
+    let (mut group, leader) = Group::led(&limits());
     let follower = (leader + 1) % 3;
     let rig = &mut group.rigs[follower];
     rig.input(Input::ReadIndex { id: CallId(7) });
@@ -171,8 +175,7 @@ fn a_read_is_confirmed_by_an_answer_that_comes_after_the_retry() {
 // R2.18, R2.19
 #[test]
 fn a_deposed_leaders_proposals_are_settled_by_their_index() {
-    let mut group = Group::start();
-    let old = group.elect(&[1, 2, 3]);
+    let (mut group, old) = Group::led(&limits());
     let old_id = group.rigs[old].replica.id.0;
     group.cut = vec![old_id];
     group.rigs[old].propose([1]);
@@ -181,9 +184,7 @@ fn a_deposed_leaders_proposals_are_settled_by_their_index() {
     group.rigs[new].propose([2]);
     group.deliver();
     group.cut.clear();
-    for _ in 0..5 {
-        group.tick();
-    }
+    group.run(5);
     assert_eq!(group.rigs[old].resolved(), [(1, Resolution::NotLeader)], "another entry stands at its index");
     assert!(matches!(group.rigs[new].resolved()[..], [(2, Resolution::Applied { .. })]));
     group.rigs[old].propose([3]);
@@ -195,8 +196,7 @@ fn a_deposed_leaders_proposals_are_settled_by_their_index() {
 // R2.18
 #[test]
 fn a_proposal_that_outlived_its_leadership_succeeded() {
-    let mut group = Group::start();
-    let old = group.elect(&[1, 2, 3]);
+    let (mut group, old) = Group::led(&limits());
     let old_id = group.rigs[old].replica.id.0;
     // The followers get the entry, and their answers do not come back.
     group.rigs[old].propose([1]);
@@ -210,9 +210,7 @@ fn a_proposal_that_outlived_its_leadership_succeeded() {
     group.deliver();
     group.elect(&others(old_id));
     group.cut.clear();
-    for _ in 0..5 {
-        group.tick();
-    }
+    group.run(5);
     assert!(!group.rigs[old].replica.leadership().is_self);
     assert!(matches!(group.rigs[old].resolved()[..], [(1, Resolution::Applied { .. })]));
 }
@@ -220,8 +218,7 @@ fn a_proposal_that_outlived_its_leadership_succeeded() {
 // R2.14, R2.18
 #[test]
 fn unresolved_proposal_becomes_unknown_after_a_bounded_wait() {
-    let mut group = Group::start();
-    let old = group.elect(&[1, 2, 3]);
+    let (mut group, old) = Group::led(&limits());
     group.cut = vec![group.rigs[old].replica.id.0];
     group.rigs[old].propose([1]);
     let mut ticks = 0;
@@ -244,8 +241,7 @@ const HOUR_NANOS: i64 = 3600 * SECOND_NANOS;
 // R7.17
 #[test]
 fn a_returning_leader_takes_its_time_from_the_log() {
-    let mut group = Group::start();
-    let old = group.elect(&[1, 2, 3]);
+    let (mut group, old) = Group::led(&limits());
     let old_id = group.rigs[old].replica.id.0;
     // An entry that is never committed takes the first leader's clock an hour ahead.
     group.cut = vec![old_id];
@@ -263,8 +259,7 @@ fn a_returning_leader_takes_its_time_from_the_log() {
 // R7.17
 #[test]
 fn a_new_leader_ignores_its_wall_clock_until_it_has_applied_its_log() {
-    let mut group = Group::start();
-    let old = group.elect(&[1, 2, 3]);
+    let (mut group, old) = Group::led(&limits());
     let wall = group.rigs[old].wall;
     // The followers store the acquisition, and do not learn that it is committed.
     group.rigs[old].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command: lock() }]));
@@ -285,11 +280,10 @@ fn a_new_leader_ignores_its_wall_clock_until_it_has_applied_its_log() {
 // R8.3
 #[test]
 fn log_time_advances_under_a_succession_of_idle_leaders() {
-    let mut group = Group::start();
-    let mut leader = group.elect(&[1, 2, 3]);
+    let (mut group, mut leader) = Group::led(&limits());
     let (start, locked) = (group.rigs[leader].now, group.write(leader, lock()));
     for _ in 0..4 {
-        (0..50).for_each(|_| group.tick());
+        group.run(50);
         group.transfer(leader, (leader + 1) % 3);
         leader = (leader + 1) % 3;
         let passed = group.rigs[leader].now.since(start).as_nanos();

@@ -46,8 +46,7 @@ fn another_bootstrap_changes_nothing_on_a_disk_that_holds_something() {
     let mut again = Rig::start(1, limits(), rig.disk, Some(vec![ReplicaId(2), ReplicaId(3)]));
     again.settle();
     assert!(again.replica.leadership().ready);
-    again.propose([1]);
-    again.settle();
+    again.commit([1]);
     assert_eq!(again.resolved(), [(1, applied(4))]);
 }
 

@@ -12,19 +12,12 @@ fn has_free(rig: &mut Rig, free_bytes: u64) {
     rig.input(io::Input::Space(disk).into());
 }
 
-fn write(rig: &mut Rig, ids: std::ops::Range<u64>) {
-    for id in ids {
-        rig.propose([id]);
-        rig.settle();
-    }
-}
-
 // R8.17
 #[test]
 fn a_snapshot_that_does_not_fit_waits_and_then_replaces_the_whole_log() {
     let mut rig = Rig::one(Limits { snapshot_entries: 10, ..limits() });
     has_free(&mut rig, 15_000);
-    write(&mut rig, 0..20);
+    rig.commit(0..20);
     assert!(rig.pending_snapshot.is_none() && rig.replica.space.is_postponed());
     has_free(&mut rig, 25_000);
     let index = rig.pending_snapshot.as_ref().unwrap().0.index;
@@ -36,7 +29,7 @@ fn a_snapshot_that_does_not_fit_waits_and_then_replaces_the_whole_log() {
 #[test]
 fn a_snapshot_that_ran_out_of_space_is_retried_with_backoff() {
     let mut rig = Rig::one(Limits { snapshot_entries: 10, ..limits() });
-    write(&mut rig, 0..10);
+    rig.commit(0..10);
     for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
         let index = rig.pending_snapshot.take().unwrap().0.index;
         rig.input(io::Input::SnapshotDidNotFit { index }.into());

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 
-use super::{limits, proposal};
-use crate::base::id::{Index, ReplicaId, Term};
+use super::{StubLog, limits, proposal};
+use crate::base::id::{ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::driver::intake::{MAX_GATHERED, PROPOSAL_AGE_MAX};
-use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
-use crate::consensus::{AppendError, Leadership, Proposal, Recovered, Resolution};
+use crate::consensus::raft::{self, RaftReplica};
+use crate::consensus::{Leadership, Proposal, Recovered, Resolution};
 use crate::edge::consensus::*;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Raw;
@@ -20,7 +20,7 @@ use crate::wire::raft::RaftMessage;
 
 /// Goes on when it is told to.
 #[derive(Clone, Default)]
-struct HandClock(Arc<AtomicU64>);
+pub(super) struct HandClock(Arc<AtomicU64>);
 
 impl HandClock {
     fn pass(&self, time: Duration) {
@@ -55,22 +55,14 @@ impl HangingLog {
         *self.0.0.lock().unwrap() = hangs;
         self.0.1.notify_all();
     }
-}
 
-impl Log for HangingLog {
-    fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {
-        *self.1.lock().unwrap() = std::thread::current().name().unwrap().to_owned();
-        let hangs = self.0.0.lock().unwrap();
-        drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
-        Ok(())
-    }
-
-    fn compact(&mut self, _up_to: Index) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn begin_anew(&mut self, _hard_state: HardState) -> Result<(), String> {
-        Ok(())
+    fn boxed(self) -> Box<dyn Log + Send> {
+        Box::new(StubLog(move || {
+            *self.1.lock().unwrap() = std::thread::current().name().unwrap().to_owned();
+            let hangs = self.0.0.lock().unwrap();
+            drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
+            Ok(())
+        }))
     }
 }
 
@@ -246,7 +238,7 @@ fn hanging_in(writer: &str) -> (Running, Others, HangingLog) {
     let log = HangingLog::default();
     let is_writing = Arc::<AtomicBool>::default();
     let leader = WatchedReplica { replica: replica(1), is_writing: Arc::clone(&is_writing) };
-    let running = start(Box::new(leader), Box::new(log.clone()), 0);
+    let running = start(Box::new(leader), log.clone().boxed(), 0);
     let (replicas, notices, to_first) = (vec![replica(2), replica(3)], Vec::new(), VecDeque::new());
     let mut others = Others { replicas, notices, to_first, stride: STRIDE, log: log.clone(), is_writing };
     others.settle(Instant::ZERO);
@@ -315,7 +307,7 @@ fn steps_down_and_gives_up(writer: &str) -> (Running, HangingLog) {
 fn expired_proposal_is_rejected_and_not_written() {
     let bootstrap = Some(vec![ReplicaId(1)]);
     let replica = RaftReplica::new(ReplicaId(1), 1, limits(), Recovered::default(), bootstrap, Instant::ZERO);
-    let running = start(Box::new(replica.unwrap()), Box::new(HangingLog::default()), 0);
+    let running = start(Box::new(replica.unwrap()), HangingLog::default().boxed(), 0);
     running.clock.pass(PROPOSAL_AGE_MAX + Duration::from_millis(1));
     let now = running.clock.now();
     for (id, sent) in [(1, Instant::ZERO), (2, now), (3, Instant::ZERO)] {
@@ -397,7 +389,7 @@ fn flood(command: &Command, together: usize, most: usize) {
     commands.send(ConsensusCommand::Stop).unwrap();
     let parts = ConsensusParts {
         replica: Box::new(Recorder { seen: Arc::clone(&seen), channel }),
-        log: Box::new(HangingLog::default()),
+        log: HangingLog::default().boxed(),
         write_snapshot: Arc::new(|_, _| Ok(())),
         commands: inbox,
         inputs,

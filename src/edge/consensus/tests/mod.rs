@@ -10,23 +10,11 @@ use crossbeam_channel::unbounded;
 
 use super::*;
 use crate::base::id::{CallId, Index, ReplicaId};
-use crate::base::time::{Instant, WallTime};
+use crate::base::time::Instant;
 use crate::consensus::raft::{HardState, Persist, RaftReplica};
 use crate::consensus::{AppendError, Limits, Proposal, Recovered, Resolution};
 use crate::edge::storage::data_dir::DataDir;
 use crate::wire::entry::Command;
-
-struct StoppedClock;
-
-impl Clock for StoppedClock {
-    fn now(&self) -> Instant {
-        Instant::ZERO
-    }
-
-    fn wall(&self) -> WallTime {
-        WallTime::from_unix_nanos(1)
-    }
-}
 
 pub(super) fn limits() -> Limits {
     Limits {
@@ -64,7 +52,7 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
         root: Arc::clone(&root),
         notices: sender,
         wake: Box::new(|| ()),
-        clock: Box::new(StoppedClock),
+        clock: Box::new(group::HandClock::default()),
     };
     Running { commands, notices, root, thread: spawn(parts).unwrap() }
 }
@@ -172,20 +160,12 @@ fn only_proposals_before_a_stop_are_applied() {
     );
 }
 
-/// Fails from the given write on, and counts.
-struct FailingLog {
-    writes_left: usize,
-    failed_writes: Arc<std::sync::atomic::AtomicUsize>,
-}
+/// A log that stores nothing, and calls a function for the result of each write.
+struct StubLog<F>(F);
 
-impl Log for FailingLog {
+impl<F: FnMut() -> Result<(), AppendError>> Log for StubLog<F> {
     fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {
-        if self.writes_left == 0 {
-            self.failed_writes.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-            return Err(AppendError::Broken("syncing /data/raft/1: I/O error".to_owned()));
-        }
-        self.writes_left -= 1;
-        Ok(())
+        (self.0)()
     }
 
     fn compact(&mut self, _up_to: Index) -> Result<(), String> {
@@ -201,7 +181,15 @@ impl Log for FailingLog {
 #[test]
 fn a_disk_error_acknowledges_nothing_and_ends_the_thread() {
     let failures = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let log = FailingLog { writes_left: 2, failed_writes: Arc::clone(&failures) };
+    let (mut writes_left, failed_writes) = (2, Arc::clone(&failures));
+    let log = StubLog(move || {
+        if writes_left == 0 {
+            failed_writes.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+            return Err(AppendError::Broken("syncing /data/raft/1: I/O error".to_owned()));
+        }
+        writes_left -= 1;
+        Ok(())
+    });
     let running = start(Recovered::default(), Box::new(log), Arc::new(|_, _| Ok(())));
     running.commands.send(ConsensusCommand::Propose(Instant::ZERO, vec![proposal(1)])).unwrap();
     assert_eq!(running.ended(1).len(), 1);
@@ -214,7 +202,7 @@ fn a_disk_error_acknowledges_nothing_and_ends_the_thread() {
 
 #[test]
 fn a_snapshot_that_cannot_be_written_ends_the_thread_with_its_path() {
-    let log = FailingLog { writes_left: usize::MAX, failed_writes: Arc::default() };
+    let log = StubLog(|| Ok(()));
     let write = |_: &SnapshotMeta, _: &State| Err("writing /data/snapshots/2-302.tmp: no space".to_owned());
     let running = start(Recovered::default(), Box::new(log), Arc::new(write));
     running.commands.send(ConsensusCommand::Propose(Instant::ZERO, (0..400).map(proposal).collect())).unwrap();
@@ -225,19 +213,8 @@ fn a_snapshot_that_cannot_be_written_ends_the_thread_with_its_path() {
 
 #[test]
 fn consensus_thread_panic_sends_a_fatal_notice() {
-    struct Broken;
-    impl Log for Broken {
-        fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {
-            panic!("a broken invariant")
-        }
-        fn compact(&mut self, _up_to: Index) -> Result<(), String> {
-            Ok(())
-        }
-        fn begin_anew(&mut self, _hard_state: HardState) -> Result<(), String> {
-            Ok(())
-        }
-    }
-    let running = start(Recovered::default(), Box::new(Broken), Arc::new(|_, _| Ok(())));
+    let log = StubLog(|| -> Result<(), AppendError> { panic!("a broken invariant") });
+    let running = start(Recovered::default(), Box::new(log), Arc::new(|_, _| Ok(())));
     running.thread.join().unwrap();
     let last = running.notices.try_iter().flatten().last();
     assert_eq!(last, Some(Notice::Fatal("the consensus thread panicked: a broken invariant".to_owned())));

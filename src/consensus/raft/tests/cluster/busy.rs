@@ -10,8 +10,7 @@ use crate::consensus::{Input, Limits, Replica, Resolution};
 use crate::wire::raft::RaftMessage;
 
 fn led(limits: Limits) -> (World, u64) {
-    let mut world = World::new(3, 3, limits);
-    let leader = world.elect();
+    let (mut world, leader) = World::led(3, limits);
     world.run(Duration::from_millis(200));
     (world, leader)
 }

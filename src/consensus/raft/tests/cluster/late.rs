@@ -14,8 +14,7 @@ const TIMEOUT_NOW: u8 = 14;
 #[test]
 fn late_timeout_now_message_does_not_break_the_lease() {
     for seed in 0..20 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         world.run(Duration::from_millis(500));
         let term = world.rig(leader).replica.leadership().term;
         let to = leader % 3 + 1;
@@ -24,9 +23,7 @@ fn late_timeout_now_message_does_not_break_the_lease() {
         for _ in 0..4 {
             let is_timeout_now =
                 |packet: &Packet| matches!(packet, Packet::Message(message) if message.kind == TIMEOUT_NOW);
-            let keys: Vec<_> =
-                world.queue.iter().filter(|(_, packet)| is_timeout_now(packet)).map(|(key, _)| *key).collect();
-            late.extend(keys.into_iter().filter_map(|key| world.queue.remove(&key)));
+            late.extend(world.queue.extract_if(.., |_, packet| is_timeout_now(packet)).map(|(_, packet)| packet));
             world.step();
         }
         assert_eq!(late.len(), 1, "it was told once");

@@ -60,8 +60,7 @@ fn consistent_reads_succeed_at_long_round_trips() {
 fn elections_finish_on_slow_disks_and_their_leader_stays() {
     for (sync_ms, within_s) in [(400, 5), (2000, 40)] {
         for seed in 0..20 {
-            let mut world = World::new(seed, 3, cluster_limits());
-            let old = world.elect();
+            let (mut world, old) = World::led(seed, cluster_limits());
             world.run(millis(300));
             (world.latency, world.sync_time) = (millis(25), millis(sync_ms));
             world.crash(old);

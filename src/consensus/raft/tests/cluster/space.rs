@@ -25,8 +25,7 @@ impl World {
 #[test]
 fn replica_with_free_space_is_elected() {
     for seed in 0..20 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         let (short, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         world.are_short(&[short], &[]);
         world.run(Duration::from_millis(500));
@@ -40,8 +39,7 @@ fn replica_with_free_space_is_elected() {
 #[test]
 fn replica_low_on_space_leads_if_only_its_log_is_complete() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         let (short, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         world.run(Duration::from_millis(500));
         world.cut = vec![other];
@@ -60,8 +58,7 @@ fn replica_low_on_space_leads_if_only_its_log_is_complete() {
 #[test]
 fn election_is_not_delayed_when_all_replicas_are_low_on_space() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         world.are_short(&[1, 2, 3], &[]);
         world.crash(leader);
         world.run(Duration::from_secs(2));
@@ -73,8 +70,7 @@ fn election_is_not_delayed_when_all_replicas_are_low_on_space() {
 #[test]
 fn stopping_leader_hands_over_to_a_replica_with_free_space() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         let (short, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         world.run(Duration::from_millis(500));
         world.are_short(&[short], &[]);
@@ -87,8 +83,7 @@ fn stopping_leader_hands_over_to_a_replica_with_free_space() {
 // R8.17
 #[test]
 fn a_full_disk_takes_no_entries_and_has_them_all_later() {
-    let mut world = World::new(2, 3, cluster_limits());
-    let leader = world.elect();
+    let (mut world, leader) = World::led(2, cluster_limits());
     let full = leader % 3 + 1;
     world.run(Duration::from_millis(500));
     let term = world.rig(leader).replica.leadership().term;

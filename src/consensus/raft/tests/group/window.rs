@@ -2,7 +2,6 @@
 
 use super::super::proposal;
 use super::*;
-use crate::consensus::Limits;
 use crate::consensus::raft::window::WINDOW_BYTES;
 use crate::wire::raft::{APPEND, RaftMessage};
 
@@ -18,11 +17,7 @@ struct SlowFollower {
 
 impl SlowFollower {
     fn start() -> SlowFollower {
-        let voters: Vec<ReplicaId> = (1..=3).map(ReplicaId).collect();
-        let limits = || Limits { max_entry_bytes: 16 << 20, ..limits() };
-        let rigs = (1..=3).map(|id| Rig::start(id, limits(), Disk::default(), Some(voters.clone()))).collect();
-        let mut group = Group { rigs, ..Group::start() };
-        let leader = group.elect(&[1, 2, 3]);
+        let (group, leader) = Group::led(&Limits { max_entry_bytes: 16 << 20, ..limits() });
         SlowFollower { group, leader, slow: (leader + 1) % 3, held: Vec::new() }
     }
 

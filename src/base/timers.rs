@@ -29,6 +29,17 @@ impl<K: Ord + Copy> Timers<K> {
         self.entries.remove(&(at, key))
     }
 
+    /// Replaces the deadline `old` of a key by `new`, unless they are equal. `None` stands for no deadline.
+    #[cfg(feature = "server")]
+    pub(crate) fn reschedule(&mut self, old: Option<Instant>, new: Option<Instant>, key: K) {
+        if old != new {
+            if let Some(at) = old {
+                self.cancel(at, key);
+            }
+            self.entries.extend(new.map(|at| (at, key)));
+        }
+    }
+
     /// The earliest deadline.
     #[must_use]
     pub fn next(&self) -> Option<Instant> {

@@ -1,7 +1,6 @@
 //! Performs log writes in order, each on the thread that its [`Writer`] selects. Every write is one sync.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -10,7 +9,7 @@ use crate::base::id::Index;
 use crate::consensus::raft::{HardState, Log, Persist};
 use crate::consensus::{AppendError, SnapshotMeta};
 use crate::edge::consensus::SnapshotWriter;
-use crate::edge::storage::log_store::panic_text;
+use crate::edge::sys::panics::{catch_panic, lock};
 use crate::edge::sys::receive::next_message;
 use crate::state::State;
 
@@ -43,11 +42,6 @@ pub(in crate::edge) struct WriteResult {
 }
 
 impl WriteResult {
-    /// Returns a result which says that the log can no longer be written.
-    pub(in crate::edge) fn broken(why: String) -> WriteResult {
-        WriteResult { ticket: None, result: Err(AppendError::Broken(why)) }
-    }
-
     fn is_broken(&self) -> bool {
         matches!(self.result, Err(AppendError::Broken(_)))
     }
@@ -176,14 +170,14 @@ impl Store {
     /// Performs a write and sends its result. Returns whether further writes may follow.
     fn perform_and_report(&self, job: Job) -> bool {
         let ticket = job.ticket();
-        let done = catch_unwind(AssertUnwindSafe(|| self.perform(job)))
-            .unwrap_or_else(|panic| WriteResult { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });
+        let done = catch_panic(|| self.perform(job))
+            .unwrap_or_else(|panic| WriteResult { ticket, result: Err(AppendError::Broken(panic)) });
         let is_broken = done.is_broken();
         self.done.send(done).is_ok() && !is_broken
     }
 
     fn perform(&self, job: Job) -> WriteResult {
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = lock(&self.log);
         let ticket = job.ticket();
         let result = match job {
             Job::Persist(persist) => log.persist(&persist),

@@ -13,15 +13,15 @@ mod sync_pace;
 mod takeover;
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
 use arc_swap::ArcSwap;
-use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
+use crossbeam_channel::{Receiver, RecvError, Sender, after, bounded, never, select};
 use rustix::process::setpriority_process;
 
 use crate::base::time::Clock;
+use crate::consensus::AppendError;
 pub use crate::consensus::driver::intake::ConsensusCommand;
 use crate::consensus::driver::intake::Intake;
 use crate::consensus::lease::io as lease;
@@ -30,7 +30,7 @@ use crate::consensus::{Append, Input, Membership, Notice, Output, Replica, Snaps
 use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
-use crate::edge::storage::log_store::panic_text;
+use crate::edge::sys::panics::catch_panic;
 use crate::state::State;
 
 /// A function that writes and syncs a snapshot. Its error names the path.
@@ -161,17 +161,6 @@ struct PendingSnapshot {
     thread: JoinHandle<()>,
 }
 
-/// The event that woke the thread.
-enum Woken {
-    Inputs(Vec<Input>),
-    Command(ConsensusCommand),
-    Stored(WriteResult),
-    Lease(lease::Input),
-    Written(Result<Input, String>),
-    Deadline,
-    Again,
-}
-
 impl ConsensusThread {
     /// Alternates between draining `inputs` and waiting for one event of any kind.
     fn step(&mut self) -> Result<(), ExitReason> {
@@ -180,21 +169,7 @@ impl ConsensusThread {
             self.intake.on_inputs(self.inputs.try_iter());
             return self.drain_intake();
         }
-        match self.wait() {
-            Woken::Inputs(inputs) => {
-                self.intake.on_inputs([inputs]);
-                self.drain_intake()
-            }
-            Woken::Command(command) => {
-                self.intake.on_command(command, self.inputs.try_iter());
-                self.drain_intake()
-            }
-            Woken::Stored(done) => self.stored(done),
-            Woken::Lease(input) => self.input(Input::Lease(input)),
-            Woken::Written(written) => self.snapshot_written(written),
-            Woken::Deadline => self.timeout(),
-            Woken::Again => Ok(()),
-        }
+        self.handle_next_event()
     }
 
     /// Reports a deadline, and before that any progress of a snapshot, which postpones the deadline of an installation.
@@ -213,8 +188,7 @@ impl ConsensusThread {
     /// Waits for a snapshot in progress, answers the remaining commands and finishes pending log writes.
     fn finish(&mut self) -> Result<(), ExitReason> {
         if let Some(writing) = &self.snapshot {
-            let written = writing.done.recv().unwrap_or_else(|_| Err("the snapshot writer ended".to_owned()));
-            self.snapshot_written(written)?;
+            self.snapshot_written(writing.done.recv())?;
         }
         while let Ok(command) = self.commands.try_recv() {
             self.intake.on_command(command, []);
@@ -223,11 +197,11 @@ impl ConsensusThread {
         self.disk.end().map_err(ExitReason::Failed)
     }
 
-    /// Sleeps until there is something to do. Without a deadline there is no timer.
-    fn wait(&mut self) -> Woken {
+    /// Sleeps until there is an event, and handles it. Without a deadline there is no timer.
+    fn handle_next_event(&mut self) -> Result<(), ExitReason> {
         let (now, deadline) = (self.clock.now(), self.replica.poll_timeout());
         if deadline.is_some_and(|at| at <= now) {
-            return Woken::Deadline;
+            return self.timeout();
         }
         let gathers = self.intake.gathers_until(now);
         let timer = deadline.into_iter().chain(gathers).min().map_or_else(never, |at| after(at.since(now)));
@@ -242,29 +216,31 @@ impl ConsensusThread {
         } else {
             &self.commands
         };
+        let broken = |why: &str| WriteResult { ticket: None, result: Err(AppendError::Broken(why.to_owned())) };
         select! {
-            recv(self.inputs) -> inputs => match inputs {
-                Ok(inputs) => Woken::Inputs(inputs),
-                Err(_) => {
+            recv(self.inputs) -> inputs => {
+                let Ok(inputs) = inputs else {
                     self.inputs = never();
-                    Woken::Again
-                }
-            },
-            recv(commands) -> command => Woken::Command(command.unwrap_or(ConsensusCommand::Stop)),
+                    return Ok(());
+                };
+                self.intake.on_inputs([inputs]);
+                self.drain_intake()
+            }
+            recv(commands) -> command => {
+                self.intake.on_command(command.unwrap_or(ConsensusCommand::Stop), self.inputs.try_iter());
+                self.drain_intake()
+            }
             recv(stored) -> done => {
-                let ended = |_| WriteResult::broken("the thread that writes the log has ended".to_owned());
-                Woken::Stored(done.unwrap_or_else(ended))
+                self.stored(done.unwrap_or_else(|_| broken("the thread that writes the log has ended")))
             }
             recv(replies) -> reply => match reply {
-                Ok(reply) => Woken::Lease(reply),
-                Err(_) => Woken::Stored(WriteResult::broken("the threads that speak with the database have ended".to_owned())),
+                Ok(reply) => self.input(Input::Lease(reply)),
+                Err(_) => self.stored(broken("the threads that speak with the database have ended")),
             },
-            recv(written) -> written => {
-                Woken::Written(written.unwrap_or_else(|_| Err("the snapshot writer ended".to_owned())))
-            }
+            recv(written) -> written => self.snapshot_written(written),
             recv(timer) -> _ => {
                 self.intake.on_timeout();
-                Woken::Deadline
+                self.timeout()
             }
         }
     }
@@ -387,11 +363,11 @@ impl ConsensusThread {
         let (write, local) = (Arc::clone(&self.write_snapshot), self.local.clone());
         let job = move || {
             lower_priority();
-            let written = catch_unwind(AssertUnwindSafe(|| match local {
+            let written = catch_panic(|| match local {
                 Some(local) => local.write(&meta, &state),
                 None => write(&meta, &state).map(|()| Input::SnapshotWritten { index: meta.index }),
-            }));
-            let _ = sender.send(written.unwrap_or_else(|panic| Err(panic_text(&*panic))));
+            });
+            let _ = sender.send(written.flatten());
         };
         let thread = Builder::new().name("snapshot".to_owned()).spawn(job);
         let thread = thread.map_err(|e| ExitReason::Failed(format!("starting the snapshot writer: {e}")))?;
@@ -399,7 +375,8 @@ impl ConsensusThread {
         Ok(())
     }
 
-    fn snapshot_written(&mut self, written: Result<Input, String>) -> Result<(), ExitReason> {
+    fn snapshot_written(&mut self, written: Result<Result<Input, String>, RecvError>) -> Result<(), ExitReason> {
+        let written = written.unwrap_or_else(|_| Err("the snapshot writer ended".to_owned()));
         if let Some(writing) = self.snapshot.take() {
             // The thread has sent its result, so the join returns almost at once.
             let _ = writing.thread.join();

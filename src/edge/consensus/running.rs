@@ -4,14 +4,13 @@
 //! The consensus thread holds the lock except during such a write. The takeover thread holds it until the completion of
 //! that write has been handled, so ticks and heartbeats continue however slow the disk is (R8.4).
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::thread::{self, Scope};
 
 use super::{ConsensusThread, ExitReason};
 use crate::consensus::Notice;
 use crate::edge::consensus::takeover::TakeoverThread;
-use crate::edge::storage::log_store::panic_text;
+use crate::edge::sys::panics::{catch_panic, lock};
 
 /// Runs until the thread is stopped or fails.
 pub(super) fn run(consensus: ConsensusThread) {
@@ -51,21 +50,17 @@ fn take_over(shared: &Mutex<ConsensusThread>) {
     while consensus.disk.is_in_own_write() && consensus.attempt(ConsensusThread::step).is_some() {}
 }
 
-fn lock(shared: &Mutex<ConsensusThread>) -> MutexGuard<'_, ConsensusThread> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ConsensusThread {
     /// Runs `work` unless an earlier step has failed. Reports the first failure to the server.
     fn attempt<T>(&mut self, work: impl FnOnce(&mut ConsensusThread) -> Result<T, ExitReason>) -> Option<T> {
         if self.failed {
             return None;
         }
-        let why = match catch_unwind(AssertUnwindSafe(|| work(self))) {
+        let why = match catch_panic(|| work(self)) {
             Ok(Ok(done)) => return Some(done),
             Ok(Err(ExitReason::Reported)) => None,
             Ok(Err(ExitReason::Failed(why))) => Some(why),
-            Err(panic) => Some(format!("the consensus thread panicked: {}", panic_text(&*panic))),
+            Err(panic) => Some(format!("the consensus thread panicked: {panic}")),
         };
         self.failed = true;
         if let Some(why) = why {

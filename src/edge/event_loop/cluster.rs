@@ -8,7 +8,6 @@ use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
 use crate::edge::workers::file_worker::FileRequest;
-use crate::edge::workers::inbox::InboxMessage;
 
 const LOG_TARGET: &str = "holdfast::edge::cluster";
 
@@ -52,13 +51,8 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn set_consensus_timer(&mut self, now: Instant) {
-        if let Some(old) = self.consensus_timer.take() {
-            self.timers.cancel(old, Timer::Consensus);
-        }
-        self.consensus_timer = self.services.consensus.next_retry(now);
-        if let Some(at) = self.consensus_timer {
-            self.timers.set(at, Timer::Consensus);
-        }
+        let next = self.services.consensus.next_retry(now);
+        self.timers.reschedule(std::mem::replace(&mut self.consensus_timer, next), next, Timer::Consensus);
     }
 
     pub(super) fn ask_files(&mut self, request: FileRequest) {
@@ -80,13 +74,15 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn retry_file_writes(&mut self) {
+    /// Feeds a reply of the file worker to the server, after retrying the writes that did not fit into its queue.
+    pub(super) fn feed_file_reply(&mut self, reply: Input<'_>) {
         if let Some(file) = self.cluster_to_keep.take() {
             self.ask_files(FileRequest::KeepCluster(file));
         }
         if let Some(file) = self.secret_to_keep.take() {
             self.ask_files(FileRequest::KeepSecret(file));
         }
+        self.feed(reply);
     }
 
     fn keep_chunk(&mut self, ticket: u64, number: u32, bytes: Vec<u8>, last: bool) {
@@ -96,39 +92,6 @@ impl<M: Machine> EventLoop<M> {
         };
         if let Err(error) = kept {
             self.follow_ups.push_back(Input::SnapshotWhole { ticket, result: Err(error) });
-        }
-    }
-
-    /// Feeds a reply about a dial, a file or a snapshot to the server.
-    pub(super) fn handle_cluster_message(&mut self, told: InboxMessage) {
-        match told {
-            InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
-            InboxMessage::ClusterKept => {
-                self.retry_file_writes();
-                self.feed(Input::ClusterKept);
-            }
-            InboxMessage::SecretKept => {
-                self.retry_file_writes();
-                self.feed(Input::SecretKept);
-            }
-            InboxMessage::KeyFiles(files) => {
-                self.retry_file_writes();
-                self.feed(Input::KeyFiles(files));
-            }
-            InboxMessage::KeyKept { key_id, error } => {
-                self.retry_file_writes();
-                self.feed(Input::KeyKept { key_id, error });
-            }
-            InboxMessage::SnapshotChunk { ticket, number, bytes, last } => {
-                self.feed(Input::SnapshotChunk { ticket, number, bytes, last });
-            }
-            InboxMessage::SnapshotWhole { ticket, result } => self.feed(Input::SnapshotWhole { ticket, result }),
-            InboxMessage::Ran { .. }
-            | InboxMessage::SigningKey { .. }
-            | InboxMessage::Reloaded(_)
-            | InboxMessage::Succeeded(_)
-            | InboxMessage::Node(_)
-            | InboxMessage::BackedUp(_) => {}
         }
     }
 }

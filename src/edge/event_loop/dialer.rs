@@ -19,6 +19,7 @@ use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
 use crate::edge::net::listener;
+use crate::edge::net::socket::connected_peer;
 use crate::edge::workers::inbox::InboxMessage;
 use crate::edge::workers::resolver::{Resolver, system_lookup};
 
@@ -200,7 +201,7 @@ impl<M: Machine> EventLoop<M> {
         for conn in self.connections.take_dialling() {
             let Some(socket) = self.connections.get_mut(conn) else { continue };
             let Some(ticket) = socket.dialling else { continue };
-            match reached(&socket.stream) {
+            match connected_peer(&socket.stream) {
                 Ok(Some(peer)) => {
                     socket.dialling = None;
                     self.end_dial(ticket);
@@ -254,20 +255,6 @@ impl<M: Machine> EventLoop<M> {
                 self.connections.remove(conn);
             }
         }
-    }
-}
-
-/// Returns the peer's address once the connection is established.
-fn reached(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
-    if let Some(error) = stream.take_error()? {
-        return Err(error);
-    }
-    match stream.peer_addr() {
-        // Dialling a closed local port can connect the socket to itself (RFC 9293, simultaneous open).
-        Ok(peer) if stream.local_addr()? == peer => Err(rustix::io::Errno::CONNREFUSED.into()),
-        Ok(peer) => Ok(Some(peer)),
-        Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(None),
-        Err(error) => Err(error),
     }
 }
 

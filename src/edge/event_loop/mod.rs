@@ -234,7 +234,7 @@ impl<M: Machine> EventLoop<M> {
     pub fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
         let mut doors = Vec::new();
         for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
-            let mut acceptor = Acceptor::new(listener, socket)?;
+            let acceptor = Acceptor::new(listener, socket)?;
             let token = Token(FIRST_LISTENER_TOKEN + number);
             acceptor.register(parts.poll.registry(), token)?;
             doors.push(acceptor);
@@ -464,7 +464,15 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
             InboxMessage::Node(input) => self.feed(Input::Node(input)),
-            other => self.handle_cluster_message(other),
+            InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
+            InboxMessage::ClusterKept => self.feed_file_reply(Input::ClusterKept),
+            InboxMessage::SecretKept => self.feed_file_reply(Input::SecretKept),
+            InboxMessage::KeyFiles(files) => self.feed_file_reply(Input::KeyFiles(files)),
+            InboxMessage::KeyKept { key_id, error } => self.feed_file_reply(Input::KeyKept { key_id, error }),
+            InboxMessage::SnapshotChunk { ticket, number, bytes, last } => {
+                self.feed(Input::SnapshotChunk { ticket, number, bytes, last });
+            }
+            InboxMessage::SnapshotWhole { ticket, result } => self.feed(Input::SnapshotWhole { ticket, result }),
         }
     }
 

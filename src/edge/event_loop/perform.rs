@@ -89,13 +89,8 @@ impl<M: Machine> EventLoop<M> {
 
     /// Resets the retry timer. One is enough, because every turn retries all waiting proposals.
     fn set_proposals_timer(&mut self, now: Instant) {
-        if let Some(old) = self.proposals_timer.take() {
-            self.timers.cancel(old, Timer::Proposals);
-        }
-        self.proposals_timer = self.services.proposals.next_retry(now);
-        if let Some(at) = self.proposals_timer {
-            self.timers.set(at, Timer::Proposals);
-        }
+        let next = self.services.proposals.next_retry(now);
+        self.timers.reschedule(std::mem::replace(&mut self.proposals_timer, next), next, Timer::Proposals);
     }
 
     pub(super) fn fetch_signing_key(&mut self, key_id: Option<String>, fresh: bool) {
@@ -113,7 +108,7 @@ impl<M: Machine> EventLoop<M> {
     /// Stops accepting and drops the listening sockets. The state machine logs this itself (R1.4).
     fn close_listeners(&mut self) {
         self.accept_last();
-        for mut acceptor in self.acceptors.drain(..) {
+        for acceptor in self.acceptors.drain(..) {
             // One that the service manager opened stays open with it, and would go on to wake us.
             if let Err(error) = acceptor.deregister(self.poll.registry()) {
                 log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");

@@ -202,9 +202,7 @@ impl<M: Machine> EventLoop<M> {
     /// Closes a socket. Returns `true` if the server had not already closed the connection.
     fn forget(&mut self, conn: ConnId) -> bool {
         let Some(socket) = self.connections.remove(conn) else { return false };
-        if let Some(deadline) = socket.linger_deadline() {
-            self.timers.cancel(deadline, Timer::Linger(conn));
-        }
+        self.timers.reschedule(socket.linger_deadline(), None, Timer::Linger(conn));
         socket.lingering.is_none()
     }
 
@@ -241,9 +239,7 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         socket.start_lingering(now, tail);
-        if let Some(deadline) = socket.linger_deadline() {
-            self.timers.set(deadline, Timer::Linger(conn));
-        }
+        self.timers.reschedule(None, socket.linger_deadline(), Timer::Linger(conn));
         self.continue_lingering(conn);
     }
 
@@ -269,9 +265,6 @@ impl<M: Machine> EventLoop<M> {
             self.forget(conn);
             return;
         }
-        if let Some(after) = socket.linger_deadline().filter(|after| *after != before) {
-            self.timers.cancel(before, Timer::Linger(conn));
-            self.timers.set(after, Timer::Linger(conn));
-        }
+        self.timers.reschedule(Some(before), socket.linger_deadline(), Timer::Linger(conn));
     }
 }

@@ -5,8 +5,8 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -103,13 +103,8 @@ pub(in crate::edge) fn set_options(socket: &SockRef<'_>) -> io::Result<()> {
 
 /// Converts an IPv4-mapped IPv6 address to IPv4, the form that the server expects.
 pub(in crate::edge) fn plain_address(address: SocketAddr) -> SocketAddr {
-    match address.ip() {
-        IpAddr::V6(ip) => match ip.to_ipv4_mapped() {
-            Some(ip) => SocketAddr::new(IpAddr::V4(ip), address.port()),
-            None => address,
-        },
-        IpAddr::V4(_) => address,
-    }
+    let ip = address.ip().to_canonical();
+    if ip.is_ipv4() { SocketAddr::new(ip, address.port()) } else { address }
 }
 
 /// The result of one call to `accept`.
@@ -171,27 +166,23 @@ impl Acceptor {
 
     /// Duplicates the socket's descriptor so that a child process inherits it.
     pub(in crate::edge) fn duplicate(&self) -> io::Result<OwnedFd> {
-        Ok(match &self.socket {
-            PolledSocket::Tcp(socket) => rustix::io::dup(socket)?,
-            PolledSocket::Unix(socket) => rustix::io::dup(socket)?,
-        })
+        Ok(rustix::io::dup(self.descriptor())?)
     }
 
     /// Registers the socket with the poll.
-    pub(in crate::edge) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        match &mut self.socket {
-            PolledSocket::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
-            PolledSocket::Unix(socket) => {
-                registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE)
-            }
-        }
+    pub(in crate::edge) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut SourceFd(&self.descriptor().as_raw_fd()), token, Interest::READABLE)
     }
 
     /// Stops polling the socket, which may stay open in other processes.
-    pub(in crate::edge) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        match &mut self.socket {
-            PolledSocket::Tcp(socket) => registry.deregister(socket),
-            PolledSocket::Unix(socket) => registry.deregister(&mut SourceFd(&socket.as_raw_fd())),
+    pub(in crate::edge) fn deregister(&self, registry: &Registry) -> io::Result<()> {
+        registry.deregister(&mut SourceFd(&self.descriptor().as_raw_fd()))
+    }
+
+    fn descriptor(&self) -> BorrowedFd<'_> {
+        match &self.socket {
+            PolledSocket::Tcp(socket) => socket.as_fd(),
+            PolledSocket::Unix(socket) => socket.as_fd(),
         }
     }
 

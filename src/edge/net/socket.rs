@@ -3,7 +3,7 @@
 //! Does not interpret the bytes.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
 use mio::net::TcpStream;
@@ -244,6 +244,20 @@ impl Socket {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the peer's address once a dialled connection is established.
+pub(in crate::edge) fn connected_peer(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
+    if let Some(error) = stream.take_error()? {
+        return Err(error);
+    }
+    match stream.peer_addr() {
+        // Dialling a closed local port can connect the socket to itself (RFC 9293, simultaneous open).
+        Ok(peer) if stream.local_addr()? == peer => Err(rustix::io::Errno::CONNREFUSED.into()),
+        Ok(peer) => Ok(Some(peer)),
+        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -4,8 +4,8 @@
 //! machine, and `sum`, the CRC-32C of the other lines. Error messages never repeat its contents.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{ErrorKind, Read};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use ring::hmac;
@@ -13,7 +13,7 @@ use ring::hmac;
 use super::state_dir::unwritable;
 use crate::base::crc32c::crc32c;
 use crate::base::uuid::is_uuid;
-use crate::edge::storage::files::{unusable, write_whole};
+use crate::edge::storage::files::{read_start, unusable, write_whole};
 use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::sys::entropy;
 use crate::server::io::Token;
@@ -91,8 +91,8 @@ impl Identity {
 /// # Errors
 /// The file is unreadable, damaged or of a newer format. The message names it and the remedy.
 pub(super) fn read(state_dir: &Path) -> Result<Option<Identity>, String> {
-    let (path, mut bytes) = (state_dir.join(FILE), Vec::new());
-    match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+    let path = state_dir.join(FILE);
+    let bytes = match read_start(&path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| unusable("reading", &path, &error))?,
     };

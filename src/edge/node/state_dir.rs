@@ -7,15 +7,13 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::thread;
 
-use rustix::fs::{Access, FlockOperation, access, flock};
+use rustix::fs::{Access, FlockOperation, access};
 use rustix::io::Errno;
 
 use super::identity;
 use crate::config::node::NodeConfig;
-use crate::edge::storage::files::{free_bytes, make_private_folder, unusable};
-use crate::edge::storage::log_store::{LOCK_PAUSE, LOCK_TRIES};
+use crate::edge::storage::files::{free_bytes, lock_with_retries, make_private_folder, unusable};
 use crate::edge::sys::service_user::ServiceUser;
 
 /// The locked state directory. The lock lasts until this is dropped.
@@ -41,14 +39,10 @@ impl StateDir {
 }
 
 fn lock(folder: &File, operation: FlockOperation) -> Result<(), String> {
-    // A process that is exiting, or a child that has not yet called exec, may hold the lock briefly.
-    for _ in 0..LOCK_TRIES {
-        match flock(folder, operation) {
-            Err(Errno::WOULDBLOCK) => thread::sleep(LOCK_PAUSE),
-            other => return other.map_err(|error| format!("cannot lock it: {error}")),
-        }
-    }
-    Err("another relay uses it: stop that relay, or give this one a directory of its own".to_owned())
+    lock_with_retries(folder, operation).map_err(|error| match error {
+        Errno::WOULDBLOCK => "another relay uses it: stop that relay, or give this one a directory of its own".into(),
+        _ => format!("cannot lock it: {error}"),
+    })
 }
 
 /// Whether a process has the directory open. True if its descriptors are hidden.

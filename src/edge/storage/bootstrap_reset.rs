@@ -3,12 +3,12 @@
 //!
 //! The file is never written or removed here: once used, its index is stale. Source: Nomad `nomad/acl_endpoint.go`.
 
-use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::encoding;
+use crate::edge::storage::files::read_start;
 use crate::server::io::{Job, Work};
 
 /// Maximum number of bytes read, which is more than any index needs.
@@ -46,12 +46,11 @@ impl BootstrapReset {
 /// Returns the index in a file, or `None` if the file does not exist. The error names no path and quotes nothing,
 /// because callers without a token see it.
 fn index_in(path: &Path) -> Result<Option<u64>, String> {
-    let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-        Ok(_) => {}
+    let bytes = match read_start(path, FILE_BYTES_MAX) {
+        Ok(bytes) => bytes,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         Err(error) => return Err(format!("the server's user cannot read it (os error {})", os_code(&error))),
-    }
+    };
     let index = encoding::read(bytes).ok().and_then(|text| text.trim().parse().ok()).filter(|index| *index > 0);
     index.map(Some).ok_or_else(|| "it must contain only the reset index".to_owned())
 }

@@ -17,10 +17,9 @@ use crate::base::crc32c::crc32c;
 use crate::consensus::Recovered;
 use crate::server::io::ClusterFile;
 
-use super::direct_read;
 use super::files::{sync_folder, unusable, write_whole};
-use super::log_store;
 use super::members::Members;
+use super::{direct_read, log_store};
 
 const LOG_TARGET: &str = "holdfast::edge::cluster_file";
 
@@ -116,12 +115,8 @@ pub(in crate::edge) fn read_and_check_log(data_dir: &Path) -> Result<ClusterFile
 }
 
 fn read_marker(data_dir: &Path, name: &str) -> Result<Option<String>, String> {
-    let path = data_dir.join(name);
-    match direct_read::read(&path) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(unusable("reading", &path, &error)),
-    }
+    let bytes = direct_read::read_if_present(&data_dir.join(name))?;
+    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
 }
 
 /// Writes a marker durably, or removes it if `text` is empty.
@@ -146,14 +141,8 @@ fn read_json(data_dir: &Path) -> Result<ClusterFile, String> {
             path.display()
         )
     };
-    let wrong = |error: std::io::Error| unusable("reading", &path, &error);
-    match fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ClusterFile::default()),
-        Err(error) => return Err(wrong(error)),
-        Ok(found) if found.len() > BYTES_MAX => return Err(damaged("it is too large")),
-        Ok(_) => {}
-    }
-    let bytes = direct_read::read(&path).map_err(wrong)?;
+    let bytes = direct_read::read_small(&path, BYTES_MAX, || damaged("it is too large"))?;
+    let Some(bytes) = bytes else { return Ok(ClusterFile::default()) };
     let content: Content = serde_json::from_slice(&bytes).map_err(|error| damaged(&error.to_string()))?;
     if content.version != VERSION {
         return Err(damaged(&format!("its version {} is unknown to this build", content.version)));

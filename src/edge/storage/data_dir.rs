@@ -13,15 +13,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::base::id::{Index, Term};
 use crate::consensus::{Recovered, SnapshotMeta};
-use crate::edge::storage::files::{START_ANEW, make_private_folder, unusable};
+use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_folder, unusable};
 use crate::edge::storage::format;
-use crate::edge::storage::log_store::{self, LOCK_PAUSE, LOCK_TRIES, RaftEngineLog};
+use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
+use crate::edge::sys::panics::panic_text;
 use crate::edge::workers::keyring;
 use crate::state::State;
 
@@ -62,7 +63,7 @@ impl DataDir {
                 thread::Builder::new().name("log-read".to_owned()).spawn_scoped(scope, || RaftEngineLog::open(path));
             let opening = opening.map_err(|error| format!("starting the thread that reads the log: {error}"))?;
             let newest = read_newest(&snapshots, &mut warnings);
-            let log = opening.join().unwrap_or_else(|panic| Err(log_store::panic_text(&*panic)));
+            let log = opening.join().unwrap_or_else(|panic| Err(panic_text(&*panic)));
             log.map(|log| (log, newest))
         })?;
         let recovered = recover(newest?, &mut log, &mut warnings)?;
@@ -176,16 +177,9 @@ impl DataDirLock {
         let said = |e: std::io::Error| unusable("taking the lock", &path, &e);
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let mut file = opened.map_err(said)?;
-        // Like the log's lock, it may still be held briefly by a child process.
-        let mut tries = 1;
-        loop {
-            match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => break,
-                Err(Errno::WOULDBLOCK) if tries < LOCK_TRIES => thread::sleep(LOCK_PAUSE),
-                Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),
-                Err(e) => return Err(said(e.into())),
-            }
-            tries += 1;
+        match lock_with_retries(&file, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),
+            other => other.map_err(|e| said(e.into()))?,
         }
         file.set_len(0).map_err(said)?;
         file.seek(SeekFrom::Start(0)).map_err(said)?;

@@ -15,7 +15,7 @@ use std::path::Path;
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl};
 use rustix::io::Errno;
 
-use super::files::sync;
+use super::files::{sync, unusable};
 use crate::edge::sys::os::unallocated_ranges;
 
 const LOG_TARGET: &str = "holdfast::edge::from_disk";
@@ -93,6 +93,23 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?.read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Like [`read`], but returns `None` if the file does not exist. The error names the file.
+pub(in crate::edge) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
+    match read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        bytes => bytes.map(Some).map_err(|error| unusable("reading", path, &error)),
+    }
+}
+
+/// Like [`read_if_present`], but fails with `too_large` instead of reading a file of more than `limit` bytes.
+pub(super) fn read_small(path: &Path, limit: u64, too_large: impl Fn() -> String) -> Result<Option<Vec<u8>>, String> {
+    match path.metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Ok(found) if found.len() > limit => Err(too_large()),
+        found => found.and_then(|_| read(path)).map(Some).map_err(|error| unusable("reading", path, &error)),
+    }
 }
 
 /// Reader of a large file's on-disk contents, which keeps only one chunk in memory at a time.

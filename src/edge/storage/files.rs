@@ -4,11 +4,14 @@
 //! Everything in it is private to its owner (0700 and 0600). The directory is locked where the log is opened.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::log_store::FOLDER;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+use super::log_store::{FOLDER, LOCK_PAUSE, LOCK_TRIES};
 use super::{direct_read, format};
 use crate::edge::sys::entropy;
 
@@ -189,6 +192,30 @@ pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
         return Err(error);
     }
     File::open(folder)?.sync_all()
+}
+
+/// Reads at most `bytes_max` bytes from the start of a file or a pipe.
+pub(in crate::edge) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the paths in a directory, in no particular order. The error names the directory.
+pub(in crate::edge) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let paths = fs::read_dir(folder).and_then(|listing| listing.map(|entry| Ok(entry?.path())).collect());
+    paths.map_err(|error| unusable("listing", folder, &error))
+}
+
+/// Takes a non-blocking lock, which an exiting process or a child that has not yet called `exec` may hold briefly.
+pub(in crate::edge) fn lock_with_retries(file: &File, operation: FlockOperation) -> Result<(), Errno> {
+    for _ in 1..LOCK_TRIES {
+        match flock(file, operation) {
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
+            other => return other,
+        }
+    }
+    flock(file, operation)
 }
 
 /// Returns the bytes available to this process on the file system of `path`, or `None` if that is unknown.

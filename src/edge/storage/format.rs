@@ -3,8 +3,6 @@
 //! The version is raised when a build writes data that an earlier one would misread. A directory without the file has
 //! version 1. A build opens every version up to its own, and never touches a later one.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use super::direct_read;
@@ -48,12 +46,7 @@ fn read(data_dir: &Path) -> Result<Option<u32>, String> {
             path.display()
         )
     };
-    let text = match fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(unusable("reading", &path, &error)),
-        Ok(found) if found.len() > FILE_BYTES_MAX => return Err(damaged()),
-        Ok(_) => direct_read::read(&path).map_err(|error| unusable("reading", &path, &error))?,
-    };
+    let Some(text) = direct_read::read_small(&path, FILE_BYTES_MAX, damaged)? else { return Ok(None) };
     let version: u32 = std::str::from_utf8(&text).ok().and_then(|text| text.trim().parse().ok()).ok_or_else(damaged)?;
     match version {
         0 => Err(damaged()),
@@ -73,6 +66,8 @@ pub(super) fn is_marked(data_dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     // R6.20

@@ -14,7 +14,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
@@ -22,8 +22,9 @@ use crate::base::crc32c::crc32c;
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::raft::HardState;
 use crate::edge::storage::direct_read;
-use crate::edge::storage::files::{START_ANEW, sync, unusable};
+use crate::edge::storage::files::{START_ANEW, list_folder, sync, unusable};
 use crate::edge::storage::prealloc::{BLOCK_BYTES, Prealloc};
+use crate::edge::sys::panics::lock;
 
 const LOG_TARGET: &str = "holdfast::edge::log_files";
 
@@ -96,7 +97,7 @@ struct Shared {
 impl Shared {
     /// Records an error and returns the first one recorded, since later errors are usually its consequences.
     fn note(&self, what: String) -> io::Error {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trouble = lock(&self.trouble);
         let first = trouble.get_or_insert(what);
         io::Error::other(first.clone())
     }
@@ -143,12 +144,12 @@ impl LogFiles {
 
     /// Returns the first error that occurred, with its path.
     pub(crate) fn trouble(&self) -> Option<String> {
-        self.shared.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.shared.trouble).clone()
     }
 
     /// Returns the file and offset of the last read.
     pub(crate) fn last_read(&self) -> (PathBuf, u64) {
-        self.shared.last_read.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.shared.last_read).clone()
     }
 
     fn wrap(&self, path: &Path, plain: io::Result<PlainHandle>, doing: &str) -> io::Result<LogHandle> {
@@ -247,7 +248,7 @@ pub(crate) struct LogFile {
 
 impl Read for LogFile {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let mut last = self.handle.shared.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.handle.shared.last_read);
         if last.0 != self.handle.path {
             last.0.clone_from(&self.handle.path);
         }
@@ -347,14 +348,8 @@ fn may_cut(path: &Path, offset: u64) -> Result<usize, String> {
 
 /// The files of a log, in the order of their names.
 fn log_files_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
-    let wrong = |error| unusable("listing", folder, &error);
-    let mut files = Vec::new();
-    for entry in fs::read_dir(folder).map_err(wrong)? {
-        let path = entry.map_err(wrong)?.path();
-        if path.extension().is_some_and(|kind| kind == "raftlog" || kind == "rewrite") {
-            files.push(path);
-        }
-    }
+    let mut files = list_folder(folder)?;
+    files.retain(|path| path.extension().is_some_and(|kind| kind == "raftlog" || kind == "rewrite"));
     files.sort();
     Ok(files)
 }

@@ -6,7 +6,6 @@
 use std::fs;
 use std::mem;
 use std::os::unix::fs::OpenOptionsExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -21,6 +20,7 @@ use crate::consensus::raft::{HardState, Log, Persist};
 use crate::consensus::{AppendError, LogEntry};
 use crate::edge::storage::files::{START_ANEW, make_private_folder, sync_folder, unusable};
 use crate::edge::storage::log_files::{LogFiles, Stamp};
+use crate::edge::sys::panics::catch_panic;
 
 /// Name of the log's directory within the data directory.
 pub(crate) const FOLDER: &str = "raft";
@@ -39,8 +39,8 @@ const PURGE_BYTES: ReadableSize = ReadableSize::mb(16);
 
 /// Number of attempts to take a lock. A log that was just closed may stay locked briefly by a child, of this process or
 /// its predecessor, that has not called `exec` yet.
-pub(in crate::edge) const LOCK_TRIES: u32 = 100;
-pub(in crate::edge) const LOCK_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const LOCK_TRIES: u32 = 100;
+pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The log of one server.
 pub struct RaftEngineLog {
@@ -69,14 +69,10 @@ impl RaftEngineLog {
         let opened = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock);
         opened.map_err(|error| unusable("opening", &lock, &error))?;
         let files = LogFiles::opening();
-        let open = || {
-            let open = || Engine::open_with_file_system(config(&folder), Arc::new(files.clone()));
-            let opened = catch_unwind(AssertUnwindSafe(|| open().map_err(|e| e.to_string())));
-            opened.unwrap_or_else(|panic| Err(panic_text(&*panic)))
-        };
+        let open = || Engine::open_with_file_system(config(&folder), Arc::new(files.clone()));
         let mut tries = 1;
         let engine = loop {
-            let engine = open();
+            let engine = guarded(open);
             if tries == LOCK_TRIES || !engine.as_ref().is_err_and(|error| error.contains("Failed to lock file")) {
                 break engine;
             }
@@ -133,11 +129,8 @@ impl RaftEngineLog {
             ));
         }
         let mut entries: Vec<Entry> = Vec::new();
-        let read = catch_unwind(AssertUnwindSafe(|| {
-            let fetched = engine.fetch_entries_to::<RaftEntries>(GROUP, index.0 + 1, last + 1, None, &mut entries);
-            fetched.map_err(|e| e.to_string())
-        }));
-        read.unwrap_or_else(|panic| Err(panic_text(&*panic))).map_err(|e| {
+        let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, index.0 + 1, last + 1, None, &mut entries);
+        guarded(fetch).map_err(|e| {
             let (file, byte) = self.files.last_read();
             format!("{} is damaged in the record at byte {byte}: {e}", file.display())
         })?;
@@ -172,20 +165,16 @@ impl RaftEngineLog {
         let stamp = Stamp { number: self.stamp.number + 1, hard_state: hard_state.unwrap_or(self.stamp.hard_state) };
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
         let batch = &mut self.batch;
-        // raft-engine panics where a sync fails.
-        let written = catch_unwind(AssertUnwindSafe(|| {
+        let written = guarded(|| {
             batch.put(GROUP, STAMP_KEY.to_vec(), stamp.encode())?;
             engine.write(batch, true)
-        }));
-        match written {
-            Ok(Ok(_)) if self.files.trouble().is_none() => {
-                self.stamp = stamp;
-                Ok(())
-            }
-            Ok(Ok(_)) => Err(self.fail("a write failed".to_owned())),
-            Ok(Err(e)) => Err(self.fail(e.to_string())),
-            Err(panic) => Err(self.fail(panic_text(&*panic))),
+        });
+        written.map_err(|why| self.fail(why))?;
+        if self.files.trouble().is_some() {
+            return Err(self.fail("a write failed".to_owned()));
         }
+        self.stamp = stamp;
+        Ok(())
     }
 
     /// Gives up the engine without closing its files: that would sync them again.
@@ -210,11 +199,7 @@ impl Log for RaftEngineLog {
         self.batch.add_command(GROUP, Command::Compact { index: up_to.0 + 1 });
         self.write(None)?;
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
-        let purged = catch_unwind(AssertUnwindSafe(|| engine.purge_expired_files().map_err(|e| e.to_string())));
-        match purged.unwrap_or_else(|panic| Err(panic_text(&*panic))) {
-            Ok(_) => Ok(()),
-            Err(why) => Err(self.fail(why)),
-        }
+        guarded(|| engine.purge_expired_files()).map(drop).map_err(|why| self.fail(why))
     }
 
     fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {
@@ -251,10 +236,9 @@ fn config(folder: &Path) -> Config {
     }
 }
 
-/// Returns the message of a panic, or a generic one if its payload is not a string.
-pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked").to_owned()
+/// Calls raft-engine, which reports some failures, such as that of a sync, by a panic.
+fn guarded<T>(call: impl FnOnce() -> raft_engine::Result<T>) -> Result<T, String> {
+    catch_panic(call)?.map_err(|error| error.to_string())
 }
 
 /// Whether the data directory has any log file. An unreadable log counts as present, and fails when it is opened.

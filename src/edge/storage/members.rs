@@ -36,22 +36,18 @@ impl Members {
     }
 
     fn change(&mut self, entry: &LogEntry) -> Result<(), String> {
-        if let Some(whole) = read_stored_change(entry.kind, &entry.data)? {
-            for change in whole.get_changes() {
-                self.change_one(change.get_change_type(), ReplicaId(change.node_id));
+        let Some(whole) = read_stored_change(entry.kind, &entry.data)? else { return Ok(()) };
+        for change in whole.get_changes() {
+            let replica = ReplicaId(change.node_id);
+            self.voters.remove(&replica);
+            self.learners.remove(&replica);
+            match change.get_change_type() {
+                ConfChangeType::AddNode => drop(self.voters.insert(replica)),
+                ConfChangeType::AddLearnerNode => drop(self.learners.insert(replica)),
+                ConfChangeType::RemoveNode => {}
             }
         }
         Ok(())
-    }
-
-    fn change_one(&mut self, change: ConfChangeType, replica: ReplicaId) {
-        self.voters.remove(&replica);
-        self.learners.remove(&replica);
-        match change {
-            ConfChangeType::AddNode => drop(self.voters.insert(replica)),
-            ConfChangeType::AddLearnerNode => drop(self.learners.insert(replica)),
-            ConfChangeType::RemoveNode => {}
-        }
     }
 }
 

@@ -6,7 +6,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::api::auth::identity::{base64url, from_base64url};
@@ -54,13 +53,8 @@ pub fn read(data_dir: &Path) -> Result<SecretFile, String> {
 /// Like [`read`], for a file that may be encrypted.
 pub(crate) fn read_wrapped(data_dir: &Path, wrapping: &WrappingKeys) -> Result<SecretFile, String> {
     let path = data_dir.join(FILE);
-    match fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SecretFile::default()),
-        Ok(found) if found.len() <= BYTES_MAX => {}
-        Ok(_) => return Err(damaged(&path)),
-        Err(error) => return Err(unusable("reading", &path, &error)),
-    }
-    let bytes = direct_read::read(&path).map_err(|error| unusable("reading", &path, &error))?;
+    let bytes = direct_read::read_small(&path, BYTES_MAX, || damaged(&path))?;
+    let Some(bytes) = bytes else { return Ok(SecretFile::default()) };
     let bytes =
         wrapping.unwrap(FILE, &bytes).map_err(|why| format!("{}: {why}; see --wrapping-key", path.display()))?;
     std::str::from_utf8(&bytes).ok().and_then(parse).ok_or_else(|| damaged(&path))

@@ -17,10 +17,9 @@ use rustix::io::Errno;
 use crate::base::id::Index;
 use crate::consensus::SnapshotMeta;
 use crate::edge::storage::direct_read::{AlignedBuffer, DirectReader};
-use crate::edge::storage::files::{free_bytes, make_private_folder, sync_folder, unusable};
+use crate::edge::storage::files::{free_bytes, list_folder, make_private_folder, sync_folder, unusable};
 use crate::edge::storage::snapshot_file::{FileReader, head};
-use crate::state::State;
-use crate::state::snapshot;
+use crate::state::{State, snapshot};
 use crate::wire::raft::DiskStatus;
 
 /// Number of snapshots kept.
@@ -78,7 +77,7 @@ impl SnapshotFiles {
         // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
         sync_folder(&folder)?;
         let files = SnapshotFiles { folder, surplus: Arc::default(), syncs: Arc::default() };
-        for path in files.list_paths()? {
+        for path in list_folder(&files.folder)? {
             if path.extension().is_some_and(|kind| kind == "tmp") {
                 fs::remove_file(&path).map_err(|e| unusable("removing", &path, &e))?;
             }
@@ -93,7 +92,7 @@ impl SnapshotFiles {
     /// Any I/O error, with the path.
     pub fn list(&self) -> Result<Vec<PathBuf>, String> {
         let mut found: Vec<(u64, u64, PathBuf)> = Vec::new();
-        for path in self.list_paths()? {
+        for path in list_folder(&self.folder)? {
             if let Some((term, index)) = parse_name(&path) {
                 found.push((index, term, path));
             }
@@ -221,11 +220,6 @@ impl SnapshotFiles {
             reader.finish(parse_name(path)).map_err(|why| SnapshotReadError::Damaged(why.say(path)))
         })
     }
-
-    fn list_paths(&self) -> Result<Vec<PathBuf>, String> {
-        let listing = fs::read_dir(&self.folder).map_err(|e| unusable("listing", &self.folder, &e))?;
-        listing.map(|entry| entry.map(|e| e.path()).map_err(|e| unusable("listing", &self.folder, &e))).collect()
-    }
 }
 
 /// Term and index of the snapshot that a file is named after.
@@ -336,7 +330,7 @@ mod tests {
         files.write(&meta(3), &state(3)).unwrap();
         let result = files.write_leaving(&meta(4), &state(4), 1 << 60);
         assert!(matches!(result, Err(SnapshotWriteError::NoSpace(_))), "{result:?}");
-        assert_eq!((files.list_paths().unwrap().len(), files.surplus_bytes()), (1, 0));
+        assert_eq!((list_folder(&files.folder).unwrap().len(), files.surplus_bytes()), (1, 0));
     }
 
     #[test]

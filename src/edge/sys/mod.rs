@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;
 pub(crate) mod os;
+pub(super) mod panics;
 pub(super) mod procfs;
 pub(super) mod receive;
 pub(crate) mod service_user;

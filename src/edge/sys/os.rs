@@ -12,8 +12,7 @@ use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
-use rustix::net::sockopt;
-use rustix::net::{AddressFamily, SocketType};
+use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Pid, Signal};
 
 /// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,

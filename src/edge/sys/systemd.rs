@@ -46,17 +46,11 @@ impl Notifier {
     pub fn from_environment() -> Notifier {
         let watchdog = sd_notify::watchdog_enabled();
         let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Notifier::default() };
-        match Notifier::to(&address, watchdog) {
-            Ok(notifier) => notifier,
-            Err(error) => {
-                log::warn!(
-                    target: LOG_TARGET,
-                    "cannot notify the service manager: socket={} error=\"{error}\"",
-                    address.display()
-                );
-                Notifier::default()
-            }
-        }
+        Notifier::to(&address, watchdog).unwrap_or_else(|error| {
+            let socket = address.display();
+            log::warn!(target: LOG_TARGET, "cannot notify the service manager: socket={socket} error=\"{error}\"");
+            Notifier::default()
+        })
     }
 
     /// Creates a notifier for the socket at `address`. A leading `@` denotes an abstract name.

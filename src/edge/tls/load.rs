@@ -8,8 +8,6 @@
 //! Handshakes use TLS 1.2 or 1.3 with `ring`. Sessions are resumed from a small in-memory cache, never from
 //! self-contained tickets. A reload creates a new cache, so that no session survives a change of CA or a revocation.
 
-use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,6 +25,7 @@ use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
 use crate::conn::Security;
 use crate::conn::tls::{TlsClient, TlsServer};
+use crate::edge::storage::files::read_start;
 use crate::wire::pem::{self, PemError};
 
 use super::expiry::{self, CertificateExpiry};
@@ -219,30 +218,24 @@ fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<Files<'a>
     let dialling = has_second
         .then(|| identity(["relay.cert_file", "relay.key_file"], [&config.relay_cert_file, &config.relay_key_file]));
     let mut identities = [own, dialling].into_iter().flatten().flatten();
-    let trust = config.ca_file.as_deref().map(|ca_file| {
+    let trust = config.ca_file.as_deref().and_then(|ca_file| {
         let authorities = read("tls.ca_file", ca_file, Some(digest), pem::authorities);
         let revoked = match config.crl_file.as_deref() {
             Some(crl_file) => read("tls.crl_file", crl_file, None, pem::revocations),
             None => Ok(Vec::new()),
         };
-        (ca_file, authorities, revoked)
+        let (authorities, revoked) = (or_fault(authorities, &mut faults), or_fault(revoked, &mut faults));
+        or_fault(Trust::new(ca_file, authorities?, revoked?, config.crl_file.as_deref()), &mut faults)
     });
-    let trust = match trust {
-        Some((ca_file, Ok(authorities), Ok(revoked))) => {
-            let trust = Trust::new(ca_file, authorities, revoked, config.crl_file.as_deref());
-            trust.map_err(|fault| faults.push(fault)).ok()
-        }
-        Some((_, authorities, revoked)) => {
-            faults.extend(authorities.err());
-            faults.extend(revoked.err());
-            None
-        }
-        None => None,
-    };
     match identities.next() {
         Some(own) if faults.is_empty() => Ok(Files { own, dialling: identities.next(), trust }),
         _ => Err(faults),
     }
+}
+
+/// Returns the value of `result`, or adds its error to `faults`.
+fn or_fault<T>(result: Result<T, Fault>, faults: &mut Vec<Fault>) -> Option<T> {
+    result.map_err(|fault| faults.push(fault)).ok()
 }
 
 /// A certificate chain of this process and its private key.
@@ -265,16 +258,9 @@ impl Identity {
     ) -> Option<Identity> {
         faults.extend(keys.into_iter().zip(files).filter(|(_, file)| file.is_none()).map(|(key, _)| missing(key)));
         let (cert_file, key_file) = files[0].clone().zip(files[1].clone())?;
-        let chain = read(keys[0], &cert_file, Some(&mut *digest), pem::certificates);
-        let key = read(keys[1], &key_file, Some(digest), pem::private_key);
-        match (chain, key) {
-            (Ok(chain), Ok(key)) => Some(Identity { keys, cert_file, key_file, chain, key }),
-            (chain, key) => {
-                faults.extend(chain.err());
-                faults.extend(key.err());
-                None
-            }
-        }
+        let chain = or_fault(read(keys[0], &cert_file, Some(&mut *digest), pem::certificates), faults);
+        let key = or_fault(read(keys[1], &key_file, Some(digest), pem::private_key), faults);
+        Some(Identity { keys, cert_file, key_file, chain: chain?, key: key? })
     }
 
     fn presented<'a>(&'a self, authorities: &[Link<'a>], is_relay: bool, now: WallTime) -> PresentedChain<'a> {
@@ -357,10 +343,8 @@ fn read<T>(
 /// # Errors
 /// The file is unreadable or too large.
 pub fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
-    let mut bytes = Vec::new();
     // A pipe has no length, and is read to the same limit.
-    let read = fs::File::open(file).and_then(|open| open.take(pem::FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| pem::unread(file, &error))?;
+    let bytes = read_start(file, pem::FILE_BYTES_MAX + 1).map_err(|error| pem::unread(file, &error))?;
     if bytes.len() as u64 > pem::FILE_BYTES_MAX { Err(pem::too_long()) } else { Ok(bytes) }
 }
 

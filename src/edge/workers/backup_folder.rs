@@ -8,7 +8,6 @@
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -25,8 +24,8 @@ use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable as said};
-use crate::edge::storage::log_store::panic_text;
 use crate::edge::sys::clock;
+use crate::edge::sys::panics::catch_panic;
 
 /// Default backup directory, relative to the data directory.
 const FOLDER: &str = "backups";
@@ -84,9 +83,8 @@ impl BackupFolder {
     pub(in crate::edge) fn start(&self, request: BackupRequest, post: &InboxSender) -> Result<(), String> {
         let (folder, post) = (self.clone(), post.clone());
         let work = move || {
-            let done = catch_unwind(AssertUnwindSafe(|| folder.perform(request, clock::wall())));
-            let report = done.unwrap_or_else(|panic| {
-                let error = format!("{}: {}", folder.path.display(), panic_text(&*panic));
+            let report = catch_panic(|| folder.perform(request, clock::wall())).unwrap_or_else(|panic| {
+                let error = format!("{}: {panic}", folder.path.display());
                 BackupReport { error: Some(error), ..BackupReport::default() }
             });
             post.tell(InboxMessage::BackedUp(Box::new(report)));

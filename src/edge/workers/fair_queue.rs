@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::api::cost::SMALL_BODY_BYTES;
+use crate::edge::sys::panics::lock;
 use crate::server::io::{Job, Work};
 
 /// Maximum bytes of large requests in the queue. A job stays queued even if its caller has gone, so the limits on
@@ -101,7 +102,7 @@ impl FairQueue {
     /// free, so that no address can take them all.
     pub(in crate::edge) fn push(&self, job: Job) -> Result<(), Job> {
         let (address, port) = (address_of(&job), job.caller.peer.port());
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let (own, own_bytes) = waiting.by_address.lines.get(&address).map_or((0, 0), |line| (line.count, line.bytes));
         let bytes = large_bytes(&job);
         let lacks_bytes = bytes > 0 && own_bytes + bytes > QUEUED_BYTES_MAX.saturating_sub(waiting.bytes);
@@ -121,7 +122,7 @@ impl FairQueue {
 
     /// Blocks until a job is available, or returns `None` once the queue is closed. Call [`FairQueue::done`] after the job.
     pub(in crate::edge) fn pop(&self) -> Option<Job> {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         loop {
             if waiting.closed {
                 return None;
@@ -140,7 +141,7 @@ impl FairQueue {
 
     /// Records that a job of `address` has finished.
     pub(in crate::edge) fn done(&self, address: IpAddr) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         if let Some(count) = waiting.running.get_mut(&address) {
             *count -= 1;
             if *count == 0 {
@@ -156,19 +157,15 @@ impl FairQueue {
 
     /// Returns the number of queued jobs.
     pub(in crate::edge) fn len(&self) -> usize {
-        self.lock().count
+        lock(&self.waiting).count
     }
 
     /// Drops all queued jobs and wakes all waiting threads.
     pub(in crate::edge) fn close(&self) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         *waiting = Waiting { closed: true, ..Waiting::default() };
         drop(waiting);
         self.filled.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

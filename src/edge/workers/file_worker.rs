@@ -14,8 +14,7 @@ use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::{Keyring, is_key_id};
-use crate::edge::storage::cluster_file;
-use crate::edge::storage::secret_file;
+use crate::edge::storage::{cluster_file, secret_file};
 
 const LOG_TARGET: &str = "holdfast::edge::file_worker";
 
@@ -68,15 +67,14 @@ impl FileWorker {
         let (stop, stopped) = crossbeam_channel::bounded(0);
         let mut worker =
             Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped, unreadable: BTreeSet::new() };
-        thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
+        let work = move || receiver.iter().try_for_each(|request| worker.perform(request));
+        thread::Builder::new().name("files".to_owned()).spawn(work)?;
         Ok(FileWorker { requests, _stop: stop })
     }
 
     /// Queues a request. Returns it if the queue is full.
     pub(in crate::edge) fn ask(&self, request: FileRequest) -> Result<(), FileRequest> {
-        self.requests.try_send(request).map_err(|error| match error {
-            TrySendError::Full(request) | TrySendError::Disconnected(request) => request,
-        })
+        self.requests.try_send(request).map_err(TrySendError::into_inner)
     }
 }
 
@@ -90,14 +88,6 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(&mut self, requests: &Receiver<FileRequest>) {
-        for request in requests {
-            if self.perform(request).is_none() {
-                return;
-            }
-        }
-    }
-
     /// Performs and answers a request. Returns `None` if the daemon has stopped.
     fn perform(&mut self, request: FileRequest) -> Option<()> {
         let answer = match request {
@@ -131,20 +121,16 @@ impl Worker {
 
     /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
     fn keep(&self, write: impl Fn() -> Result<(), String>) -> Option<()> {
-        loop {
-            match write() {
-                Ok(()) => return Some(()),
-                Err(error) => {
-                    log::error!(
-                        target: LOG_TARGET,
-                        "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
-                    )
-                }
-            }
+        while let Err(error) = write() {
+            log::error!(
+                target: LOG_TARGET,
+                "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
+            );
             if self.stopped.recv_timeout(RETRY) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
         }
+        Some(())
     }
 
     fn read_keys(&mut self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {

@@ -2,7 +2,6 @@
 //! holds only the public halves; servers exchange the private keys over their peer connections.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -15,9 +14,10 @@ use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::config::Config;
 
 use super::inbox::{InboxMessage, InboxSender};
-use crate::edge::storage::files::{make_private_folder, sync_folder, unusable, write_whole};
+use crate::edge::storage::direct_read::read_if_present;
+use crate::edge::storage::files::{list_folder, make_private_folder, sync_folder, unusable, write_whole};
+use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
-use crate::edge::storage::{direct_read, secret_file};
 use crate::edge::sys::entropy;
 
 const LOG_TARGET: &str = "holdfast::edge::keyring";
@@ -95,13 +95,13 @@ impl Keyring {
     fn secret_files(&self) -> impl Iterator<Item = (String, PathBuf, Vec<u8>)> {
         let cluster_secret = (secret_file::FILE.to_owned(), self.folder.with_file_name(secret_file::FILE));
         let files = key_files(&self.folder).unwrap_or_default().into_iter().chain([cluster_secret]);
-        files.filter_map(|(name, path)| read_file(&path).ok()?.map(|file| (name, path, file)))
+        files.filter_map(|(name, path)| read_if_present(&path).ok()?.map(|file| (name, path, file)))
     }
 
     /// Reads and decrypts a key's file. Returns `None` if it does not exist.
     fn read_key(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
         let path = self.path_of(key_id);
-        let key = read_file(&path)?.map(|file| self.wrapping.unwrap(key_id, &file));
+        let key = read_if_present(&path)?.map(|file| self.wrapping.unwrap(key_id, &file));
         key.transpose().map_err(|why| format!("{}: {why}; {FOREIGN_FILE}", path.display()))
     }
 
@@ -135,7 +135,8 @@ impl Keyring {
             }
             Some(_) => log::warn!(target: LOG_TARGET, "the ID of the signing key is not a UUID: making a new key"),
             None => {
-                if let Some(key_id) = self.first()? {
+                // The lowest ID is taken, so that the choice does not depend on directory order.
+                if let Some(key_id) = self.ids()?.into_iter().min() {
                     let vanished = || format!("{}: a key has vanished", self.folder.display());
                     return self.load(&key_id)?.ok_or_else(vanished);
                 }
@@ -217,9 +218,7 @@ impl Keyring {
     /// # Errors
     /// The ID is invalid, or the file is unreadable or damaged.
     pub fn read(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
-        if !is_key_id(key_id) {
-            return Err("its id is no UUID".to_owned());
-        }
+        check_key_id(key_id)?;
         let path = self.path_of(key_id);
         let Some(bytes) = self.read_key(key_id)? else { return Ok(None) };
         Signer::new(key_id, &bytes).map_err(|error| damaged(&path, &error))?;
@@ -231,9 +230,7 @@ impl Keyring {
     /// # Errors
     /// The bytes are not a key, a different key is stored under this ID, or the file cannot be written.
     pub fn keep(&self, key_id: &str, bytes: &[u8]) -> Result<(), String> {
-        if !is_key_id(key_id) {
-            return Err("its id is no UUID".to_owned());
-        }
+        check_key_id(key_id)?;
         Signer::new(key_id, bytes)?;
         let path = self.path_of(key_id);
         match self.read(key_id)? {
@@ -246,9 +243,7 @@ impl Keyring {
     }
 
     fn rename_deleted(&self, key_id: &str) -> Result<PathBuf, String> {
-        if !is_key_id(key_id) {
-            return Err("its id is no UUID".to_owned());
-        }
+        check_key_id(key_id)?;
         let from = self.path_of(key_id);
         let to = from.with_extension(LAID_ASIDE);
         fs::rename(&from, &to).map_err(|error| unusable("renaming", &from, &error))?;
@@ -276,7 +271,7 @@ impl Keyring {
         for key_id in self.ids()? {
             let path = self.path_of(&key_id);
             // Skip a key that was deleted since the listing.
-            let Some(file) = read_file(&path)? else { continue };
+            let Some(file) = read_if_present(&path)? else { continue };
             match self.wrapping.unwrap(&key_id, &file) {
                 Ok(key) => keys.push(EncryptionKey::derive(&key_id, &key)?),
                 // A file that was copied in from another server must not cost this one its other keys.
@@ -288,23 +283,11 @@ impl Keyring {
         VariableCipher::new(keys, active).ok_or_else(|| format!("{}: key {active} is missing", self.folder.display()))
     }
 
-    /// Returns the lexicographically first key ID, so that the choice does not depend on directory order.
-    fn first(&self) -> Result<Option<String>, String> {
-        Ok(self.ids()?.into_iter().min())
-    }
-
     /// Returns the IDs of the keys on disk.
     pub(in crate::edge) fn ids(&self) -> Result<Vec<String>, String> {
-        let wrong = |error: std::io::Error| unusable("listing", &self.folder, &error);
-        let mut ids = Vec::new();
-        for entry in fs::read_dir(&self.folder).map_err(wrong)? {
-            let path = entry.map_err(wrong)?.path();
-            let is_key = path.extension().is_some_and(|extension| extension == EXTENSION);
-            if let Some(id) = path.file_stem().and_then(|stem| stem.to_str()).filter(|id| is_key && is_key_id(id)) {
-                ids.push(id.to_owned());
-            }
-        }
-        Ok(ids)
+        let paths = list_folder(&self.folder)?;
+        let keys = paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == EXTENSION));
+        Ok(keys.filter_map(|path| path.file_stem()?.to_str()).filter(|id| is_key_id(id)).map(str::to_owned).collect())
     }
 
     fn make(&self) -> Result<Signer, String> {
@@ -368,15 +351,6 @@ pub(crate) fn check_wrapping_key(config: &Config) -> Result<Option<String>, Stri
     Ok(outdated.map(|(_, path, _)| format!("the wrapping key applies to {} only from the next start", path.display())))
 }
 
-/// Reads a key's file. Returns `None` if it does not exist.
-fn read_file(path: &Path) -> Result<Option<Vec<u8>>, String> {
-    match direct_read::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(unusable("reading", path, &error)),
-    }
-}
-
 fn damaged(path: &Path, what: &str) -> String {
     format!("{} is damaged: {what}. Put back a copy of it: each server of a cluster has the same file", path.display())
 }
@@ -384,6 +358,10 @@ fn damaged(path: &Path, what: &str) -> String {
 /// Whether `text` has the length and characters of a UUID, and so is safe as a file name.
 pub(super) fn is_key_id(text: &str) -> bool {
     text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
+}
+
+fn check_key_id(text: &str) -> Result<(), &'static str> {
+    if is_key_id(text) { Ok(()) } else { Err("its id is no UUID") }
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //! the event loop, and changes nothing if the configuration is invalid.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -17,6 +16,7 @@ use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::check_wrapping_key;
 use crate::edge::net::own_address;
 use crate::edge::node::{self, NodeFiles};
+use crate::edge::storage::files::read_start;
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
@@ -179,9 +179,8 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
 /// The file is unreadable or holds anything else. The message never repeats its contents.
 pub(in crate::edge) fn read_token(key: &str, path: &Path, bytes_max: u64) -> Result<Token, String> {
     let wrong = |why: &str| format!("{key} = {:?}: {why}", secret::path(path));
-    let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
-    let length = read.map_err(|error| wrong(&error.to_string()))?;
+    let bytes = read_start(path, bytes_max + 1).map_err(|error| wrong(&error.to_string()))?;
+    let length = bytes.len();
     let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
     if token.is_empty() || length as u64 > bytes_max || token.contains(char::is_whitespace) {

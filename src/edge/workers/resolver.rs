@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use crate::base::service::SERVICES_PER_NODE_MAX;
+use crate::edge::sys::panics::lock;
 
 /// Maximum number of names that are being resolved, and so of threads. Each check of a node may have its own name.
 const NAMES_MAX: usize = SERVICES_PER_NODE_MAX;
@@ -54,7 +55,7 @@ impl Resolver {
     /// # Errors
     /// Too many names are being resolved, or a thread cannot be spawned.
     pub(in crate::edge) fn resolve(&self, ticket: u64, name: &str, port: u16, timeout: Duration) -> Result<(), String> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.waiting);
         if !waiting.contains_key(name) {
             if waiting.len() >= NAMES_MAX {
                 return Err("too many names wait to be resolved".to_owned());
@@ -72,7 +73,7 @@ impl Resolver {
     /// Looks a name up, and replies to the requests that still wait for it.
     fn run(&self, name: &str) {
         let found = (self.lookup)(name);
-        let requests = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let requests = lock(&self.waiting).remove(name);
         for request in requests.into_iter().flatten().filter(|request| Instant::now() < request.deadline) {
             let mut result = found.clone();
             result.iter_mut().flatten().for_each(|address| address.set_port(request.port));

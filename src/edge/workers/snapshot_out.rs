@@ -10,8 +10,7 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::state::State;
-use crate::state::snapshot;
+use crate::state::{State, snapshot};
 
 use super::inbox::{InboxMessage, InboxSender};
 
@@ -33,8 +32,9 @@ struct Waiting {
     ticket: u64,
     state: Arc<State>,
     from: u32,
-    /// Chunks that were asked for.
-    asked: usize,
+    /// The channel of chunk requests, which collects them until the thread starts.
+    requests: Sender<()>,
+    receiver: Receiver<()>,
 }
 
 /// All states that are being sent.
@@ -57,22 +57,17 @@ impl SnapshotReaders {
             log::error!(target: LOG_TARGET, "too many snapshots wait to be sent: ticket={ticket}");
             return;
         }
-        self.waiting.push_back(Waiting { ticket, state, from, asked: 0 });
+        let (requests, receiver) = crossbeam_channel::bounded(REQUESTS_MAX);
+        self.waiting.push_back(Waiting { ticket, state, from, requests, receiver });
         self.start_waiting();
     }
 
     /// Requests the next chunk, which is sent to the event loop as [`InboxMessage::SnapshotChunk`].
     pub(in crate::edge) fn next(&mut self, ticket: u64) {
-        match self.readers.get(&ticket) {
+        let waiting = || self.waiting.iter().find(|waiting| waiting.ticket == ticket).map(|waiting| &waiting.requests);
+        if let Some(requests) = self.readers.get(&ticket).or_else(waiting) {
             // A full channel means that as many chunks are on their way already.
-            Some(reader) => {
-                let _ = reader.try_send(());
-            }
-            None => {
-                if let Some(waiting) = self.waiting.iter_mut().find(|waiting| waiting.ticket == ticket) {
-                    waiting.asked = (waiting.asked + 1).min(REQUESTS_MAX);
-                }
-            }
+            let _ = requests.try_send(());
         }
     }
 
@@ -85,13 +80,9 @@ impl SnapshotReaders {
 
     fn start_waiting(&mut self) {
         while self.readers.len() < READERS_MAX {
-            let Some(next) = self.waiting.pop_front() else { return };
-            let (requests, receiver) = crossbeam_channel::bounded(REQUESTS_MAX);
-            for _ in 0..next.asked {
-                let _ = requests.try_send(());
-            }
-            let (post, ticket) = (self.post.clone(), next.ticket);
-            let job = move || give_chunks(next.ticket, &next.state, next.from, &receiver, &post);
+            let Some(Waiting { ticket, state, from, requests, receiver }) = self.waiting.pop_front() else { return };
+            let post = self.post.clone();
+            let job = move || give_chunks(ticket, &state, from, &receiver, &post);
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
                 Ok(_) => drop(self.readers.insert(ticket, requests)),
                 // The requester times out and asks again.

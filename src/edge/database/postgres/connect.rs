@@ -83,11 +83,6 @@ impl Connection {
     }
 }
 
-/// Whether an error is permanent, such as a wrong password or a missing privilege.
-pub(super) fn is_permanent(error: &Error) -> bool {
-    error.is_permanent()
-}
-
 /// Logs the ways in which the database may lose confirmed writes.
 pub(super) fn warn_of_settings(connection: &mut Connection) {
     let findings = durability::examine(connection, 1, PATIENCE).unwrap_or_default();

@@ -1,8 +1,10 @@
 //! Gives lease renewals priority over appends. Both lock the same row, so a busy log could otherwise starve the
 //! renewal.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
+
+use crate::edge::sys::panics::lock;
 
 /// Maximum time that an append waits for a renewal, which may never complete.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -20,20 +22,20 @@ pub(super) struct Refresh<'a>(&'a Gate);
 impl Gate {
     /// Marks the start of a renewal.
     pub(super) fn refresh(&self) -> Refresh<'_> {
-        *self.refreshing.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *lock(&self.refreshing) = true;
         Refresh(self)
     }
 
     /// Waits until no renewal is in progress, for at most `PATIENCE`.
     pub(super) fn pass(&self) {
-        let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
+        let refreshing = lock(&self.refreshing);
         drop(self.done.wait_timeout_while(refreshing, PATIENCE, |refreshing| *refreshing));
     }
 }
 
 impl Drop for Refresh<'_> {
     fn drop(&mut self) {
-        *self.0.refreshing.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *lock(&self.0.refreshing) = false;
         self.0.done.notify_all();
     }
 }

@@ -2,13 +2,14 @@
 //! the entries that the server has applied. `consensus::lease::history` has the rules.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use log::{info, warn};
 
 use crate::base::id::{Index, Term};
 use crate::consensus::lease::history::{Fault, HEAD_BYTES, Position, floor_after_loss};
+use crate::edge::sys::panics::lock;
 use crate::wire::raft::Timeline;
 
 use super::LOG_TARGET;
@@ -52,10 +53,6 @@ pub(super) enum Survey {
     Replaced,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Guard {
     pub(super) fn new(cluster_id: String, files: &Arc<MemoryFiles>) -> Arc<Guard> {
         let (files, timeline) = (Arc::clone(files), Mutex::new(files.first_timeline));
@@ -64,12 +61,12 @@ impl Guard {
 
     /// Returns the reason why the last check refused the database, if it did.
     pub(super) fn fault(&self) -> Option<Fault> {
-        *locked(&self.fault)
+        *lock(&self.fault)
     }
 
     /// Makes `timeline` the newest known, unless a newer one is. Returns the newest.
     pub(super) fn learn(&self, timeline: Timeline) -> Timeline {
-        let mut known = locked(&self.timeline);
+        let mut known = lock(&self.timeline);
         match *known {
             Some(known) if known == timeline || timeline.is_before(known) => known,
             _ => {
@@ -94,7 +91,7 @@ impl Guard {
             let found = if cluster_id.is_empty() { "none" } else { cluster_id };
             Some((Fault::OtherCluster, format!("cluster_id={found} expected={}", self.cluster_id)))
         };
-        *locked(&self.fault) = refusal.as_ref().map(|(fault, _)| *fault);
+        *lock(&self.fault) = refusal.as_ref().map(|(fault, _)| *fault);
         // Nothing has been written, and the next connection may lead elsewhere.
         refusal.map_or(Ok(()), |(fault, detail)| Err(Error::Unreached(format!("{}: {detail}", fault.cause()))))
     }
@@ -172,7 +169,7 @@ impl Guard {
 impl Statements {
     /// Returns the newest timeline known, as the text of [`TIMELINE_SETTING`].
     pub(super) fn timeline_tag(&self) -> String {
-        tag(self.guard.as_ref().and_then(|guard| *locked(&guard.timeline)))
+        tag(self.guard.as_ref().and_then(|guard| *lock(&guard.timeline)))
     }
 
     /// Checks a server's new connection. The tables are migrated only if they pass.

@@ -30,7 +30,7 @@ use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
 
-use self::connect::{is_permanent, warn_of_settings};
+use self::connect::warn_of_settings;
 use self::gate::Gate;
 use self::history::Guard;
 use self::libpq::Error;
@@ -90,7 +90,7 @@ fn reach(
     statements.guard = Some(Arc::clone(&guard));
     match statements.connect(url, PATIENCE) {
         Ok(mut connection) => warn_of_settings(&mut connection),
-        Err(why) if guard.fault().is_some() || (member.remembered.is_some() && !is_permanent(&why)) => {}
+        Err(why) if guard.fault().is_some() || (member.remembered.is_some() && !why.is_permanent()) => {}
         Err(why) => return Err(why),
     }
     Ok(guard)
@@ -121,7 +121,7 @@ pub(in crate::edge) fn start(
     let guard = loop {
         match reach(&mut statements, &url, member, &files) {
             Ok(guard) => break guard,
-            Err(why) if is_permanent(&why) => return Err(format!("the database refuses: {why}")),
+            Err(why) if why.is_permanent() => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
                 warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
             }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use crate::consensus::{Input as ConsensusInput, raft};
 use crate::server::io::{ClusterFile, ClusterOutput};
-use crate::state::State;
-use crate::state::snapshot;
+use crate::state::{State, snapshot};
 use crate::wire::raft::KeyFile;
 
 use super::double::{Rig, RigParts};

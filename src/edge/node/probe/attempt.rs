@@ -15,6 +15,7 @@ use crate::base::host::Host;
 use crate::base::service::Probe;
 use crate::base::time::format_duration;
 use crate::config::node::url::CheckUrl;
+use crate::edge::net::socket::connected_peer;
 
 /// Maximum number of a name's addresses that are tried.
 const ADDRESSES_MAX: usize = 8;
@@ -42,7 +43,6 @@ pub(super) struct Attempt {
     stage: Stage,
     /// `None` for a TCP probe.
     exchange: Option<Box<Exchange>>,
-    result: Option<Result<(), String>>,
     is_reported: bool,
 }
 
@@ -78,7 +78,6 @@ impl Attempt {
             failure: "cannot resolve the host name".to_owned(),
             stage,
             exchange,
-            result: None,
             is_reported: false,
         })
     }
@@ -99,22 +98,17 @@ impl Attempt {
         if let Stage::Connecting(_, until) = &self.stage { *until } else { self.deadline }
     }
 
-    /// Returns the result once, as soon as it is known.
-    pub(super) fn take_result(&mut self) -> Option<Result<(), String>> {
-        let result = self.result.clone().filter(|_| !self.is_reported)?;
-        self.is_reported = true;
-        Some(result)
-    }
-
-    /// Does all that is possible without blocking. Returns `true` if the probe is over, and then it has a result.
-    pub(super) fn advance(&mut self, registry: &Registry, token: Token) -> bool {
+    /// Does all that is possible without blocking. Returns the result once, as soon as it is known, and whether the
+    /// probe is over.
+    pub(super) fn advance(&mut self, registry: &Registry, token: Token) -> (Option<Result<(), String>>, bool) {
         // The socket is looked at after the clock, so that a pause of this process does not fail a healthy service.
         let now = Instant::now();
         let end = self.step(registry, token, now).or_else(|| (now >= self.deadline).then(|| Err(self.late())));
         let is_over = end.is_some();
         let status = self.exchange.as_ref().and_then(|exchange| exchange.result());
-        self.result = self.result.take().or(status).or(end);
-        is_over
+        let result = status.or(end).filter(|_| !self.is_reported);
+        self.is_reported |= result.is_some();
+        (result, is_over)
     }
 
     fn late(&self) -> String {
@@ -137,15 +131,15 @@ impl Attempt {
                         Err(error) => self.failure = reason(&error),
                     }
                 }
-                Stage::Connecting(socket, until) => match is_connected(socket) {
-                    Ok(false) if now < *until => return None,
-                    Ok(false) => (self.failure, self.stage) = (self.late(), Stage::Dialing),
+                Stage::Connecting(socket, until) => match connected_peer(socket) {
+                    Ok(None) if now < *until => return None,
+                    Ok(None) => (self.failure, self.stage) = (self.late(), Stage::Dialing),
                     // The service has accepted the connection and closed it at once.
                     Err(error) if error.kind() == ErrorKind::ConnectionReset && self.exchange.is_none() => {
                         return Some(Ok(()));
                     }
                     Err(error) => (self.failure, self.stage) = (reason(&error), Stage::Dialing),
-                    Ok(true) => {
+                    Ok(Some(_)) => {
                         if let Stage::Connecting(socket, _) = std::mem::replace(&mut self.stage, Stage::Dialing) {
                             self.stage = Stage::Connected(socket);
                         }
@@ -166,19 +160,6 @@ fn connect(address: SocketAddr, registry: &Registry, token: Token) -> io::Result
     socket.set_nodelay(true)?;
     registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
     Ok(socket)
-}
-
-fn is_connected(socket: &TcpStream) -> io::Result<bool> {
-    if let Some(error) = socket.take_error()? {
-        return Err(error);
-    }
-    match socket.peer_addr() {
-        // A socket that dials a free local port may get that very port, and connects to itself.
-        Ok(peer) if peer == socket.local_addr()? => Err(ErrorKind::ConnectionRefused.into()),
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 /// Returns a short reason that stays the same as long as the fault does, because each new reason is written to the log.

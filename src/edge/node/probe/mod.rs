@@ -153,8 +153,8 @@ impl Driver {
 
     fn advance(&mut self, token: Token) {
         let Some(attempt) = self.attempts.get_mut(&token) else { return };
-        let is_over = attempt.advance(self.poll.registry(), token);
-        if let Some(result) = attempt.take_result() {
+        let (result, is_over) = attempt.advance(self.poll.registry(), token);
+        if let Some(result) = result {
             (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result });
         }
         if is_over {

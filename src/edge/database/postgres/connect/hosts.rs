@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use log::info;
@@ -14,6 +14,7 @@ use log::info;
 use super::super::LOG_TARGET;
 use super::super::libpq::{Connection, Error, Instance};
 use super::url::{Host, Url};
+use crate::edge::sys::panics::lock;
 
 /// Time limit for connecting to one of several addresses, unless the URL sets `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +33,7 @@ struct Primary {
 /// Returns the primary of each URL. A server has one URL.
 fn primaries() -> MutexGuard<'static, BTreeMap<String, Primary>> {
     static PRIMARIES: Mutex<BTreeMap<String, Primary>> = Mutex::new(BTreeMap::new());
-    PRIMARIES.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&PRIMARIES)
 }
 
 /// One address to connect to.

@@ -31,9 +31,8 @@ use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::applier::Applier;
-use crate::consensus::raft;
 use crate::consensus::tail::Tail;
-use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica};
+use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica, raft};
 use crate::state::State;
 
 use self::continuity::Continuity;

@@ -20,10 +20,9 @@ use std::sync::Arc;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::state::ApplyResult;
-use crate::state::State;
 use crate::state::events::Events;
 use crate::state::watch::Touched;
+use crate::state::{ApplyResult, State};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 

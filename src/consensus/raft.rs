@@ -368,7 +368,7 @@ impl RaftReplica {
     fn take(&mut self, now: Instant, input: Input) {
         match input {
             Input::Messages(messages) => self.take_messages(now, messages),
-            Input::Unreachable(replica) => self.unreachable(replica),
+            Input::Unreachable(replica) => self.node.report_unreachable(replica.0),
             Input::SnapshotSent { to, ok } => self.snapshot_sent(to, ok),
             Input::SnapshotReceived { message, state } => self.take_snapshot(now, *message, state),
             Input::Bootstrap(voters) => {

@@ -10,7 +10,7 @@ use crate::base::time::Instant;
 const WAITING_MAX: usize = 4096;
 
 /// The schedule of log reads, which are numbered as they begin.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Reads {
     begun: u64,
     /// Number of the last read that reached the end of the log.
@@ -34,19 +34,7 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn new(now: Instant) -> Reads {
-        Reads {
-            begun: 0,
-            ended: 0,
-            wanted: 0,
-            goes_on: false,
-            under_way: false,
-            works: false,
-            rests_until: now,
-            poll_at: now,
-            news_at: None,
-            ended_at: now,
-            waiting: Vec::new(),
-        }
+        Reads { rests_until: now, poll_at: now, ended_at: now, ..Reads::default() }
     }
 
     /// Requests another read, because the log may have grown.

@@ -17,12 +17,9 @@ pub(crate) fn read_change(kind: EntryType, data: &[u8]) -> Result<Option<ConfCha
     match kind {
         EntryType::EntryNormal => Ok(None),
         EntryType::EntryConfChange => {
-            let change: ConfChange = read(data)?;
-            let mut single = ConfChangeSingle { node_id: change.node_id, ..ConfChangeSingle::default() };
-            single.set_change_type(change.get_change_type());
-            let mut whole = ConfChangeV2::default();
-            whole.mut_changes().push(single);
-            Ok(Some(whole))
+            let ConfChange { change_type, node_id, .. } = read(data)?;
+            let single = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
+            Ok(Some(ConfChangeV2 { changes: vec![single].into(), ..ConfChangeV2::default() }))
         }
         EntryType::EntryConfChangeV2 => read(data).map(Some),
     }

@@ -174,9 +174,8 @@ impl RaftReplica {
     /// Marks the batches up to `number` as durable and sends the messages that waited for them.
     fn mark_durable(&mut self, number: u64) {
         self.node.on_persist_ready(number);
-        while self.disk.messages.front().is_some_and(|(after, _)| *after <= number) {
-            let resting = self.disk.messages.pop_front();
-            self.send(resting.map(|(_, messages)| messages).unwrap_or_default());
+        while let Some((_, messages)) = self.disk.messages.pop_front_if(|(after, _)| *after <= number) {
+            self.send(messages);
         }
     }
 

@@ -216,11 +216,15 @@ impl RaftReplica {
 
     /// Gives up leadership immediately, and tells the successor to campaign if it is fully caught up.
     pub(super) fn step_down(&mut self, now: Instant) {
+        let last = self.node.raft.raft_log.last_index();
+        let is_caught_up = |id: &ReplicaId| self.node.raft.prs().get(id.0).is_some_and(|one| one.matched == last);
+        self.step_down_for(self.successor(now).filter(is_caught_up));
+    }
+
+    /// Gives up leadership immediately, and tells `next` to campaign.
+    pub(super) fn step_down_for(&mut self, next: Option<ReplicaId>) {
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
-        let last = self.node.raft.raft_log.last_index();
-        let next = self.successor(now);
-        let next = next.filter(|id| self.node.raft.prs().get(id.0).is_some_and(|one| one.matched == last));
         if let Some(next) = next {
             self.node.raft.send_timeout_now(next.0);
         }

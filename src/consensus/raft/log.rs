@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use protobuf::Message as _;
+use protobuf::{Message as _, ProtobufEnum as _};
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
@@ -89,9 +89,7 @@ impl MemoryLog {
         let term = Term(1);
         let mut entries = Vec::with_capacity(voters.len());
         for (index, voter) in (1u64..).zip(voters) {
-            let mut change = ConfChange::default();
-            change.set_change_type(ConfChangeType::AddNode);
-            change.node_id = voter.0;
+            let change = ConfChange { change_type: ConfChangeType::AddNode, node_id: voter.0, ..ConfChange::default() };
             let data = change.write_to_bytes().map_err(|e| format!("a first member cannot be encoded: {e}"))?;
             entries.push(LogEntry { index: Index(index), term, kind: 1, data });
         }
@@ -234,25 +232,15 @@ impl Storage for MemoryLog {
 /// # Errors
 /// Fails for a kind that this build does not know.
 pub(crate) fn to_raft(entry: &LogEntry) -> Result<Entry, String> {
-    let kind = match entry.kind {
-        0 => EntryType::EntryNormal,
-        1 => EntryType::EntryConfChange,
-        2 => EntryType::EntryConfChangeV2,
-        other => return Err(format!("entry {} is of kind {other}, which this build does not know", entry.index)),
-    };
-    let mut raft_entry = Entry { term: entry.term.0, index: entry.index.0, ..Entry::default() };
-    raft_entry.set_entry_type(kind);
-    raft_entry.data = entry.data.clone().into();
-    Ok(raft_entry)
+    let LogEntry { index, term, kind, data } = entry;
+    let unknown = || format!("entry {index} is of kind {kind}, which this build does not know");
+    let entry_type = EntryType::from_i32(i32::from(*kind)).ok_or_else(unknown)?;
+    Ok(Entry { entry_type, term: term.0, index: index.0, data: data.clone().into(), ..Entry::default() })
 }
 
 /// Converts an entry of the raft crate to its stored form.
 pub(crate) fn from_raft(entry: &Entry) -> LogEntry {
-    let kind = match entry.get_entry_type() {
-        EntryType::EntryNormal => 0,
-        EntryType::EntryConfChange => 1,
-        EntryType::EntryConfChangeV2 => 2,
-    };
+    let kind = entry.get_entry_type() as u8;
     LogEntry { index: Index(entry.index), term: Term(entry.term), kind, data: entry.data.to_vec() }
 }
 

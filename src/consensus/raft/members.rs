@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use protobuf::Message as _;
 use raft::eraftpb::{
-    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry as RaftEntry, EntryType, Message,
-    MessageType,
+    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry as RaftEntry, EntryType,
 };
 use raft::{ProgressState, StateRole};
 
@@ -48,7 +47,8 @@ impl RaftReplica {
             self.hand_over_before_removal(now, id);
             return;
         }
-        match self.append_change(&conf_change(change, self.is_voter(gone))) {
+        let gone_votes = gone.is_some_and(|id| self.members.voters.contains(&id));
+        match self.append_change(&conf_change(change, gone_votes)) {
             Ok(place) => self.changing = Some(PendingChange { id, index: place.0, term: place.1, entered: false }),
             Err(why) => self.applier.resolve(id, Resolution::Rejected(why)),
         }
@@ -98,21 +98,11 @@ impl RaftReplica {
         (lag > PROMOTE_LAG_MAX).then(|| format!("replica {id} is {lag} entries behind"))
     }
 
-    fn is_voter(&self, id: Option<ReplicaId>) -> bool {
-        id.is_some_and(|id| self.members.voters.contains(&id))
-    }
-
     fn append_change(&mut self, change: &ConfChangeV2) -> Result<(Index, Term), String> {
         let data = change.write_to_bytes().map_err(|e| format!("the change cannot be encoded: {e}"))?;
-        let mut entry = RaftEntry { data: data.into(), ..RaftEntry::default() };
-        entry.set_entry_type(EntryType::EntryConfChangeV2);
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.id.0;
-        message.set_entries(vec![entry].into());
-        let place = (Index(self.node.raft.raft_log.last_index() + 1), Term(self.node.raft.term));
-        self.node.raft.step(message).map_err(|_| "the change cannot be made now".to_owned())?;
-        Ok(place)
+        let entry = RaftEntry { entry_type: EntryType::EntryConfChangeV2, data: data.into(), ..RaftEntry::default() };
+        let index = self.append_entries(vec![entry]).map_err(|_| "the change cannot be made now")?;
+        Ok((Index(index), Term(self.node.raft.term)))
     }
 
     /// Advances the pending membership change, if any, after an entry has been applied.
@@ -181,21 +171,13 @@ impl RaftReplica {
     /// configuration. Tells the most up-to-date voter to campaign.
     pub(super) fn leave_if_removed(&mut self) {
         let raft = &self.node.raft;
-        if raft.state != StateRole::Leader || self.members.voters.contains(&self.id) {
-            return;
-        }
-        if !self.members.voters_outgoing.is_empty() && self.members.voters_outgoing.contains(&self.id) {
+        let votes = self.members.voters.contains(&self.id) || self.members.voters_outgoing.contains(&self.id);
+        if raft.state != StateRole::Leader || votes {
             return;
         }
         let place = |id: &ReplicaId| (raft.prs().get(id.0).map(|one| one.matched), !self.disks.short.contains(id));
         let next = self.members.voters.iter().max_by_key(|id| place(id)).copied();
-        self.set_lease(Instant::ZERO);
-        self.lease_barred = true;
-        if let Some(next) = next {
-            self.node.raft.send_timeout_now(next.0);
-        }
-        let term = self.node.raft.term;
-        self.node.raft.become_follower(term, raft::INVALID_ID);
+        self.step_down_for(next);
     }
 
     /// Reports each member's progress, periodically and whenever a member becomes active or inactive.
@@ -253,10 +235,8 @@ fn conf_change(change: MemberChange, gone_votes: bool) -> ConfChangeV2 {
     };
     let mut whole = ConfChangeV2::default();
     whole.set_transition(if joint { ConfChangeTransition::Implicit } else { ConfChangeTransition::Auto });
-    for (kind, id) in singles {
-        let mut single = ConfChangeSingle { node_id: id.0, ..ConfChangeSingle::default() };
-        single.set_change_type(kind);
-        whole.mut_changes().push(single);
+    for (change_type, id) in singles {
+        whole.mut_changes().push(ConfChangeSingle { change_type, node_id: id.0, ..ConfChangeSingle::default() });
     }
     whole
 }

@@ -139,10 +139,6 @@ impl RaftReplica {
         self.node.mut_store().set_offer(Some(place));
     }
 
-    pub(super) fn unreachable(&mut self, replica: ReplicaId) {
-        self.node.report_unreachable(replica.0);
-    }
-
     pub(super) fn snapshot_sent(&mut self, to: ReplicaId, ok: bool) {
         self.node.report_snapshot(to.0, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }

@@ -16,11 +16,6 @@ impl RaftReplica {
             return self.applier.reject_not_leader(&batches);
         }
         let stamped = self.applier.stamp(now, wall, batches);
-        self.append(now, stamped);
-    }
-
-    /// Hands entries to the crate as one message: their indexes follow one another.
-    fn append(&mut self, now: Instant, stamped: Vec<Stamped>) {
         if stamped.is_empty() {
             return;
         }
@@ -30,16 +25,10 @@ impl RaftReplica {
             taken.push(PendingProposal { id, bytes: data.len(), entry });
             entries.push(RaftEntry { data: data.into(), ..RaftEntry::default() });
         }
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.id.0;
-        message.set_entries(entries.into());
-        let first = self.node.raft.raft_log.last_index() + 1;
         // The crate drops proposals whole, while leadership is handed over: nothing was appended then.
-        if self.node.raft.step(message).is_err() {
-            taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
-            return;
-        }
+        let Ok(first) = self.append_entries(entries) else {
+            return taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
+        };
         if !self.is_alone() {
             self.commit_news.on_append(now, self.applier.index().0);
             self.disk.timer.on_append(now, first);
@@ -48,5 +37,13 @@ impl RaftReplica {
         for (index, waiting) in (first..).zip(taken) {
             self.applier.wait(Index(index), term, waiting);
         }
+    }
+
+    /// Hands entries to the crate as one message, so that their indexes are consecutive. Returns the first index.
+    pub(super) fn append_entries(&mut self, entries: Vec<RaftEntry>) -> raft::Result<u64> {
+        let first = self.node.raft.raft_log.last_index() + 1;
+        let (msg_type, from) = (MessageType::MsgPropose, self.id.0);
+        self.node.raft.step(Message { msg_type, from, entries: entries.into(), ..Message::default() })?;
+        Ok(first)
     }
 }

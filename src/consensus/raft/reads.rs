@@ -142,24 +142,15 @@ impl RaftReplica {
 
     /// Ends the wait of reads whose time is over, and asks again for the others.
     pub(super) fn expire_reads(&mut self, now: Instant) {
-        if self.reads.count == 0 {
-            self.reads.request = None;
-            return;
-        }
         // The waiting reads keep their request numbers, so that a late answer still confirms them.
         self.reads.request.take_if(|(_, again)| now >= *again);
         self.answer_reads(now);
-        let late: Vec<CallId> = self.reads.fresh.iter().filter(|one| now >= one.until).map(|one| one.id).collect();
-        self.reads.fresh.retain(|one| now < one.until);
-        let mut later = late;
-        for waiting in self.reads.waiting.values_mut() {
-            later.extend(waiting.iter().filter(|one| now >= one.until).map(|one| one.id));
-            waiting.retain(|one| now < one.until);
-        }
+        let lists = std::iter::once(&mut self.reads.fresh).chain(self.reads.waiting.values_mut());
+        let late: Vec<PendingRead> = lists.flat_map(|list| list.extract_if(.., |one| now >= one.until)).collect();
         self.reads.waiting.retain(|_, waiting| !waiting.is_empty());
-        self.reads.count -= later.len();
-        for id in later {
-            self.answer_read(id, false);
+        self.reads.count -= late.len();
+        for one in late {
+            self.answer_read(one.id, false);
         }
         if self.reads.count == 0 {
             // No read is left to retry for, and a leftover deadline would be due forever.

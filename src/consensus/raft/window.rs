@@ -32,14 +32,12 @@ pub(super) struct Window {
 impl Window {
     /// Records an append of the entries after `index` up to `last`, if it fits.
     fn admit(&mut self, matched: u64, (index, last): (u64, u64), bytes: usize) -> bool {
-        while let Some((_, acknowledged)) = self.appends.front().filter(|(last, _)| *last <= matched) {
+        while let Some((_, acknowledged)) = self.appends.pop_front_if(|(last, _)| *last <= matched) {
             self.bytes -= acknowledged;
-            self.appends.pop_front();
         }
         // The crate goes back only after a probe, whose answer shows that the earlier appends have left the link.
-        while let Some((_, lost)) = self.appends.back().filter(|(last, _)| *last > index) {
+        while let Some((_, lost)) = self.appends.pop_back_if(|(last, _)| *last > index) {
             self.bytes -= lost;
-            self.appends.pop_back();
         }
         let fits = self.appends.is_empty() || self.bytes + bytes <= WINDOW_BYTES;
         if fits {

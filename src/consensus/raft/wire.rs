@@ -30,12 +30,7 @@ pub(super) fn to_wire(message: &Message) -> RaftMessage {
 }
 
 fn entry_to_wire(entry: &Entry) -> RaftEntry {
-    RaftEntry {
-        kind: u8::try_from(entry.get_entry_type().value()).unwrap_or(u8::MAX),
-        term: entry.term,
-        index: entry.index,
-        data: entry.data.to_vec(),
-    }
+    RaftEntry { kind: entry.get_entry_type() as u8, term: entry.term, index: entry.index, data: entry.data.to_vec() }
 }
 
 fn place_of(snapshot: &Snapshot) -> SnapshotPosition {

@@ -221,15 +221,20 @@ fn name(text: &str) -> Result<Checked, String> {
     }
 }
 
+/// Parses each item of a list, which must be a string that holds `what`.
+fn strings<T>(list: &DeArray<'_>, what: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    let items = list.iter().map(|item| match item.get_ref() {
+        DeValue::String(text) => parse(text),
+        other => Err(format!("must be {what} in quotes; found in the list: {}", other.type_str())),
+    });
+    items.collect()
+}
+
 fn names(list: &DeArray<'_>) -> Result<Checked, String> {
     if list.len() > NAMES_MAX {
         return Err(format!("must not have more than {NAMES_MAX} names; found: {}", list.len()));
     }
-    let texts = list.iter().map(|item| match item.get_ref() {
-        DeValue::String(text) => name(text).map(|_| text.as_ref().to_owned()),
-        other => Err(format!("must be a name in quotes; found in the list: {}", other.type_str())),
-    });
-    texts.collect::<Result<_, _>>().map(Checked::List)
+    strings(list, "a name", |text| name(text).map(|_| text.to_owned())).map(Checked::List)
 }
 
 fn addresses(list: &DeArray<'_>) -> Result<Checked, String> {
@@ -244,25 +249,16 @@ fn networks(list: &DeArray<'_>) -> Result<Checked, String> {
     if list.len() > NETWORKS_MAX {
         return Err(format!("must not name more than {NETWORKS_MAX} networks; found: {}", list.len()));
     }
-    let networks = list.iter().map(|item| match item.get_ref() {
-        DeValue::String(text) => network(text),
-        other => Err(format!("must be an address or network in quotes; found in the list: {}", other.type_str())),
-    });
-    networks.collect::<Result<_, _>>().map(Checked::Networks)
+    strings(list, "an address or network", network).map(Checked::Networks)
 }
 
 fn origins(list: &DeArray<'_>) -> Result<Checked, String> {
     if list.len() > ORIGINS_MAX {
         return Err(format!("must not name more than {ORIGINS_MAX} origins; found: {}", list.len()));
     }
-    let origins = list.iter().map(|item| match item.get_ref() {
-        DeValue::String(text) => TrustedOrigin::parse(text).ok_or_else(|| {
-            let shown = quoted(text);
-            format!("{shown} is no origin and no name: write for example \"https://tools.example.org\", without a path")
-        }),
-        other => Err(format!("must be an origin in quotes; found in the list: {}", other.type_str())),
-    });
-    origins.collect::<Result<_, _>>().map(Checked::Origins)
+    let wrong = "is no origin and no name: write for example \"https://tools.example.org\", without a path";
+    let origin = |text: &str| TrustedOrigin::parse(text).ok_or_else(|| format!("{} {wrong}", quoted(text)));
+    strings(list, "an origin", origin).map(Checked::Origins)
 }
 
 fn network(text: &str) -> Result<Network, String> {

@@ -18,6 +18,7 @@ use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::single::STREAM;
 use super::stream::LayerContext;
+use super::stream::after;
 
 use self::reply::Framing;
 
@@ -31,9 +32,10 @@ const MAX_PIPELINED_BYTES: usize = 16 * 1024;
 pub(super) const UPLOAD_WINDOW_BYTES: usize = 64 * 1024;
 
 /// Stage of the current exchange.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Stage {
     /// Between two requests.
+    #[default]
     Idle,
     /// Within a head.
     Head,
@@ -62,7 +64,7 @@ enum Progress {
 }
 
 /// The HTTP layer of a connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Http {
     stage: Stage,
     deadline: Option<Instant>,
@@ -94,24 +96,7 @@ pub(super) struct Http {
 
 impl Http {
     pub(super) fn new(layer_cx: &LayerContext<'_>) -> Http {
-        Http {
-            stage: Stage::Idle,
-            deadline: Some(layer_cx.now + SILENT_MAX),
-            input: Vec::new(),
-            searched: 0,
-            blank_bytes: 0,
-            has_request_line: false,
-            is_head: false,
-            keeps_alive: true,
-            minor_version: 1,
-            expects_continue: false,
-            unused_bytes: 0,
-            answering: None,
-            starved: false,
-            discards_input: false,
-            peer_finished: false,
-            draining: false,
-        }
+        Http { deadline: Some(layer_cx.now + SILENT_MAX), keeps_alive: true, minor_version: 1, ..Http::default() }
     }
 
     pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
@@ -254,8 +239,4 @@ impl Http {
         self.answering = None;
         self.input = Vec::new();
     }
-}
-
-fn after(now: Instant, time: Duration) -> Option<Instant> {
-    (!time.is_zero()).then(|| now + time)
 }

@@ -20,6 +20,7 @@ use super::sniff::Transport;
 use super::sniff::Verdict;
 use super::stream::LayerContext;
 use super::stream::TIMEOUT;
+use super::stream::after;
 use super::stream::report;
 use super::streams::Streams;
 use super::tls::Tls;
@@ -70,7 +71,7 @@ impl Conn {
     }
 
     pub(super) fn handshake_deadline(&self, now: Instant) -> Option<Instant> {
-        (!self.limits.handshake_timeout.is_zero()).then(|| now + self.limits.handshake_timeout)
+        after(now, self.limits.handshake_timeout)
     }
 
     pub(super) fn take_bytes(&mut self, now: Instant, bytes: &[u8]) {
@@ -115,7 +116,7 @@ impl Conn {
                 plain.clear();
             }
             if received.finished {
-                return self.finished(now);
+                return self.eof(now);
             }
         }
     }
@@ -284,14 +285,8 @@ impl Conn {
         }
     }
 
-    pub(super) fn eof(&mut self, now: Instant) {
-        if !self.peer_finished {
-            self.finished(now);
-        }
-    }
-
     /// Handles the end of input, signalled by either TLS or the socket.
-    fn finished(&mut self, now: Instant) {
+    pub(super) fn eof(&mut self, now: Instant) {
         self.peer_finished = true;
         self.pass_eof(now);
     }
@@ -381,8 +376,8 @@ impl Conn {
         self.end();
     }
 
-    /// Sends `bytes`, over TLS if it is in use, and closes the connection. Drops pending events except reports.
-    pub(super) fn end_with(&mut self, now: Instant, bytes: &[u8]) {
+    /// Rejects the connection: sends `bytes`, over TLS if it is in use, and closes. Drops pending events except reports.
+    pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
         if matches!(self.layer, Layer::Over) {
             return;
         }

@@ -366,7 +366,9 @@ impl Conn {
 
     /// Handles the end of input from the peer.
     pub fn handle_eof(&mut self, now: Instant) {
-        self.eof(now);
+        if !self.peer_finished {
+            self.eof(now);
+        }
         self.settle(now);
     }
 
@@ -680,11 +682,6 @@ impl Conn {
             self.events.retain(|event| matches!(event, Event::Report(_)));
             self.events.push_back(Event::Closed);
         }
-    }
-
-    /// Rejects the connection: sends `bytes`, over TLS if it is in use, and closes.
-    pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
-        self.end_with(now, bytes);
     }
 
     /// Returns the connection's protocol.

@@ -171,9 +171,7 @@ impl RpcClient {
         self.keeps &= !failed;
         if self.keeps && bytes.len() > end {
             // The call is over, but the stream is of no further use.
-            cx.report(Cause::Stray, STRAY);
-            cx.tally.stray = true;
-            return Disposition::Reset;
+            return stray(cx);
         }
         // A call that was answered before it was read whole is not sent to its end.
         if self.output.is_some() {

@@ -92,12 +92,8 @@ impl RpcServer {
 
     /// Sends more of a blocked reply, then resumes accepting calls.
     pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
-        let more = self.more.as_deref_mut();
-        if let Some(more) = more.filter(|more| more.output.is_some()) {
-            if !more.output.as_mut().is_none_or(|output| output.send_more(cx)) {
-                return Disposition::Open;
-            }
-            more.output = None;
+        if let Some(more) = &mut self.more {
+            more.output.take_if(|output| output.send_more(cx));
         }
         self.advance(cx)
     }

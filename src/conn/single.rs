@@ -11,7 +11,6 @@ use super::rpc_server::RpcServer;
 use super::stream::Context;
 use super::stream::Disposition;
 use super::stream::LayerContext;
-use super::stream::Pipe;
 use super::stream::Stream;
 use super::stream::Tally;
 use super::streaming::Streaming;
@@ -169,17 +168,7 @@ impl Single {
         if self.over {
             return;
         }
-        let mut cx = Context {
-            now: layer_cx.now,
-            stream: STREAM,
-            limits: layer_cx.limits,
-            takes_calls: layer_cx.takes_calls(),
-            refuses: self.draining,
-            tally: &mut self.tally,
-            events: layer_cx.events,
-            queued: layer_cx.sent_bytes.saturating_add(layer_cx.waiting_bytes as u64),
-            pipe: Pipe::Outbox(layer_cx.out),
-        };
+        let mut cx = Context { refuses: self.draining, ..layer_cx.of_stream(STREAM, &mut self.tally, None) };
         if act(&mut self.stream, &mut cx) != Disposition::Open {
             self.stream.release(&mut self.tally);
             self.over = true;

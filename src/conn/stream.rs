@@ -2,6 +2,7 @@
 //! [`super::rpc_server`], [`super::rpc_client`] and [`super::streaming`].
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
@@ -120,9 +121,24 @@ pub(super) struct LayerContext<'a> {
 }
 
 impl LayerContext<'_> {
-    /// Bytes that were queued for the socket since the connection began.
-    pub(super) fn queued(&self) -> u64 {
-        self.sent_bytes.saturating_add(self.waiting_bytes as u64)
+    /// Returns the context for a stream of `mux`, or without one for the connection's only stream.
+    pub(super) fn of_stream<'a>(
+        &'a mut self,
+        stream: StreamId,
+        tally: &'a mut Tally,
+        mux: Option<&'a mut MuxSession>,
+    ) -> Context<'a> {
+        Context {
+            now: self.now,
+            stream,
+            limits: self.limits,
+            takes_calls: self.takes_calls(),
+            refuses: false,
+            tally,
+            queued: self.sent_bytes.saturating_add(self.waiting_bytes as u64),
+            events: self.events,
+            pipe: mux.map_or(Pipe::Outbox(self.out), Pipe::Mux),
+        }
     }
 
     /// Bytes that streaming calls may send now.
@@ -135,6 +151,11 @@ impl LayerContext<'_> {
     pub(super) fn takes_calls(&self) -> bool {
         self.waiting_bytes <= self.limits.max_unsent_bytes
     }
+}
+
+/// Returns the deadline of a timeout that starts at `now`. A timeout of zero is disabled.
+pub(super) fn after(now: Instant, timeout: Duration) -> Option<Instant> {
+    (!timeout.is_zero()).then(|| now + timeout)
 }
 
 /// Builds a report event with an `error` field.

@@ -18,13 +18,15 @@ use super::message::scan_value;
 use super::report::Cause;
 use super::stream::Context;
 use super::stream::Disposition;
+use super::stream::after;
 
 /// Maximum size of a header or an ack.
 pub(super) const MAX_HEADER_BYTES: usize = 64 * 1024;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     /// Waiting for the header of an incoming call.
+    #[default]
     Header,
     /// The owner has the header and owes the ack.
     Acking,
@@ -35,7 +37,7 @@ enum Stage {
 }
 
 /// One streaming call.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Streaming {
     stage: Stage,
     /// Whether we opened the stream.
@@ -54,28 +56,15 @@ pub(super) struct Streaming {
 impl Streaming {
     /// Creates the state for an incoming call, whose header comes next.
     pub(super) fn accept(cx: &Context<'_>) -> Streaming {
-        Streaming { deadline: deadline(cx), ..Streaming::new(Stage::Header, false) }
+        Streaming { deadline: after(cx.now, cx.limits.handshake_timeout), ..Streaming::default() }
     }
 
     /// Sends the stream's first byte and a header.
     pub(super) fn start(cx: &mut Context<'_>, method: &str) -> Option<Streaming> {
         let mut message = vec![FirstByte::Streaming.byte()];
         message.extend(StreamingHeader { method: method.to_owned() }.to_bytes());
-        (cx.send(&message) == message.len()).then(|| Streaming::new(Stage::Opening, true))
-    }
-
-    fn new(stage: Stage, ours: bool) -> Streaming {
-        Streaming {
-            stage,
-            ours,
-            peer_finished: false,
-            we_finished: false,
-            deadline: None,
-            scanner: Scanner::default(),
-            input: Input::default(),
-            position: 0,
-            unused_bytes: 0,
-        }
+        let is_sent = cx.send(&message) == message.len();
+        is_sent.then(|| Streaming { stage: Stage::Opening, ours: true, ..Streaming::default() })
     }
 
     pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
@@ -115,7 +104,7 @@ impl Streaming {
             return Disposition::Finish;
         }
         self.stage = Stage::Argument;
-        self.deadline = deadline(cx);
+        self.deadline = after(cx.now, cx.limits.handshake_timeout);
         self.advance(cx)
     }
 
@@ -200,14 +189,13 @@ impl Streaming {
     fn value(&mut self, cx: &mut Context<'_>, len: usize) -> Disposition {
         let stream = cx.stream;
         let value = self.input.bytes().get(..len).unwrap_or_default();
-        let wrong = match self.stage {
+        match self.stage {
             Stage::Header => match StreamingHeader::from_bytes(value) {
                 Ok(header) => {
                     cx.event(Event::Streaming { stream, method: header.method });
                     self.stage = Stage::Acking;
-                    None
                 }
-                Err(error) => Some(error),
+                Err(error) => return self.refuse(cx, &Malformed::Value(error)),
             },
             Stage::Opening => match StreamingAck::from_bytes(value) {
                 Ok(StreamingAck { error }) => {
@@ -217,19 +205,14 @@ impl Streaming {
                         return Disposition::Finish;
                     }
                     self.stage = Stage::Open;
-                    None
                 }
-                Err(error) => Some(error),
+                Err(error) => return self.refuse(cx, &Malformed::Value(error)),
             },
             Stage::Argument => {
                 cx.event(Event::Argument { stream, body: value.into(), base: self.position });
                 self.stage = Stage::Open;
-                None
             }
-            Stage::Acking | Stage::Open => None,
-        };
-        if let Some(error) = wrong {
-            return self.refuse(cx, &Malformed::Value(error));
+            Stage::Acking | Stage::Open => {}
         }
         self.scanner = Scanner::default();
         self.deadline = None;
@@ -276,8 +259,4 @@ impl Streaming {
             cx.event(Event::Gone(cx.stream));
         }
     }
-}
-
-fn deadline(cx: &Context<'_>) -> Option<Instant> {
-    (!cx.limits.handshake_timeout.is_zero()).then(|| cx.now + cx.limits.handshake_timeout)
 }

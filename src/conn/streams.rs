@@ -2,8 +2,6 @@
 //!
 //! Source: Nomad `nomad/rpc.go`. Rules: R1.34 to R1.43. Unlike in Nomad, a stream that stays silent or ends before its
 //! first byte does not affect the others (R1.40).
-//!
-//! The file exceeds five hundred lines because the streams of a session are one state machine.
 
 mod calling;
 mod draining;
@@ -32,9 +30,9 @@ use super::rpc_server::RpcServer;
 use super::stream::Context;
 use super::stream::Disposition;
 use super::stream::LayerContext;
-use super::stream::Pipe;
 use super::stream::Stream;
 use super::stream::Tally;
+use super::stream::after;
 use super::stream::report;
 use super::streaming::Streaming;
 
@@ -61,7 +59,6 @@ pub(super) struct Streams {
     linger: Option<Linger>,
     peer_gone: bool,
     over: bool,
-    blocked: bool,
     /// Whether some stream has calls that wait for the backlog of replies to shrink.
     stalled: bool,
     /// Streams whose sender is waiting for space in the outbox.
@@ -101,7 +98,6 @@ impl Streams {
             linger: None,
             peer_gone: false,
             over: false,
-            blocked: false,
             stalled: false,
             starved: BTreeSet::new(),
             idle: Vec::new(),
@@ -111,11 +107,7 @@ impl Streams {
     }
 
     pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
-        let blocked = layer_cx.waiting_bytes > 0;
-        if blocked != self.blocked {
-            self.blocked = blocked;
-            self.mux.set_blocked(blocked);
-        }
+        self.mux.set_blocked(layer_cx.waiting_bytes > 0);
         self.mux.handle_bytes(layer_cx.now, bytes);
         self.settle(layer_cx, bytes);
     }
@@ -283,17 +275,7 @@ impl Streams {
             return Err(CannotOpen);
         }
         let stream = self.mux.open(layer_cx.now).map_err(|_| CannotOpen)?;
-        let mut cx = Context {
-            now: layer_cx.now,
-            stream,
-            limits: layer_cx.limits,
-            takes_calls: false,
-            refuses: false,
-            tally: &mut self.tally,
-            queued: layer_cx.queued(),
-            events: layer_cx.events,
-            pipe: Pipe::Mux(&mut self.mux),
-        };
+        let mut cx = Context { takes_calls: false, ..layer_cx.of_stream(stream, &mut self.tally, Some(&mut self.mux)) };
         let Some(started) = start(&mut cx) else {
             self.mux.reset(stream);
             return Err(CannotOpen);
@@ -376,11 +358,8 @@ impl Streams {
 
     /// Registers a stream that the peer opened. It stays in the accept backlog until data arrives on it.
     fn opened(&mut self, layer_cx: &LayerContext<'_>, stream: StreamId) {
-        let limited = self.first_bytes && !layer_cx.limits.handshake_timeout.is_zero();
-        let deadline = limited.then(|| layer_cx.now + layer_cx.limits.handshake_timeout);
-        if let Some(at) = deadline {
-            self.timers.set(at, stream);
-        }
+        let deadline = after(layer_cx.now, layer_cx.limits.handshake_timeout).filter(|_| self.first_bytes);
+        self.timers.reschedule(None, deadline, stream);
         self.streams.insert(stream, Stream::Fresh(deadline));
     }
 
@@ -422,17 +401,7 @@ impl Streams {
         // A request whose first part came in time is served.
         let refuses = self.linger.is_some() && !draining::is_partial(stream);
         let before = stream.deadline();
-        let mut cx = Context {
-            now: layer_cx.now,
-            stream: id,
-            limits: layer_cx.limits,
-            takes_calls: layer_cx.takes_calls(),
-            refuses,
-            tally: &mut self.tally,
-            queued: layer_cx.queued(),
-            events: layer_cx.events,
-            pipe: Pipe::Mux(&mut self.mux),
-        };
+        let mut cx = Context { refuses, ..layer_cx.of_stream(id, &mut self.tally, Some(&mut self.mux)) };
         let fate = act(stream, &mut cx);
         self.stalled |= is_stalled(stream);
         if let Some(farewell) = self.linger.as_mut().filter(|_| refuses && fate == Disposition::Finish) {
@@ -442,11 +411,7 @@ impl Streams {
             stream.release(&mut self.tally);
             self.idle.retain(|idle| *idle != id);
         }
-        let after = stream.deadline();
-        if before != after {
-            before.map(|at| self.timers.cancel(at, id));
-            after.into_iter().for_each(|at| self.timers.set(at, id));
-        }
+        self.timers.reschedule(before, stream.deadline(), id);
         match fate {
             Disposition::Open => {}
             Disposition::Finish => self.mux.finish(layer_cx.now, id),
@@ -461,9 +426,7 @@ impl Streams {
         self.starved.remove(&id);
         self.idle.retain(|idle| *idle != id);
         let Some(mut stream) = self.streams.remove(id) else { return };
-        if let Some(at) = stream.deadline() {
-            self.timers.cancel(at, id);
-        }
+        self.timers.reschedule(stream.deadline(), None, id);
         stream.release(&mut self.tally);
     }
 

@@ -131,9 +131,7 @@ impl<T> Table<T> {
         self.entry(id)?;
         let entry = self.slots.get_mut(slot_of(id)).and_then(Option::take)?;
         self.open -= 1;
-        if let Some(at) = entry.timer {
-            self.timers.cancel(at, id);
-        }
+        self.timers.reschedule(entry.timer, None, id);
         Some((entry.conn, entry.own))
     }
 
@@ -242,14 +240,7 @@ impl<T> Table<T> {
         let before = std::mem::replace(&mut entry.timer, timer);
         let was_reading = std::mem::replace(&mut entry.reading, reads);
         let has_bytes = !entry.conn.to_send().is_empty();
-        if timer != before {
-            if let Some(at) = before {
-                self.timers.cancel(at, id);
-            }
-            if let Some(at) = timer {
-                self.timers.set(at, id);
-            }
-        }
+        self.timers.reschedule(before, timer, id);
         if reads != was_reading {
             self.outputs.push_back(Output::Read { conn: id, on: reads });
         }

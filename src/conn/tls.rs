@@ -166,14 +166,7 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn accept(server: &TlsServer) -> Result<Tls, rustls::Error> {
-        Ok(Tls {
-            session: rustls::ServerConnection::new(server.config.clone())?.into(),
-            verifies: server.verifier.is_some(),
-            first: [None; 2],
-            established: false,
-            certificate: None,
-            plain: Vec::new(),
-        })
+        Ok(Tls::new(rustls::ServerConnection::new(server.config.clone())?.into(), server.verifier.is_some()))
     }
 
     /// Creates the client side of a session, which expects a certificate for `name`.
@@ -185,14 +178,11 @@ impl Tls {
         };
         let name = name.map_err(|error| error.to_string())?;
         let session = rustls::ClientConnection::new(client.config.clone(), name).map_err(|error| error.to_string())?;
-        Ok(Tls {
-            session: session.into(),
-            verifies: true,
-            first: [None; 2],
-            established: false,
-            certificate: None,
-            plain: Vec::new(),
-        })
+        Ok(Tls::new(session.into(), true))
+    }
+
+    fn new(session: rustls::Connection, verifies: bool) -> Tls {
+        Tls { session, verifies, first: [None; 2], established: false, certificate: None, plain: Vec::new() }
     }
 
     /// Whether no bytes have been received.

@@ -175,22 +175,11 @@ impl Http {
     pub(super) fn read_body(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let Stage::Body(body) = &mut self.stage else { return Progress::Waits };
         let (request, remaining) = body.as_mut();
-        let max_bytes = layer_cx.limits.http_max_body_bytes;
-        let (taken, done) = match remaining {
-            Remaining::Bytes(left) => {
-                let taken = self.input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                request.body.extend_from_slice(self.input.get(..taken).unwrap_or_default());
-                *left -= taken as u64;
-                (Ok(taken), *left == 0)
-            }
-            Remaining::Chunks(chunks) => (chunks.take(&self.input, &mut request.body, max_bytes), chunks.is_done()),
-        };
-        match taken {
-            Ok(taken) => {
-                self.input.drain(..taken);
-            }
+        let (taken, done) = match remaining.take(&self.input, &mut request.body, layer_cx.limits.http_max_body_bytes) {
+            Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
-        }
+        };
+        self.input.drain(..taken);
         if done {
             let request = std::mem::take(request);
             self.deliver(layer_cx, request);
@@ -211,17 +200,8 @@ impl Http {
         let Stage::Upload(remaining) = &mut self.stage else { return Progress::Waits };
         let there = self.input.get(..room.min(self.input.len())).unwrap_or_default();
         let mut piece = Vec::new();
-        let (taken, done) = match remaining {
-            Remaining::Bytes(left) => {
-                let taken = there.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                piece.extend_from_slice(there.get(..taken).unwrap_or_default());
-                *left -= taken as u64;
-                (Ok(taken), *left == 0)
-            }
-            Remaining::Chunks(chunks) => (chunks.take(there, &mut piece, usize::MAX), chunks.is_done()),
-        };
-        let taken = match taken {
-            Ok(taken) => taken,
+        let (taken, done) = match remaining.take(there, &mut piece, usize::MAX) {
+            Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
         };
         self.input.drain(..taken);
@@ -250,6 +230,21 @@ impl Http {
             ChunkError::TooLarge => self.refuse(layer_cx, 413, "request body is too large"),
         }
         Progress::Waits
+    }
+}
+
+impl Remaining {
+    /// Appends the data in `input` to `body`. Returns the number of bytes used, and whether the body is complete.
+    fn take(&mut self, input: &[u8], body: &mut Vec<u8>, max_bytes: usize) -> Result<(usize, bool), ChunkError> {
+        match self {
+            Remaining::Bytes(left) => {
+                let taken = input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
+                body.extend_from_slice(input.get(..taken).unwrap_or_default());
+                *left -= taken as u64;
+                Ok((taken, *left == 0))
+            }
+            Remaining::Chunks(chunks) => Ok((chunks.take(input, body, max_bytes)?, chunks.is_done())),
+        }
     }
 }
 

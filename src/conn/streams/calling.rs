@@ -8,7 +8,6 @@ use crate::conn::CannotOpen;
 use crate::conn::liveness::IdleBytes;
 use crate::conn::rpc_client::Request;
 use crate::conn::rpc_client::RpcClient;
-use crate::conn::stream::Context;
 use crate::conn::stream::Disposition;
 use crate::conn::stream::LayerContext;
 use crate::conn::stream::Stream;
@@ -76,7 +75,10 @@ impl Streams {
             && let Some(stream) = self.waiting.pop_front()
         {
             if self.is_waiting(stream) && self.mux.open_reserved(layer_cx.now, stream).is_ok() {
-                self.act(layer_cx, stream, |stream, cx| with_client(stream, cx, RpcClient::opened));
+                self.act(layer_cx, stream, |stream, cx| match stream {
+                    Stream::Client(client) => client.opened(cx),
+                    _ => Disposition::Open,
+                });
                 opened = true;
             }
         }
@@ -99,7 +101,7 @@ impl Streams {
 
     /// Makes a stream available for reuse once the owner has polled its answer.
     pub(in crate::conn) fn answer_taken(&mut self, stream: StreamId) {
-        if matches!(self.streams.get(stream), Some(Stream::Client(client)) if client.is_kept()) {
+        if self.is_kept(stream) {
             self.idle.push(stream);
         }
     }
@@ -124,16 +126,5 @@ impl Streams {
     #[cfg(test)]
     pub(in crate::conn) fn skip_ids(&mut self, next: u32) {
         self.mux.skip_ids(next);
-    }
-}
-
-fn with_client(
-    stream: &mut Stream,
-    cx: &mut Context<'_>,
-    act: impl FnOnce(&mut RpcClient, &mut Context<'_>) -> Disposition,
-) -> Disposition {
-    match stream {
-        Stream::Client(client) => act(client, cx),
-        _ => Disposition::Open,
     }
 }

@@ -3,9 +3,7 @@
 //! As everywhere in holdfast, an IPv4-mapped IPv6 address is treated as the IPv4 address.
 
 use std::fmt;
-use std::net::IpAddr;
-use std::net::Ipv4Addr;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 #[doc(hidden)]
 pub use crate::base::compat::network::*;

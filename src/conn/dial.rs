@@ -9,19 +9,13 @@ use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 use crate::wire::raft::RaftFrame;
 
-use super::Conn;
-use super::Event;
-use super::Limits;
-use super::Protocol;
-use super::Security;
 use super::layers::Layer;
-use super::liveness;
 use super::liveness::CheckResult;
 use super::raft_link::RaftLink;
 use super::report::Cause;
 use super::streams::Streams;
-use super::tls::Tls;
-use super::tls::TlsClient;
+use super::tls::{Tls, TlsClient};
+use super::{Conn, Event, Limits, Protocol, Security, liveness};
 
 /// Timeout for the TLS handshake of an outbound connection.
 pub const DIAL_HANDSHAKE: Duration = Duration::from_secs(10);

@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use crate::base::progress::extended;
 use crate::base::time::Instant;
-use crate::wire::http::ChunkedBody;
-use crate::wire::http::HttpRequest;
+use crate::wire::http::{ChunkedBody, HttpRequest};
 
 use super::Event;
 use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::single::STREAM;
-use super::stream::LayerContext;
-use super::stream::after;
+use super::stream::{LayerContext, after};
 
 use self::reply::Framing;
 

@@ -4,27 +4,18 @@
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 
-use super::Conn;
-use super::Event;
-use super::Protocol;
 use super::dial::DialPurpose;
 use super::http::Http;
 use super::linger::LINGER;
 use super::proxied::PendingHeader;
-use super::raft_link::LINK_IDLE;
-use super::raft_link::RaftLink;
+use super::raft_link::{LINK_IDLE, RaftLink};
 use super::report::Cause;
 use super::single::Single;
-use super::sniff;
-use super::sniff::Transport;
-use super::sniff::Verdict;
-use super::stream::LayerContext;
-use super::stream::TIMEOUT;
-use super::stream::after;
-use super::stream::report;
+use super::sniff::{Transport, Verdict};
+use super::stream::{LayerContext, TIMEOUT, after, report};
 use super::streams::Streams;
-use super::tls::Tls;
-use super::tls::TlsServer;
+use super::tls::{Tls, TlsServer};
+use super::{Conn, Event, Protocol, sniff};
 
 /// Reply to a client that sends plaintext HTTP to a TLS port.
 const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\

@@ -3,13 +3,8 @@
 //! A call is a head and a body with no length prefix (net-rpc-msgpackrpc `codec.go`), so both are scanned
 //! incrementally, and no byte is scanned twice.
 
-use crate::wire::msgpack;
-use crate::wire::msgpack::DecodeError;
-use crate::wire::msgpack::Scan;
-use crate::wire::msgpack::Scanner;
-use crate::wire::rpc;
-use crate::wire::rpc::ReplyHead;
-use crate::wire::rpc::RequestHead;
+use crate::wire::msgpack::{self, DecodeError, Scan, Scanner};
+use crate::wire::rpc::{self, ReplyHead, RequestHead};
 
 use super::stream::Context;
 

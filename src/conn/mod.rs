@@ -43,18 +43,14 @@ use crate::base::time::Instant;
 use crate::mux::session;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
-use crate::wire::http::HttpReply;
-use crate::wire::http::HttpRequest;
+use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::raft::RaftFrame;
 
 use self::layers::Layer;
-use self::outbox::OUTBOX_BYTES;
-use self::outbox::Outbox;
+use self::outbox::{OUTBOX_BYTES, Outbox};
 use self::report::Report;
 use self::single::STREAM;
-use self::tls::PeerCertificate;
-use self::tls::Tls;
-use self::tls::TlsServer;
+use self::tls::{PeerCertificate, Tls, TlsServer};
 
 /// Bytes reserved for the head of a reply.
 const REPLY_HEAD_BYTES: usize = 256;

@@ -9,13 +9,10 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::wire::proxy::ProxyReader;
 
-use super::Conn;
-use super::Event;
-use super::Limits;
-use super::Security;
 use super::layers::Layer;
 use super::report::Cause;
 use super::stream::TIMEOUT;
+use super::{Conn, Event, Limits, Security};
 
 /// Timeout for the header when `handshake_timeout` is disabled. A load balancer sends the header immediately.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,18 +12,13 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::wire::first_byte::stranger;
-use crate::wire::raft;
-use crate::wire::raft::Frames;
-use crate::wire::raft::RaftFrame;
+use crate::wire::raft::{self, Frames, RaftFrame};
 
 use self::bulk::BulkSender;
-use super::Conn;
-use super::Event;
 use super::layers::Layer;
 use super::report::Cause;
-use super::stream::LayerContext;
-use super::stream::TIMEOUT;
-use super::stream::report;
+use super::stream::{LayerContext, TIMEOUT, report};
+use super::{Conn, Event};
 
 /// Time without an incoming byte after which a link is closed, whichever side dialled it.
 pub const LINK_IDLE: Duration = Duration::from_secs(30);

@@ -7,16 +7,11 @@
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::msgpack::Encoder;
-use crate::wire::rpc;
-use crate::wire::rpc::ReplyHead;
+use crate::wire::rpc::{self, ReplyHead};
 
-use super::message::Input;
-use super::message::Malformed;
-use super::message::MessageScan;
-use super::message::Output;
+use super::message::{Input, Malformed, MessageScan, Output};
 use super::report::Cause;
-use super::stream::Context;
-use super::stream::Disposition;
+use super::stream::{Context, Disposition};
 use super::{Event, Refusal};
 
 /// Error text for a call whose reply exceeds the size limit. The other side has carried the call out.

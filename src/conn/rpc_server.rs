@@ -8,21 +8,13 @@ use std::time::Duration;
 use crate::base::progress::extended;
 use crate::base::time::Instant;
 use crate::wire::msgpack::Encoder;
-use crate::wire::rpc;
-use crate::wire::rpc::RequestHead;
+use crate::wire::rpc::{self, RequestHead};
 
-use super::Answer;
-use super::Event;
-use super::RpcCall;
 use super::linger::DRAINING_ERROR;
-use super::message::Input;
-use super::message::Malformed;
-use super::message::MessageScan;
-use super::message::Output;
-use super::message::TOO_MUCH;
+use super::message::{Input, Malformed, MessageScan, Output, TOO_MUCH};
 use super::report::Cause;
-use super::stream::Context;
-use super::stream::Disposition;
+use super::stream::{Context, Disposition};
+use super::{Answer, Event, RpcCall};
 
 /// Largest reply body that is copied into one buffer with its head. Larger bodies are sent separately.
 const COPIED_BYTES_MAX: usize = 16 * 1024;

@@ -3,17 +3,12 @@
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
 
-use super::Answer;
-use super::Event;
 use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::rpc_server::RpcServer;
-use super::stream::Context;
-use super::stream::Disposition;
-use super::stream::LayerContext;
-use super::stream::Stream;
-use super::stream::Tally;
+use super::stream::{Context, Disposition, LayerContext, Stream, Tally};
 use super::streaming::Streaming;
+use super::{Answer, Event};
 
 /// Stream ID used in the events of a connection without yamux.
 pub(super) const STREAM: StreamId = StreamId(0);

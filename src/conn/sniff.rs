@@ -7,8 +7,7 @@
 use crate::wire::first_byte::FirstByte;
 
 use super::Security;
-use super::report::Cause;
-use super::report::Report;
+use super::report::{Cause, Report};
 use super::tls::PeerCertificate;
 
 /// The decision on a first byte.

@@ -8,14 +8,12 @@ use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::mux::session::MuxSession;
 
-use super::Event;
-use super::Limits;
 use super::outbox::OUTBOX_BYTES;
-use super::report::Cause;
-use super::report::Report;
+use super::report::{Cause, Report};
 use super::rpc_client::RpcClient;
 use super::rpc_server::RpcServer;
 use super::streaming::Streaming;
+use super::{Event, Limits};
 
 /// Error text for an expired deadline, the same as Go's.
 pub(super) const TIMEOUT: &str = "i/o timeout";

@@ -5,20 +5,13 @@
 
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
-use crate::wire::msgpack::Msg;
-use crate::wire::msgpack::Scanner;
-use crate::wire::streaming::StreamingAck;
-use crate::wire::streaming::StreamingHeader;
+use crate::wire::msgpack::{Msg, Scanner};
+use crate::wire::streaming::{StreamingAck, StreamingHeader};
 
 use super::Event;
-use super::message::Input;
-use super::message::Malformed;
-use super::message::TOO_MUCH;
-use super::message::scan_value;
+use super::message::{Input, Malformed, TOO_MUCH, scan_value};
 use super::report::Cause;
-use super::stream::Context;
-use super::stream::Disposition;
-use super::stream::after;
+use super::stream::{Context, Disposition, after};
 
 /// Maximum size of a header or an ack.
 pub(super) const MAX_HEADER_BYTES: usize = 64 * 1024;

@@ -6,35 +6,22 @@
 mod calling;
 mod draining;
 
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::id::StreamId;
 use crate::base::sorted::SortedMap;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
-use crate::mux::session;
-use crate::mux::session::EndReason;
-use crate::mux::session::MuxSession;
-use crate::mux::session::Side;
+use crate::mux::session::{self, EndReason, MuxSession, Side};
 use crate::wire::first_byte::FirstByte;
 
-use super::Answer;
-use super::CannotOpen;
-use super::Event;
 use super::linger::Linger;
 use super::outbox::OUTBOX_BYTES;
-use super::report::Cause;
-use super::report::Report;
+use super::report::{Cause, Report};
 use super::rpc_server::RpcServer;
-use super::stream::Context;
-use super::stream::Disposition;
-use super::stream::LayerContext;
-use super::stream::Stream;
-use super::stream::Tally;
-use super::stream::after;
-use super::stream::report;
+use super::stream::{Context, Disposition, LayerContext, Stream, Tally, after, report};
 use super::streaming::Streaming;
+use super::{Answer, CannotOpen, Event};
 
 /// A session and its streams.
 pub(super) struct Streams {

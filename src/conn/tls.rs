@@ -4,15 +4,13 @@
 //! of it immediately, so it holds nothing else while idle.
 
 use std::fmt;
-use std::io::BufRead;
-use std::io::Write;
+use std::io::{BufRead, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::FromDer;
-use x509_parser::prelude::X509Certificate;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::base::time::WallTime;
 use crate::wire::caller::{CertificateId, certificate_id};

@@ -4,16 +4,12 @@
 
 use crate::base::ascii::push_decimal;
 use crate::conn::Event;
-use crate::conn::report::Cause;
-use crate::conn::report::Report;
+use crate::conn::report::{Cause, Report};
 use crate::conn::single::STREAM;
 use crate::conn::stream::LayerContext;
-use crate::wire::http;
-use crate::wire::http::HttpReply;
+use crate::wire::http::{self, HttpReply};
 
-use super::Http;
-use super::Stage;
-use super::after;
+use super::{Http, Stage, after};
 
 /// Bytes reserved for the status line of a complete reply and for the fields that this layer adds.
 const OWN_HEAD_BYTES: usize = 160;

@@ -5,21 +5,9 @@ use crate::conn::Event;
 use crate::conn::report::Cause;
 use crate::conn::single::STREAM;
 use crate::conn::stream::LayerContext;
-use crate::wire::http;
-use crate::wire::http::BodyLength;
-use crate::wire::http::ChunkError;
-use crate::wire::http::ChunkedBody;
-use crate::wire::http::HeadError;
-use crate::wire::http::HttpRequest;
-use crate::wire::http::LengthError;
-use crate::wire::http::RequestHead;
+use crate::wire::http::{self, BodyLength, ChunkError, ChunkedBody, HeadError, HttpRequest, LengthError, RequestHead};
 
-use super::Http;
-use super::Progress;
-use super::Remaining;
-use super::Stage;
-use super::UPLOAD_WINDOW_BYTES;
-use super::after;
+use super::{Http, Progress, Remaining, Stage, UPLOAD_WINDOW_BYTES, after};
 
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;

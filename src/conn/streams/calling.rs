@@ -6,11 +6,8 @@
 use crate::base::id::StreamId;
 use crate::conn::CannotOpen;
 use crate::conn::liveness::IdleBytes;
-use crate::conn::rpc_client::Request;
-use crate::conn::rpc_client::RpcClient;
-use crate::conn::stream::Disposition;
-use crate::conn::stream::LayerContext;
-use crate::conn::stream::Stream;
+use crate::conn::rpc_client::{Request, RpcClient};
+use crate::conn::stream::{Disposition, LayerContext, Stream};
 use crate::mux::event::OpenError;
 
 use super::Streams;

@@ -10,9 +10,7 @@ use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::conn::linger::Linger;
 use crate::conn::rpc_server::RpcServer;
-use crate::conn::stream::Disposition;
-use crate::conn::stream::LayerContext;
-use crate::conn::stream::Stream;
+use crate::conn::stream::{Disposition, LayerContext, Stream};
 use crate::wire::yamux::GoAway;
 
 use super::Streams;

@@ -1,10 +1,8 @@
 //! Tests of outbound sessions, against a real server end (whole and byte by byte) and against a scripted peer.
 
 use super::*;
-use crate::conn::Answer;
-use crate::conn::CannotOpen;
-use crate::wire::yamux::ACK;
-use crate::wire::yamux::RST;
+use crate::conn::{Answer, CannotOpen};
+use crate::wire::yamux::{ACK, RST};
 
 /// A dialler and the server that it dialled.
 pub(super) struct Pair {

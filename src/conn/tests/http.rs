@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::conn::Protocol;
-use crate::wire::http::HttpReply;
-use crate::wire::http::HttpRequest;
+use crate::wire::http::{HttpReply, HttpRequest};
 
 fn http() -> Rig {
     Rig::http(limits(), &Security::default())

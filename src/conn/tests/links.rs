@@ -2,18 +2,10 @@
 
 use super::dialled::Pair;
 use super::*;
-use crate::conn::Answer;
-use crate::conn::CannotOpen;
-use crate::conn::Protocol;
 use crate::conn::tls::TlsClient;
+use crate::conn::{Answer, CannotOpen, Protocol};
 use crate::wire::first_byte::FirstByte;
-use crate::wire::raft::APPEND;
-use crate::wire::raft::Beat;
-use crate::wire::raft::Hello;
-use crate::wire::raft::RaftEntry;
-use crate::wire::raft::RaftFrame;
-use crate::wire::raft::RaftMessage;
-use crate::wire::raft::encode;
+use crate::wire::raft::{APPEND, Beat, Hello, RaftEntry, RaftFrame, RaftMessage, encode};
 
 impl Rig {
     fn frames_of_link(&self) -> Vec<RaftFrame> {

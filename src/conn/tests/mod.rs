@@ -22,19 +22,11 @@ use crate::base::time::Instant;
 use crate::mux::session;
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc;
-use crate::wire::yamux::FIN;
-use crate::wire::yamux::FrameType;
-use crate::wire::yamux::HEADER_BYTES;
-use crate::wire::yamux::Header;
-use crate::wire::yamux::SYN;
+use crate::wire::yamux::{FIN, FrameType, HEADER_BYTES, Header, SYN};
 
-use super::Conn;
-use super::Event;
-use super::Limits;
-use super::RpcCall;
-use super::Security;
 use super::layers::Layer;
 use super::report::Cause;
+use super::{Conn, Event, Limits, RpcCall, Security};
 
 pub(super) const DATA: FrameType = FrameType::Data;
 pub(super) const WINDOW: FrameType = FrameType::WindowUpdate;

@@ -1,11 +1,8 @@
 //! Calls of either side on the streams of yamux sessions.
 
 use super::*;
-use crate::conn::Answer;
-use crate::conn::CannotOpen;
-use crate::wire::yamux::ACK;
-use crate::wire::yamux::GoAway;
-use crate::wire::yamux::RST;
+use crate::conn::{Answer, CannotOpen};
+use crate::wire::yamux::{ACK, GoAway, RST};
 
 fn v1() -> Rig {
     Rig::after(&[0x03])

@@ -2,19 +2,14 @@
 //! that has ended, and buffering stays within the limits.
 
 use super::*;
-use crate::conn::Answer;
-use crate::conn::Protocol;
 use crate::conn::single::STREAM;
 use crate::conn::streaming::MAX_HEADER_BYTES;
+use crate::conn::{Answer, Protocol};
 use crate::wire::http::HttpReply;
-use crate::wire::raft;
-use crate::wire::raft::HELLO_BYTES_MAX;
-use crate::wire::raft::RaftFrame;
-use crate::wire::yamux::ACK;
-use crate::wire::yamux::RST;
+use crate::wire::raft::{self, HELLO_BYTES_MAX, RaftFrame};
+use crate::wire::yamux::{ACK, RST};
 use proptest::prelude::*;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner's view of a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]

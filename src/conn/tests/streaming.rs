@@ -2,10 +2,8 @@
 
 use super::*;
 use crate::wire::msgpack::Msg;
-use crate::wire::streaming::StreamingAck;
-use crate::wire::streaming::StreamingHeader;
-use crate::wire::yamux::ACK;
-use crate::wire::yamux::RST;
+use crate::wire::streaming::{StreamingAck, StreamingHeader};
+use crate::wire::yamux::{ACK, RST};
 
 const ARGUMENT: &[u8] = b"\x81\xa5Index\x07";
 

@@ -1,25 +1,14 @@
 //! TLS: handshakes that succeed and fail, whole and byte by byte, and what runs within.
 
 use super::*;
-use crate::conn::Answer;
-use crate::conn::Protocol;
-use crate::conn::tls::TlsClient;
-use crate::conn::tls::TlsServer;
+use crate::conn::tls::{TlsClient, TlsServer};
+use crate::conn::{Answer, Protocol};
 use crate::wire::first_byte::FirstByte;
-use rcgen::BasicConstraints;
-use rcgen::CertificateParams;
-use rcgen::CertifiedIssuer;
-use rcgen::DnType;
-use rcgen::IsCa;
-use rcgen::KeyPair;
-use rustls::ClientConnection;
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::ServerName;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use std::io::Read;
-use std::io::Write;
+use rustls::{ClientConnection, RootCertStore};
+use std::io::{Read, Write};
 
 type Issuer = CertifiedIssuer<'static, KeyPair>;
 

@@ -225,7 +225,7 @@ fn default_port(scheme: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    fn told(text: &str) -> Option<String> {
+    fn parsed(text: &str) -> Option<String> {
         let (host, port) = Host::parse_with_port(text)?;
         let kind = if matches!(host, Host::Name(_)) { "name" } else { "address" };
         Some(format!("{kind} {host} {}", port.map_or("-".to_owned(), |port| port.to_string())))
@@ -268,7 +268,7 @@ mod tests {
             ("[::ffff:127.0.0.1]:80", "address 127.0.0.1 80"),
             ("127.1", "name 127.1 -"),
         ] {
-            assert_eq!(told(text).as_deref(), Some(host), "{text}");
+            assert_eq!(parsed(text).as_deref(), Some(host), "{text}");
         }
         let long = "a".repeat(MAX_NAME_BYTES + 1);
         for text in [
@@ -299,7 +299,7 @@ mod tests {
             "%61",
             &long,
         ] {
-            assert_eq!(told(text), None, "{text}");
+            assert_eq!(parsed(text), None, "{text}");
         }
     }
 

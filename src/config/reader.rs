@@ -119,10 +119,10 @@ impl Reader {
     fn reject_unsupported(&mut self, key: &Key, name: &str, line: usize, value: &Checked) {
         let Some(lacking) = refused(key, value) else { return };
         let what = format!("not in this build: {lacking}");
-        let said = self.errors.iter_mut().find(|error| error.what == what);
-        match said {
+        let reported = self.errors.iter_mut().find(|error| error.what == what);
+        match reported {
             // Tables are walked by name: the first line is the one to name.
-            Some(said) if said.line > line => (said.line, said.key) = (line, name.to_owned()),
+            Some(reported) if reported.line > line => (reported.line, reported.key) = (line, name.to_owned()),
             Some(_) => {}
             None => self.error(line, name, what),
         }
@@ -195,7 +195,7 @@ impl Reader {
             return;
         }
         self.check_needed(dev, host_name);
-        self.make_room_for_local_server();
+        self.avoid_ports_of_local_server();
         self.check_listen();
         self.check_relay_servers();
         self.check_bootstrap_majority();

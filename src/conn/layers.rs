@@ -157,7 +157,7 @@ impl Conn {
             Some(tls) => Transport::Tls(tls.certificate.as_deref()),
             None => Transport::Plain,
         };
-        match (sniff::judge(byte, within, &self.security), self.security.tls.clone()) {
+        match (sniff::check(byte, within, &self.security), self.security.tls.clone()) {
             (Verdict::Refused(report), _) => {
                 self.events.push_back(Event::Report(report));
                 self.end();

@@ -34,7 +34,7 @@ impl Linger {
     }
 
     /// Extends the period after a call from the peer, up to its limit.
-    pub(super) fn heard(&mut self, now: Instant) {
+    pub(super) fn on_call(&mut self, now: Instant) {
         self.quiet_at = (now + LINGER).min(self.end);
     }
 

@@ -514,11 +514,11 @@ impl Conn {
 
     /// Returns the number of bytes that [`Conn::send_bytes`] would accept now.
     pub fn send_credit(&self, stream: StreamId) -> usize {
-        let room = OUTBOX_BYTES.saturating_sub(self.outbox.len());
+        let free_bytes = OUTBOX_BYTES.saturating_sub(self.outbox.len());
         match &self.layer {
-            Layer::Single(single) if stream == STREAM && single.can_send() => room,
-            Layer::Http(http) if stream == STREAM && http.can_send() => room,
-            Layer::Streams(streams) => streams.credit(stream).min(room),
+            Layer::Single(single) if stream == STREAM && single.can_send() => free_bytes,
+            Layer::Http(http) if stream == STREAM && http.can_send() => free_bytes,
+            Layer::Streams(streams) => streams.credit(stream).min(free_bytes),
             _ => 0,
         }
     }

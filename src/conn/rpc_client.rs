@@ -136,10 +136,10 @@ impl RpcClient {
             Ok(Some(end)) => {
                 let mut input = std::mem::take(&mut self.input);
                 let head = self.scan.take();
-                let fate = self.answered(cx, head, input.bytes(), end);
+                let disposition = self.answered(cx, head, input.bytes(), end);
                 let held = input.len();
                 input.take(cx, held);
-                fate
+                disposition
             }
             Ok(None) => Disposition::Open,
             Err(malformed) => self.rejected(cx, &malformed),

@@ -20,7 +20,7 @@ use super::{Answer, Event, RpcCall};
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Time without progress after which a stream with an incomplete request is reset.
-pub(super) const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The serving side of a stream of calls.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl RpcServer {
                 if let Some(more) = &mut self.more {
                     more.input.consume_all(cx);
                     more.scan = scan;
-                    more.deadline = Some(cx.now + REQUEST_PATIENCE);
+                    more.deadline = Some(cx.now + REQUEST_TIMEOUT);
                 }
                 Disposition::Open
             }
@@ -178,7 +178,7 @@ impl RpcServer {
                 }
                 Ok(None) => {
                     more.input.consume_all(cx);
-                    more.deadline.get_or_insert(cx.now + REQUEST_PATIENCE);
+                    more.deadline.get_or_insert(cx.now + REQUEST_TIMEOUT);
                 }
                 Err(wrong) => {
                     let head = more.scan.head.take().map(|(head, _)| head);
@@ -211,7 +211,7 @@ impl RpcServer {
 
     fn hold(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {
         let more = self.more.get_or_insert_default();
-        more.deadline = more.deadline.map(|deadline| extended(deadline, cx.now, bytes.len(), REQUEST_PATIENCE));
+        more.deadline = more.deadline.map(|deadline| extended(deadline, cx.now, bytes.len(), REQUEST_TIMEOUT));
         more.input.hold(cx, bytes).is_ok()
     }
 

@@ -104,7 +104,7 @@ impl Single {
         if !self.can_send() {
             return 0;
         }
-        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.free_bytes()));
         self.starved |= !later.is_empty();
         layer_cx.out.extend_from_slice(now);
         now.len()

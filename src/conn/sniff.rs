@@ -31,7 +31,7 @@ pub(crate) enum Transport<'a> {
 }
 
 /// Decides on a first byte.
-pub(super) fn judge(byte: u8, within: Transport<'_>, security: &Security) -> Verdict {
+pub(super) fn check(byte: u8, within: Transport<'_>, security: &Security) -> Verdict {
     let refused = |cause, fields| Verdict::Refused(Report { cause, fields });
     let plain = matches!(within, Transport::Plain);
     match FirstByte::from_byte(byte) {

@@ -140,7 +140,7 @@ impl LayerContext<'_> {
     }
 
     /// Bytes that streaming calls may send now.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn free_bytes(&self) -> usize {
         OUTBOX_BYTES.saturating_sub(self.waiting_bytes)
     }
 

@@ -171,9 +171,9 @@ impl Streaming {
                 }
                 Err(wrong) => return self.refuse(cx, &wrong),
             };
-            let fate = self.value(cx, len);
-            if fate != Disposition::Open {
-                return fate;
+            let disposition = self.value(cx, len);
+            if disposition != Disposition::Open {
+                return disposition;
             }
         }
     }

@@ -169,7 +169,7 @@ impl Streams {
         if !self.can_send(stream) {
             return 0;
         }
-        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.free_bytes()));
         let sent = self.mux.send(stream, now).unwrap_or(0);
         // If the window was the limit, the session emits `Writable` itself.
         if sent == now.len() && !later.is_empty() {
@@ -389,17 +389,17 @@ impl Streams {
         let refuses = self.linger.is_some() && !draining::is_partial(stream);
         let before = stream.deadline();
         let mut cx = Context { refuses, ..layer_cx.of_stream(id, &mut self.tally, Some(&mut self.mux)) };
-        let fate = act(stream, &mut cx);
+        let disposition = act(stream, &mut cx);
         self.stalled |= is_stalled(stream);
-        if let Some(farewell) = self.linger.as_mut().filter(|_| refuses && fate == Disposition::Finish) {
-            farewell.heard(layer_cx.now);
+        if let Some(linger) = self.linger.as_mut().filter(|_| refuses && disposition == Disposition::Finish) {
+            linger.on_call(layer_cx.now);
         }
-        if fate == Disposition::Finish {
+        if disposition == Disposition::Finish {
             stream.release(&mut self.tally);
             self.idle.retain(|idle| *idle != id);
         }
         self.timers.reschedule(before, stream.deadline(), id);
-        match fate {
+        match disposition {
             Disposition::Open => {}
             Disposition::Finish => self.mux.finish(layer_cx.now, id),
             Disposition::Reset => {

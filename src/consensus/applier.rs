@@ -125,7 +125,7 @@ impl Applier {
     }
 
     /// Returns the current state.
-    pub(crate) fn root(&self) -> Arc<State> {
+    pub(crate) fn current_state(&self) -> Arc<State> {
         Arc::new(self.state.clone())
     }
 
@@ -296,7 +296,7 @@ impl Applier {
         let done = self.state.apply(index, term, entry);
         self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
-            self.round.applied.push(Notice::Marked { index, state: self.root() });
+            self.round.applied.push(Notice::Marked { index, state: self.current_state() });
         }
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
         self.round.state_changed = true;
@@ -360,7 +360,7 @@ impl Applier {
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
             list.shrink_to(NOTICES_KEPT);
         }
-        let root = std::mem::take(&mut round.state_changed).then(|| self.root());
+        let root = std::mem::take(&mut round.state_changed).then(|| self.current_state());
         (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
     }
 
@@ -416,7 +416,7 @@ impl Applier {
     pub(crate) fn begin_snapshot(&mut self) -> Arc<State> {
         let index = self.index();
         self.snapshots = Snapshots { writing: Some(index), last: self.snapshots.last, ..Snapshots::from(&self.state) };
-        self.root()
+        self.current_state()
     }
 
     /// Records that a snapshot is on disk, and returns the previous snapshot's index. The log is kept back to that

@@ -302,7 +302,7 @@ impl Replica for LeaseReplica {
     }
 
     fn root(&self) -> Arc<State> {
-        self.applier.root()
+        self.applier.current_state()
     }
 
     fn leadership(&self) -> &Leadership {

@@ -196,7 +196,7 @@ impl Replica for MemoryReplica {
     }
 
     fn root(&self) -> Arc<State> {
-        self.applier.root()
+        self.applier.current_state()
     }
 
     fn leadership(&self) -> &Leadership {

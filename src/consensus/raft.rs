@@ -106,7 +106,7 @@ pub struct RaftReplica {
     commit_news: CommitBroadcast,
     reads: Reads,
     /// On a leader: when each member was heard last.
-    heard: BTreeMap<u64, Instant>,
+    last_contact: BTreeMap<u64, Instant>,
     /// On a leader: the unacknowledged appends to each member.
     windows: BTreeMap<u64, Window>,
     /// Members that counted as active in the last progress report.
@@ -173,7 +173,7 @@ impl RaftReplica {
             ticks_since_beat: 0,
             commit_news: CommitBroadcast::default(),
             reads: Reads::default(),
-            heard: BTreeMap::new(),
+            last_contact: BTreeMap::new(),
             windows: BTreeMap::new(),
             active: BTreeSet::new(),
             progress_at: None,
@@ -437,7 +437,7 @@ impl Replica for RaftReplica {
     }
 
     fn root(&self) -> Arc<State> {
-        self.applier.root()
+        self.applier.current_state()
     }
 
     fn leadership(&self) -> &Leadership {

@@ -158,7 +158,7 @@ impl Reader {
     }
 
     /// Gives an agent other default ports if `relay.servers` shows that a server has the usual ones.
-    pub(super) fn make_room_for_local_server(&mut self) {
+    pub(super) fn avoid_ports_of_local_server(&mut self) {
         let usual = self.values.listen("listen.rpc");
         let is_taken = self.values.list("relay.servers").iter().any(|server| is_own_address(server, usual, None));
         if self.values.flag("node.enabled") && is_taken && !self.values.set.contains_key("listen.rpc") {

@@ -73,7 +73,7 @@ fn secrets_are_not_repeated() {
         "cluster.join=postgres://u:hunter2@db/x",
         "variables.max_size=postgres://u:hunter2@db/x",
     ] {
-        let said = format!("{} {:?}", parse("", &[set]).unwrap_err(), overrides(&[set]));
-        assert!(!said.contains("hunter2"), "{said}");
+        let message = format!("{} {:?}", parse("", &[set]).unwrap_err(), overrides(&[set]));
+        assert!(!message.contains("hunter2"), "{message}");
     }
 }

@@ -29,11 +29,11 @@ fn error(text: &str) -> String {
 
 #[test]
 fn curly_quotes_and_unusual_spaces_are_named_in_errors() {
-    for (text, said) in [
+    for (text, message) in [
         ("region = \u{201c}west\u{201d}", "h.toml:1: character 10 is a curly quote: write a plain one, \""),
         ("\nregion =\u{a0}\"west\"", "h.toml:2: character 9 is a space of another kind: write a plain one"),
     ] {
-        assert_eq!(errors(text).lines().next(), Some(said));
+        assert_eq!(errors(text).lines().next(), Some(message));
     }
 }
 
@@ -55,8 +55,8 @@ fn a_secret_in_the_wrong_place_is_not_repeated() {
         (format!("-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----"), key),
         (format!("region = {key}"), key),
     ] {
-        let said = errors(&text);
-        assert!(!said.contains(secret), "{text}: {said}");
+        let message = errors(&text);
+        assert!(!message.contains(secret), "{text}: {message}");
     }
 }
 
@@ -326,8 +326,8 @@ fn backup_interval_must_be_zero_or_at_least_a_second() {
         match parse(&text) {
             Ok(_) => assert!(fits, "{every}"),
             Err(_) => {
-                let said = "h.toml:3: backup.every: must be at least 1s, or 0s for no backups";
-                assert_eq!((error(&text).as_str(), fits), (said, false), "{every}");
+                let message = "h.toml:3: backup.every: must be at least 1s, or 0s for no backups";
+                assert_eq!((error(&text).as_str(), fits), (message, false), "{every}");
             }
         }
     }

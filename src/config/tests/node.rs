@@ -73,8 +73,8 @@ fn errors_name_the_line_and_the_key() {
         (many_keys, "69: node.meta: must not have more than 64 keys"),
         ("services = []".to_owned(), "5: node.services: unknown key; the nearest known name is node.service"),
     ] {
-        let said = error(&format!("{HEAD}{lines}"));
-        assert!(said.starts_with(&format!("h.toml:{start}")) && said.lines().count() == 1, "{start}: {said}");
+        let message = error(&format!("{HEAD}{lines}"));
+        assert!(message.starts_with(&format!("h.toml:{start}")) && message.lines().count() == 1, "{start}: {message}");
     }
     assert!(error("node.enabled = true").starts_with("h.toml:1: node.enabled: needs role = \"relay\": a server"));
 }
@@ -101,8 +101,8 @@ fn credentials_of_a_check_are_never_shown() {
         "{ url = 'http://u:hunter2@a' }",
         "'http://u:hunter2@a'",
     ] {
-        let said = error(&format!("{HEAD}{WEB}check = {check}"));
-        assert!(!said.contains("hunter2"), "{said}");
+        let message = error(&format!("{HEAD}{WEB}check = {check}"));
+        assert!(!message.contains("hunter2"), "{message}");
     }
 }
 
@@ -117,6 +117,6 @@ fn services_on_the_command_line_add_up_and_replace_those_of_the_file() {
     let node = with(&options).unwrap().node;
     assert_eq!(node.services.iter().map(|service| service.port).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(node.meta.len(), 2);
-    let said = with(&["node.service=web"]).unwrap_err()[0].to_string();
-    assert!(said.starts_with("command line: node.service: must be a table such as"), "{said}");
+    let message = with(&["node.service=web"]).unwrap_err()[0].to_string();
+    assert!(message.starts_with("command line: node.service: must be a table such as"), "{message}");
 }

@@ -74,7 +74,7 @@ impl Http {
         if self.is_head {
             return bytes.len();
         }
-        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.free_bytes()));
         self.starved |= !later.is_empty();
         match framing {
             Framing::Chunked => http::encode_chunk(layer_cx.out, now),

@@ -184,9 +184,9 @@ impl Http {
 
     /// Delivers as much of an upload as the owner's window allows. The body timeout runs only while input is awaited.
     pub(super) fn read_upload(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
-        let room = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
+        let free_bytes = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
         let Stage::Upload(remaining) = &mut self.stage else { return Progress::Waits };
-        let there = self.input.get(..room.min(self.input.len())).unwrap_or_default();
+        let there = self.input.get(..free_bytes.min(self.input.len())).unwrap_or_default();
         let mut piece = Vec::new();
         let (taken, done) = match remaining.take(there, &mut piece, usize::MAX) {
             Ok(step) => step,

@@ -56,7 +56,7 @@ impl Streams {
     pub(in crate::conn) fn update_linger(&mut self, now: Instant) {
         if self.linger.is_some() {
             let is_busy = self.is_busy();
-            self.linger.iter_mut().for_each(|farewell| farewell.watch(now, is_busy));
+            self.linger.iter_mut().for_each(|linger| linger.watch(now, is_busy));
         }
     }
 

@@ -316,10 +316,10 @@ fn upload_gets_100_continue_only_when_its_owner_asks() {
     let mut rig = http();
     rig.bytes(head.as_bytes());
     assert_eq!(sent(&mut rig), "");
-    for said in ["HTTP/1.1 100 Continue\r\n\r\n", ""] {
+    for expected in ["HTTP/1.1 100 Continue\r\n\r\n", ""] {
         rig.conn.http_continue(rig.now);
         rig.settle();
-        assert_eq!(sent(&mut rig), said);
+        assert_eq!(sent(&mut rig), expected);
     }
     // It did not wait to be told.
     let mut rig = http();

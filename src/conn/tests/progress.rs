@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::conn::Answer;
-use crate::conn::closing::FLUSH_PATIENCE;
-use crate::conn::rpc_server::REQUEST_PATIENCE;
+use crate::conn::closing::FLUSH_TIMEOUT;
+use crate::conn::rpc_server::REQUEST_TIMEOUT;
 use crate::wire::http::HttpReply;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ fn a_last_reply_is_sent_for_as_long_as_the_peer_reads() {
 fn a_last_reply_is_dropped_if_the_peer_stalls_trickles_or_fails() {
     for rate in [0, 1] {
         for mut rig in with_last_replies() {
-            assert_eq!(read_at(&mut rig, rate).1, FLUSH_PATIENCE);
+            assert_eq!(read_at(&mut rig, rate).1, FLUSH_TIMEOUT);
             assert!(rig.conn.to_send().is_empty());
         }
     }
@@ -89,7 +89,7 @@ fn a_call_may_arrive_slowly_but_not_in_a_trickle() {
             rig.bytes(piece);
             rig.pass(SECOND);
         }
-        assert!(rig.now.since(start) > REQUEST_PATIENCE);
+        assert!(rig.now.since(start) > REQUEST_TIMEOUT);
         assert_eq!((rig.calls().len(), rig.is_closed()), (usize::from(is_served), !is_served));
     }
 }

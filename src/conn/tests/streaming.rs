@@ -29,15 +29,15 @@ fn give_ack(rig: &mut Rig, stream: u32, error: &str) {
 }
 
 /// All events after the first, with bytes of one stream joined.
-fn told(rig: &Rig) -> Vec<Event> {
-    let mut told: Vec<Event> = Vec::new();
+fn merged_events(rig: &Rig) -> Vec<Event> {
+    let mut merged: Vec<Event> = Vec::new();
     for event in &rig.events[1..] {
-        match (told.last_mut(), event) {
+        match (merged.last_mut(), event) {
             (Some(Event::Bytes { bytes, .. }), Event::Bytes { bytes: more, .. }) => bytes.extend(more),
-            _ => told.push(event.clone()),
+            _ => merged.push(event.clone()),
         }
     }
-    told
+    merged
 }
 
 // R1.30, R1.50, R1.52: header, argument and more in one write, or byte by byte.
@@ -68,7 +68,7 @@ fn a_streaming_call_runs_however_it_is_cut() {
             if !acked {
                 give_ack(&mut rig, 1, "");
             }
-            assert_eq!(told(&rig), expected, "at {at}, late {late}");
+            assert_eq!(merged_events(&rig), expected, "at {at}, late {late}");
             assert_eq!(rig.data(1), ack(""));
             assert_eq!(rig.conn.send_bytes(rig.now, id(1), b"frame"), 5);
             rig.conn.finish(rig.now, id(1));
@@ -86,7 +86,7 @@ fn an_error_in_the_ack_ends_the_call() {
     rig.bytes(&[&header("Nope.Stream")[..], ARGUMENT].concat());
     give_ack(&mut rig, 0, "Unknown rpc method: \"Nope.Stream\"");
     assert_eq!(rig.sent, ack("Unknown rpc method: \"Nope.Stream\""));
-    assert_eq!(told(&rig)[1..], [Event::Closed]);
+    assert_eq!(merged_events(&rig)[1..], [Event::Closed]);
 
     let mut rig = Rig::after(&[0x06]);
     rig.bytes(&open(1, &[&[0x05][..], &header("Nope.Stream")].concat()));
@@ -139,7 +139,7 @@ fn a_missing_argument_ends_the_call() {
     rig.bytes(&header("A.B"));
     give_ack(&mut rig, 0, "");
     rig.eof();
-    assert_eq!(told(&rig)[1..], [Event::Gone(id(0)), Event::Closed]);
+    assert_eq!(merged_events(&rig)[1..], [Event::Gone(id(0)), Event::Closed]);
 }
 
 // R1.41: bytes are granted as the owner uses them, and sent as the peer grants and the socket takes.
@@ -213,7 +213,7 @@ fn a_stream_that_we_open_is_acked_and_runs() {
     rig.bytes(&fin(2));
     let acked = Event::Acked { stream, error: String::new() };
     let bytes = Event::Bytes { stream, bytes: b"onetwo".to_vec() };
-    assert_eq!(told(&rig), [acked, bytes, Event::Finished(stream)]);
+    assert_eq!(merged_events(&rig), [acked, bytes, Event::Finished(stream)]);
     rig.conn.finish(rig.now, stream);
     rig.settle();
     assert_eq!(rig.conn.streams(), 0);
@@ -221,14 +221,14 @@ fn a_stream_that_we_open_is_acked_and_runs() {
     let mut rig = Rig::after(&[0x03]);
     rig.conn.open_streaming(rig.now, "A.B").unwrap();
     rig.bytes(&[data(0, 2, &ack("Unknown rpc method: \"A.B\"")), fin(2)].concat());
-    assert_eq!(told(&rig), [Event::Acked { stream, error: "Unknown rpc method: \"A.B\"".into() }]);
+    assert_eq!(merged_events(&rig), [Event::Acked { stream, error: "Unknown rpc method: \"A.B\"".into() }]);
     assert_eq!(rig.conn.streams(), 0);
 
     for end in [fin(2), frame(WINDOW, RST, 2, 0), data(0, 2, b"\xc1"), data(0, 2, b"\xdb\x00\x02\x00\x00")] {
         let mut rig = Rig::after(&[0x03]);
         rig.conn.open_streaming(rig.now, "A.B").unwrap();
         rig.bytes(&end);
-        assert_eq!(told(&rig), [Event::Gone(stream)]);
+        assert_eq!(merged_events(&rig), [Event::Gone(stream)]);
     }
 }
 

@@ -125,10 +125,10 @@ fn say(client: &mut ClientConnection, bytes: &[u8]) {
     client.writer().write_all(bytes).unwrap();
 }
 
-fn hear(client: &mut ClientConnection) -> Vec<u8> {
-    let mut heard = Vec::new();
-    let _ = client.reader().read_to_end(&mut heard);
-    heard
+fn read_plaintext(client: &mut ClientConnection) -> Vec<u8> {
+    let mut plaintext = Vec::new();
+    let _ = client.reader().read_to_end(&mut plaintext);
+    plaintext
 }
 
 // R1.22, R1.24, R1.25, R1.30: a call within TLS, the byte 0x04 and the hello in one segment or all byte by byte.
@@ -149,16 +149,16 @@ fn calls_run_within_tls_however_they_are_cut() {
         let body = long_value(300_000);
         rig.conn.reply(rig.now, id(0), 1, "A.B", Answer::Body(&body));
         rig.settle();
-        let mut heard = Vec::new();
+        let mut plaintext = Vec::new();
         for piece in std::mem::take(&mut rig.sent).chunks(10_000) {
             let mut piece = piece;
             while !piece.is_empty() {
                 client.read_tls(&mut piece).unwrap();
                 client.process_new_packets().unwrap();
-                heard.extend(hear(&mut client));
+                plaintext.extend(read_plaintext(&mut client));
             }
         }
-        assert_eq!(heard, reply(1, "A.B", "", &body));
+        assert_eq!(plaintext, reply(1, "A.B", "", &body));
         // The client closes; so do we, each with a word.
         client.send_close_notify();
         carry(&mut rig, &mut client, &[], step);
@@ -352,7 +352,7 @@ fn http_begins_with_the_handshake() {
     rig.settle();
     carry(&mut rig, &mut client, &[], 1000);
     assert!(rig.is_closed());
-    assert!(hear(&mut client).starts_with(b"HTTP/1.1 200 OK\r\n"));
+    assert!(read_plaintext(&mut client).starts_with(b"HTTP/1.1 200 OK\r\n"));
 }
 
 // R8.12: within TLS too, after a header, and whoever is turned away is told so within TLS.
@@ -369,7 +369,7 @@ fn a_header_comes_before_tls_and_a_refusal_within_it() {
         rig.conn.turn_away(rig.now, b"HTTP/1.1 429 ");
         rig.settle();
         assert_eq!(carry(&mut rig, &mut client, b"", step), None);
-        assert_eq!(hear(&mut client), b"HTTP/1.1 429 ");
+        assert_eq!(read_plaintext(&mut client), b"HTTP/1.1 429 ");
         assert!(rig.is_closed());
     }
 }

@@ -131,7 +131,7 @@ fn internal_entry_advances_the_index_but_not_the_time() {
     applying.apply(Index(1), Term(1), &one.data).unwrap();
     applying.apply(Index(2), Term(1), &[]).unwrap();
     applying.apply_internal(Index(3), Term(1), 100);
-    assert_eq!((applying.index(), applying.root().time_unix_nanos()), (Index(3), 5_000));
+    assert_eq!((applying.index(), applying.current_state().time_unix_nanos()), (Index(3), 5_000));
     assert!(applying.apply(Index(4), Term(1), &[0xc1; 5]).is_err());
     assert_eq!(applying.index(), Index(3), "what cannot be read changes nothing");
 }
@@ -187,7 +187,7 @@ fn a_snapshot_in_place_of_entries_leaves_their_proposals_unknown() {
     applying.wait(Index(9), Term(1), PendingProposal { id: CallId(2), bytes: 10, entry: None });
     let mut other = new();
     (1..=6).for_each(|index| other.apply_internal(Index(index), Term(1), 0));
-    applying.install(&other.root());
+    applying.install(&other.current_state());
     let (root, notices) = published(&mut applying);
     assert_eq!((root, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));
     assert!(applying.is_awaited() && !applying.is_snapshot_due());

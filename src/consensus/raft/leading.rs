@@ -156,8 +156,9 @@ impl RaftReplica {
     /// Returns the most up-to-date of the recently heard voters, preferring those with enough disk space.
     fn successor(&self, now: Instant) -> Option<ReplicaId> {
         let raft = &self.node.raft;
-        let heard = |id: &ReplicaId| self.heard.get(&id.0).is_some_and(|at| now.since(*at) < self.election_timeout());
-        let others = self.members.voters.iter().filter(|id| **id != self.id && heard(id)).copied();
+        let is_active =
+            |id: &ReplicaId| self.last_contact.get(&id.0).is_some_and(|at| now.since(*at) < self.election_timeout());
+        let others = self.members.voters.iter().filter(|id| **id != self.id && is_active(id)).copied();
         let progress = others.filter_map(|id| raft.prs().get(id.0).map(|one| (id, one)));
         let able = progress.filter(|(_, one)| one.state != ProgressState::Snapshot);
         let enough = raft.raft_log.last_index().saturating_sub(PREFERRED_LAG_MAX);
@@ -259,7 +260,7 @@ impl RaftReplica {
     /// Resets the leader's bookkeeping when leadership is gained or lost.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
         self.commit_news = CommitBroadcast::default();
-        self.heard.clear();
+        self.last_contact.clear();
         self.active.clear();
         self.progress_at = None;
         self.ticks_since_beat = 0;

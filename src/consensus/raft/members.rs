@@ -159,7 +159,7 @@ impl RaftReplica {
         };
         if members != self.members {
             let kept: BTreeSet<u64> = self.node.raft.prs().iter().map(|(id, _)| *id).collect();
-            self.heard.retain(|id, _| kept.contains(id));
+            self.last_contact.retain(|id, _| kept.contains(id));
             self.applier
                 .set_rank(members.voters.iter().chain(&members.learners).position(|id| *id == self.id).unwrap_or(0));
             self.members = members.clone();
@@ -188,7 +188,7 @@ impl RaftReplica {
         }
         let limit = self.election_timeout();
         let active: BTreeSet<u64> =
-            self.heard.iter().filter(|(_, at)| now.since(**at) < limit).map(|(id, _)| *id).collect();
+            self.last_contact.iter().filter(|(_, at)| now.since(**at) < limit).map(|(id, _)| *id).collect();
         if self.progress_at.is_some_and(|at| now < at) && active == self.active {
             return;
         }
@@ -199,7 +199,7 @@ impl RaftReplica {
             .map(|(id, one)| Progress {
                 replica: ReplicaId(*id),
                 matched: Index(one.matched),
-                heard: if *id == self.id.0 { Some(now) } else { self.heard.get(id).copied() },
+                heard: if *id == self.id.0 { Some(now) } else { self.last_contact.get(id).copied() },
                 snapshot: one.state == ProgressState::Snapshot,
             })
             .collect();

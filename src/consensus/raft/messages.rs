@@ -64,7 +64,7 @@ impl RaftReplica {
             return;
         }
         if seen.leads && seen.knows_sender {
-            self.heard.insert(message.from, now);
+            self.last_contact.insert(message.from, now);
         }
         self.note_probe_answer(&message);
         // An error is a message that came too late to say anything.
@@ -135,7 +135,7 @@ impl RaftReplica {
         let Ok(term) = self.node.raft.raft_log.term(self.applier.index().0) else { return };
         let mut place = SnapshotMetadata { index: self.applier.index().0, term, ..SnapshotMetadata::default() };
         place.set_conf_state(self.node.raft.prs().conf().to_conf_state());
-        self.offer = Some(self.applier.root());
+        self.offer = Some(self.applier.current_state());
         self.node.mut_store().set_offer(Some(place));
     }
 

@@ -67,7 +67,7 @@ pub(super) struct Rig {
     pub(super) outbox: Vec<RaftMessage>,
     pub(super) pending_snapshot: Option<(SnapshotMeta, State)>,
     pub(super) compacted: Vec<Index>,
-    pub(super) root: Arc<State>,
+    pub(super) state: Arc<State>,
     pub(super) notices: Vec<Notice>,
     pub(super) syncs: usize,
 }
@@ -87,7 +87,7 @@ impl Rig {
     ) -> Rig {
         let replica = RaftReplica::new(ReplicaId(id), seed, limits, disk.recovered(), bootstrap, now).unwrap();
         let mut rig = Rig {
-            root: replica.root(),
+            state: replica.root(),
             replica,
             disk,
             now,
@@ -130,7 +130,7 @@ impl Rig {
                 Output::Lease(_) => panic!("raft's lease is its followers' patience"),
                 Output::Append(_) => panic!("raft keeps a hard state beside its entries"),
                 Output::Publish { root, notices } => {
-                    self.root = root.unwrap_or_else(|| self.root.clone());
+                    self.state = root.unwrap_or_else(|| self.state.clone());
                     for notice in notices {
                         match notice {
                             Notice::Raft(io::Notice::Send(message)) => self.outbox.push(*message),
@@ -244,7 +244,7 @@ fn a_group_of_one_elects_itself_at_once_and_is_ready_after_its_barrier() {
     assert_eq!(first.entries.iter().map(|entry| entry.kind).collect::<Vec<_>>(), [1, 0], "its voter, its barrier");
     assert!(rig.sync());
     assert_eq!(rig.notices.last(), Some(&leadership(2, true)));
-    assert_eq!((rig.root.index(), rig.pending.len()), (Index(2), 0));
+    assert_eq!((rig.state.index(), rig.pending.len()), (Index(2), 0));
     assert_eq!(rig.replica.poll_timeout(), None, "an idle group of one needs no tick");
     rig.now += Duration::from_secs(3600);
     rig.notices.clear();
@@ -274,8 +274,8 @@ fn a_proposal_is_applied_after_one_sync() {
     assert_eq!(rig.pending.front().unwrap().entries.len(), 1);
     rig.settle();
     assert_eq!(rig.syncs, 1, "the commit index has no sync of its own");
-    assert_eq!(rig.root.index(), Index(3));
-    assert_eq!(rig.root.signing_keys().len(), 1);
+    assert_eq!(rig.state.index(), Index(3));
+    assert_eq!(rig.state.signing_keys().len(), 1);
     assert!(matches!(rig.notices.first(), Some(Notice::Applied { index: Index(3), .. })), "applied, then resolved");
     assert_eq!(rig.resolved(), [(7, applied(3))]);
 }
@@ -313,12 +313,12 @@ fn time_never_goes_back_in_the_log() {
     for (wall, expected) in [(5_000, 5_000), (4_000, 5_000), (6_000, 6_000)] {
         rig.wall = wall;
         rig.commit([1]);
-        assert_eq!(rig.root.time_unix_nanos(), expected);
+        assert_eq!(rig.state.time_unix_nanos(), expected);
     }
     let mut again = Rig::start(1, limits(), rig.disk.clone(), None);
     again.wall = 1;
     again.commit([9]);
-    assert_eq!(again.root.time_unix_nanos(), 6_000, "nor after a restart");
+    assert_eq!(again.state.time_unix_nanos(), 6_000, "nor after a restart");
 }
 
 // R8.3: while a disk hangs, what was asked for in time waits, and is timed as it was taken up.
@@ -332,7 +332,7 @@ fn a_lock_that_was_renewed_in_time_outlives_a_slow_disk() {
     let one = |id, command| vec![Proposal { id: CallId(id), session: None, command }];
     rig.input(Input::Propose(one(1, Command::VarApply(VarApply { ops: vec![take] }))));
     rig.settle();
-    let taken = rig.root.time_unix_nanos();
+    let taken = rig.state.time_unix_nanos();
     let start = rig.now;
     let renew = |id| one(id, Command::LockRenew(name.clone()));
     rig.now += Duration::from_secs(15);
@@ -341,11 +341,11 @@ fn a_lock_that_was_renewed_in_time_outlives_a_slow_disk() {
         (start + Duration::from_secs(14), renew(3)),
     ]));
     rig.settle();
-    assert_eq!(rig.root.time_unix_nanos(), taken + 14 * SECOND);
+    assert_eq!(rig.state.time_unix_nanos(), taken + 14 * SECOND);
     // Nobody's time runs backwards.
     rig.input(Input::ProposeSince(vec![(start, renew(4)), (rig.now, renew(5))]));
     rig.settle();
-    assert_eq!(rig.root.time_unix_nanos(), taken + 15 * SECOND);
+    assert_eq!(rig.state.time_unix_nanos(), taken + 15 * SECOND);
     rig.now += Duration::from_secs(11);
     rig.input(Input::ProposeSince(vec![(rig.now, renew(6))]));
     rig.settle();
@@ -418,11 +418,11 @@ fn a_snapshot_is_asked_for_by_entries_and_by_bytes() {
         assert!(rig.snapshot());
         assert_eq!(rig.compacted, [meta.index], "back to the snapshot before");
         assert_eq!(rig.disk.snapshots.len(), 2);
-        let before = rig.root.digest();
+        let before = rig.state.digest();
         let mut again = Rig::start(1, limits, rig.disk.clone(), None);
         again.settle();
-        assert_eq!(again.root.signing_keys().len(), 30);
-        assert_ne!(again.root.digest(), before, "its barrier took an index");
+        assert_eq!(again.state.signing_keys().len(), 30);
+        assert_ne!(again.state.digest(), before, "its barrier took an index");
     }
 }
 
@@ -451,6 +451,6 @@ fn a_group_of_one_keeps_few_entries_in_memory_and_all_on_disk() {
         rig.settle();
         assert!(rig.replica.node.store().after(0).count() <= 2048);
     }
-    assert!(rig.root.index() > Index(5000) && rig.compacted.is_empty());
-    assert_eq!(rig.disk.entries.len() as u64, rig.root.index().0);
+    assert!(rig.state.index() > Index(5000) && rig.compacted.is_empty());
+    assert_eq!(rig.disk.entries.len() as u64, rig.state.index().0);
 }

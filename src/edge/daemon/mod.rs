@@ -136,7 +136,7 @@ struct Consensus {
     notices: Receiver<Vec<Notice>>,
     /// `None` once the thread has been joined.
     thread: Option<thread::JoinHandle<()>>,
-    root: Arc<ArcSwap<State>>,
+    current_state: Arc<ArcSwap<State>>,
     /// Lock on the data directory, held until the log is closed.
     _lock: super::storage::data_dir::DataDirLock,
 }
@@ -163,18 +163,19 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     let belonging = cluster_secrets(config, folder.path(), keyring.wrapping())?;
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
-    let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
-    let (post, told) = InboxSender::new(bell.clone());
+    let waker = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (inbox, messages) = InboxSender::new(waker.clone());
     let listeners = open_listeners(config)?;
     let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
     let settings =
         Settings { cluster: remembered.clone(), belonging, ..settings(config, &loaded, server_id, seed, &listeners)? };
-    let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &bell, &mut signals)? else {
+    let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &waker, &mut signals)? else {
         return Ok(STOPPED);
     };
     keyring.rewrap()?;
     let threads = handler_pool::thread_count(config.handler_threads);
-    let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &consensus.root, &post).map_err(system)?;
+    let pool =
+        HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &consensus.current_state, &inbox).map_err(system)?;
     let cluster = match consensus.cluster_id.take() {
         Some(cluster_id) => ClusterFile { cluster_id, ..remembered },
         None => remembered,
@@ -202,18 +203,19 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
     }
-    let machine = Server::new(settings, consensus.root.clone(), clock.now(), clock.wall());
+    let machine = Server::new(settings, consensus.current_state.clone(), clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
-    let channels = Channels { told, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&bell) };
-    let mut hands = Services {
+    let channels = Channels { told: messages, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&waker) };
+    let mut services = Services {
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
         consensus: consensus.channel.take().ok_or("the consensus thread has no lane")?,
-        files: Some(FileWorker::with_keyring(folder.path(), keyring.clone(), &post).map_err(system)?),
-        snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &post).map_err(system)?),
+        files: Some(FileWorker::with_keyring(folder.path(), keyring.clone(), &inbox).map_err(system)?),
+        snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &inbox).map_err(system)?),
         disk: Some(
-            DiskSpace::new(folder.path(), config.min_free_bytes).of(consensus.snapshots.take(), &consensus.root),
+            DiskSpace::new(folder.path(), config.min_free_bytes)
+                .of(consensus.snapshots.take(), &consensus.current_state),
         ),
         logs: Some(logs),
         audit,
@@ -224,16 +226,17 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         expiry,
         succession: None,
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
-        post,
+        post: inbox,
     };
     let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
     if needs_others && !loaded.tls.faults.is_empty() {
         // A server that its peers reject may never become ready, and systemd passes no reload on before that
         // (`unit_reload`). But a new certificate arrives by a reload.
-        hands.notifier.ready();
+        services.notifier.ready();
     }
     owner.restore();
-    let parts = LoopParts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let parts =
+        LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
     if status == LOST {
         // A log that failed is left alone: nothing is synced after a failed sync.
@@ -262,11 +265,11 @@ fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) ->
 pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
     let thread = thread::Builder::new().name("event-loop".to_owned()).spawn(|| event_loop.run())?;
     match thread.join() {
-        Ok(Ok((status, hands))) => {
-            if !hands.pool.stop() {
+        Ok(Ok((status, services))) => {
+            if !services.pool.stop() {
                 warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
             }
-            if let Some(audit) = hands.audit {
+            if let Some(audit) = services.audit {
                 audit.finish();
             }
             Ok(status)
@@ -287,7 +290,7 @@ fn start_consensus(
     folder: &DataFolder,
     settings: &Settings,
     clock: SystemClock,
-    bell: &Arc<LoopWaker>,
+    waker: &Arc<LoopWaker>,
     signals: &mut Signals,
 ) -> Result<Option<Consensus>, String> {
     if config.postgres.is_none() && settings.cluster.known.is_empty() {
@@ -317,17 +320,17 @@ fn start_consensus(
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
     })?;
-    let root = Arc::new(ArcSwap::new(replica.root()));
+    let current_state = Arc::new(ArcSwap::new(replica.root()));
     let (commands, receiver) = crossbeam_channel::bounded(COMMANDS_MAX);
     let (sender, notices) = crossbeam_channel::bounded(NOTICES_MAX);
-    let (lane, inputs) = ConsensusChannel::new();
+    let (channel, inputs) = ConsensusChannel::new();
     let local = (engine::engine(config) == Engine::Raft)
         .then(|| LocalSnapshots { files: dir.snapshots.clone(), floor_bytes: config.min_free_bytes });
-    let (snapshots, ring) = (dir.snapshots, bell.clone());
+    let (snapshots, waker) = (dir.snapshots, waker.clone());
     let on_disk: Arc<SnapshotWriter> = Arc::new(move |meta, state| snapshots.write(meta, state));
     let (cluster_id, log, write_snapshot, lease): (_, Box<dyn Log + Send>, _, _) = match database {
-        Some(Database { cluster_id, channel: lane, log, write_snapshot }) => {
-            (Some(cluster_id), log, write_snapshot, Some(lane))
+        Some(Database { cluster_id, channel, log, write_snapshot }) => {
+            (Some(cluster_id), log, write_snapshot, Some(channel))
         }
         None => (None, Box::new(dir.log), on_disk, None),
     };
@@ -337,22 +340,22 @@ fn start_consensus(
         write_snapshot,
         commands: receiver,
         inputs,
-        root: root.clone(),
+        root: current_state.clone(),
         notices: sender,
-        wake: Box::new(move || ring.ring()),
+        wake: Box::new(move || waker.ring()),
         clock: Box::new(clock),
     };
     let thread =
         consensus::spawn_on(parts, lease, local.clone()).map_err(|error| format!("the consensus thread: {error}"))?;
     Ok(Some(Consensus {
         commands,
-        channel: Some(lane),
+        channel: Some(channel),
         snapshots: local.map(|local| local.files),
         replica: id,
         cluster_id,
         notices,
         thread: Some(thread),
-        root,
+        current_state,
         _lock: dir.lock,
     }))
 }

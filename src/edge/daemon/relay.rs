@@ -65,17 +65,16 @@ pub(super) fn serve(
     let clock = SystemClock::start();
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
-    let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
-    let (post, told) = InboxSender::new(bell.clone());
+    let waker = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (inbox, messages) = InboxSender::new(waker.clone());
     let listeners = open_listeners(config)?;
-    let root = Arc::new(ArcSwap::from_pointee(State::new()));
+    let current_state = Arc::new(ArcSwap::from_pointee(State::new()));
     let threads = handler_pool::thread_count(config.handler_threads);
-    let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &root, &post).map_err(system)?;
+    let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &current_state, &inbox).map_err(system)?;
     // A relay's ID need not survive a restart.
     let id = Rng::from_seed(seed).uuid();
     // The servers enforce quotas.
-    let shares = Quotas::default();
-    let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
+    let settings = Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
     let addresses = addresses(&listeners)?;
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
     info!(
@@ -88,11 +87,12 @@ pub(super) fn serve(
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
     }
-    let machine = Server::new(settings, root, clock.now(), clock.wall());
+    let machine = Server::new(settings, current_state, clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
-    let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&bell) };
-    let hands = Services {
+    let channels =
+        Channels { told: messages, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&waker) };
+    let services = Services {
         pool,
         // A relay never proposes anything.
         proposals: Proposals::new(Box::new(|_, _| Ok(()))),
@@ -109,9 +109,10 @@ pub(super) fn serve(
         expiry,
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,
-        post,
+        post: inbox,
     };
-    let parts = LoopParts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let parts =
+        LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
     info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)

@@ -35,10 +35,10 @@ pub(in crate::edge) fn settings(
             return Ok(address.clone());
         }
         let bound = address_of(listeners, listener)?;
-        let Some(told) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
-        let level = if told.is_doubtful() { Level::Warn } else { Level::Info };
-        log!(target: LOG_TARGET, level, "{key} is not set: advertising {told}");
-        Ok::<_, String>(told.address.to_string())
+        let Some(chosen) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
+        let level = if chosen.is_doubtful() { Level::Warn } else { Level::Info };
+        log!(target: LOG_TARGET, level, "{key} is not set: advertising {chosen}");
+        Ok::<_, String>(chosen.address.to_string())
     };
     let rpc = advertised("advertise.rpc", &config.advertise_rpc, Listener::Rpc)?;
     let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;

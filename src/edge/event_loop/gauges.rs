@@ -167,7 +167,7 @@ impl<M: Machine> EventLoop<M> {
         if self.disk_is_short {
             self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }
-        let facts = ProcessStats {
+        let stats = ProcessStats {
             resident_bytes: procfs::resident_bytes(),
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.facts(),
@@ -181,7 +181,7 @@ impl<M: Machine> EventLoop<M> {
             database: DATABASE.read(now),
             acl_bootstrap_reset: None,
         };
-        self.feed(Input::Process(facts));
+        self.feed(Input::Process(stats));
     }
 }
 

@@ -232,12 +232,12 @@ impl<M: Machine> EventLoop<M> {
     /// # Errors
     /// A socket cannot be registered with the poll.
     pub fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
-        let mut doors = Vec::new();
+        let mut acceptors = Vec::new();
         for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
             let acceptor = Acceptor::new(listener, socket)?;
             let token = Token(FIRST_LISTENER_TOKEN + number);
             acceptor.register(parts.poll.registry(), token)?;
-            doors.push(acceptor);
+            acceptors.push(acceptor);
         }
         if let Some(signals) = &mut parts.signals {
             signals.register(parts.poll.registry(), SIGNALS_TOKEN)?;
@@ -253,7 +253,7 @@ impl<M: Machine> EventLoop<M> {
             poll: parts.poll,
             waker: parts.bell,
             clock: parts.clock,
-            acceptors: doors,
+            acceptors,
             signals: parts.signals,
             channels: parts.channels,
             services: parts.hands,
@@ -417,9 +417,9 @@ impl<M: Machine> EventLoop<M> {
         self.waker.rearm();
         let mut taken = 0;
         while taken < MESSAGES_PER_TURN {
-            let Ok(told) = self.channels.told.try_recv() else { break };
+            let Ok(message) = self.channels.told.try_recv() else { break };
             taken += 1;
-            self.handle_message(told);
+            self.handle_message(message);
         }
         self.more_messages = taken == MESSAGES_PER_TURN;
         self.drain_notices();
@@ -451,8 +451,8 @@ impl<M: Machine> EventLoop<M> {
         self.more_messages = true;
     }
 
-    fn handle_message(&mut self, told: InboxMessage) {
-        match told {
+    fn handle_message(&mut self, message: InboxMessage) {
+        match message {
             InboxMessage::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
             InboxMessage::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
             InboxMessage::SigningKey { fresh: true, result: Err(error), .. } => {
@@ -490,12 +490,12 @@ impl<M: Machine> EventLoop<M> {
 
     fn fire_timers(&mut self) {
         // Later deadlines wait for the next turn, which follows at once: unread input may still cancel them.
-        let (now, heard) = (self.clock.now(), self.read_progress.heard());
-        while let Some((_, alarm)) = self.timers.pop_due(heard) {
-            self.handle_timer(now, alarm);
+        let (now, read_until) = (self.clock.now(), self.read_progress.read_until());
+        while let Some((_, timer)) = self.timers.pop_due(read_until) {
+            self.handle_timer(now, timer);
         }
-        if self.machine.poll_timeout().is_some_and(|at| at <= heard) {
-            self.feed(Input::Heard(heard));
+        if self.machine.poll_timeout().is_some_and(|at| at <= read_until) {
+            self.feed(Input::Heard(read_until));
             self.feed(Input::Timeout);
         }
         // The consensus thread may have drained its channels meanwhile.
@@ -503,8 +503,8 @@ impl<M: Machine> EventLoop<M> {
         self.retry_proposals(now);
     }
 
-    fn handle_timer(&mut self, now: Instant, alarm: Timer) {
-        match alarm {
+    fn handle_timer(&mut self, now: Instant, timer: Timer) {
+        match timer {
             Timer::Accept(number) => {
                 if let Some(acceptor) = self.acceptors.get_mut(number) {
                     acceptor.paused_until = None;

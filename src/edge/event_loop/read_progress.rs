@@ -16,7 +16,7 @@ const PASSES_MAX: u32 = 16;
 /// Read progress of one event loop.
 #[derive(Debug, Default)]
 pub(in crate::edge) struct ReadProgress {
-    heard: Instant,
+    read_until: Instant,
     round: Option<Round>,
 }
 
@@ -56,14 +56,14 @@ impl ReadProgress {
         let Some(round) = self.round.as_mut().filter(|round| round.unreported == 0) else { return };
         round.passes += 1;
         if !left || round.passes >= PASSES_MAX {
-            self.heard = self.heard.max(round.began);
+            self.read_until = self.read_until.max(round.began);
             self.round = None;
         }
     }
 
     /// Returns the time up to which all received input has been passed to the state machine.
-    pub(in crate::edge) fn heard(&self) -> Instant {
-        self.heard
+    pub(in crate::edge) fn read_until(&self) -> Instant {
+        self.read_until
     }
 }
 
@@ -77,63 +77,63 @@ mod tests {
 
     #[test]
     fn read_progress_reaches_the_poll_time_once_all_sockets_are_drained() {
-        let mut listening = ReadProgress::default();
-        listening.before_poll(at(1), 10);
-        listening.after_poll(3, 1024);
-        listening.after_reads(true);
-        listening.before_poll(at(2), 10);
-        listening.after_poll(1, 1024);
-        assert_eq!(listening.heard(), at(0), "a socket has more still");
-        listening.after_reads(false);
-        assert_eq!(listening.heard(), at(1), "later things may have come after the poll");
+        let mut progress = ReadProgress::default();
+        progress.before_poll(at(1), 10);
+        progress.after_poll(3, 1024);
+        progress.after_reads(true);
+        progress.before_poll(at(2), 10);
+        progress.after_poll(1, 1024);
+        assert_eq!(progress.read_until(), at(0), "a socket has more still");
+        progress.after_reads(false);
+        assert_eq!(progress.read_until(), at(1), "later things may have come after the poll");
     }
 
     #[test]
     fn more_sockets_than_a_poll_reports_are_all_waited_for() {
-        let mut listening = ReadProgress::default();
+        let mut progress = ReadProgress::default();
         for turn in 1..=3 {
-            assert_eq!(listening.heard(), at(0));
-            listening.before_poll(at(turn), 2_500);
-            listening.after_poll(1024, 1024);
-            listening.after_reads(false);
+            assert_eq!(progress.read_until(), at(0));
+            progress.before_poll(at(turn), 2_500);
+            progress.after_poll(1024, 1024);
+            progress.after_reads(false);
         }
-        assert_eq!(listening.heard(), at(1));
+        assert_eq!(progress.read_until(), at(1));
     }
 
     #[test]
     fn interrupted_poll_does_not_advance_read_progress() {
-        let mut listening = ReadProgress::default();
-        listening.before_poll(at(1), 10);
-        listening.after_reads(false);
-        assert_eq!(listening.heard(), at(0));
+        let mut progress = ReadProgress::default();
+        progress.before_poll(at(1), 10);
+        progress.after_reads(false);
+        assert_eq!(progress.read_until(), at(0));
         // What came during the stop is reported and read now.
         for turn in [30, 31] {
-            listening.before_poll(at(turn), 10);
-            listening.after_poll(5, 1024);
-            listening.after_reads(false);
+            progress.before_poll(at(turn), 10);
+            progress.after_poll(5, 1024);
+            progress.after_reads(false);
         }
-        assert_eq!(listening.heard(), at(31));
+        assert_eq!(progress.read_until(), at(31));
     }
 
     #[test]
     fn read_progress_advances_to_the_end_of_a_quiet_period() {
-        let mut listening = ReadProgress::default();
-        listening.before_poll(at(1), 10);
-        listening.after_poll(0, 1024);
-        listening.was_quiet(at(9));
-        listening.after_reads(false);
-        assert_eq!(listening.heard(), at(9));
+        let mut progress = ReadProgress::default();
+        progress.before_poll(at(1), 10);
+        progress.after_poll(0, 1024);
+        progress.was_quiet(at(9));
+        progress.after_reads(false);
+        assert_eq!(progress.read_until(), at(9));
     }
 
     #[test]
     fn endless_sender_delays_read_progress_by_bounded_passes() {
-        let mut listening = ReadProgress::default();
+        let mut progress = ReadProgress::default();
         for turn in 1..=u64::from(PASSES_MAX) {
-            assert_eq!(listening.heard(), at(0));
-            listening.before_poll(at(turn), 10);
-            listening.after_poll(1, 1024);
-            listening.after_reads(true);
+            assert_eq!(progress.read_until(), at(0));
+            progress.before_poll(at(turn), 10);
+            progress.after_poll(1, 1024);
+            progress.after_reads(true);
         }
-        assert_eq!(listening.heard(), at(1));
+        assert_eq!(progress.read_until(), at(1));
     }
 }

@@ -33,7 +33,7 @@ const WRITE_AT_ONCE_BYTES: usize = 8 * 1024;
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
         for number in 0..self.acceptors.len() {
-            if self.connections.handshakes.has_room(number) {
+            if self.connections.handshakes.has_space(number) {
                 self.accept_on(number);
             }
         }
@@ -125,7 +125,7 @@ impl<M: Machine> EventLoop<M> {
                 // The others first.
                 return self.connections.queue_rest(conn);
             }
-            match socket.read(batch.room()) {
+            match socket.read(batch.free_space()) {
                 ReadStep::Bytes(count) => {
                     left = left.saturating_sub(count);
                     batch.add(conn, count);

@@ -53,10 +53,10 @@ impl Succession {
     }
 
     /// Starts the successor from a new thread, which reports the result as [`InboxMessage::Succeeded`].
-    fn start(&mut self, sockets: Vec<(Listener, OwnedFd)>, post: &InboxSender) -> io::Result<()> {
-        let (program, post) = (self.program.clone(), post.clone());
+    fn start(&mut self, sockets: Vec<(Listener, OwnedFd)>, inbox: &InboxSender) -> io::Result<()> {
+        let (program, inbox) = (self.program.clone(), inbox.clone());
         thread::Builder::new().name("successor".to_owned()).spawn(move || {
-            post.tell(InboxMessage::Succeeded(run(&program, &sockets)));
+            inbox.tell(InboxMessage::Succeeded(run(&program, &sockets)));
         })?;
         self.under_way = true;
         Ok(())

@@ -60,7 +60,7 @@ impl Handshakes {
     }
 
     /// Whether a listener may accept further connections.
-    pub(in crate::edge) fn has_room(&self, listener: usize) -> bool {
+    pub(in crate::edge) fn has_space(&self, listener: usize) -> bool {
         self.new.get(listener).is_none_or(|waiting| waiting.len() < WAITING_MAX)
     }
 
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(turn(&mut handshakes, 500), [0, 1, 2, 3]);
         assert_eq!(turn(&mut handshakes, 1_000_000), [4]);
         assert_eq!(turn(&mut handshakes, 0), (5..5_000).collect::<Vec<_>>());
-        assert!(handshakes.is_empty() && handshakes.has_room(1));
+        assert!(handshakes.is_empty() && handshakes.has_space(1));
     }
 
     #[test]
@@ -101,7 +101,7 @@ mod tests {
         handshakes.push(ConnId(6_000), 0, HandshakeStage::New);
         handshakes.push(ConnId(6_001), 0, HandshakeStage::New);
         handshakes.push(ConnId(7_000), 1, HandshakeStage::Begun);
-        assert_eq!([0, 1, 2].map(|listener| handshakes.has_room(listener)), [true, false, true]);
+        assert_eq!([0, 1, 2].map(|listener| handshakes.has_space(listener)), [true, false, true]);
         assert_eq!(turn(&mut handshakes, 400), [7_000, 6_000, 0, 6_001, 1]);
     }
 }

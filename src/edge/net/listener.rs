@@ -282,16 +282,16 @@ mod tests {
     fn accepted_connections_inherit_their_options() {
         let socket = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
-        let mut door = Acceptor::new(Listener::Rpc, socket).unwrap();
+        let mut acceptor = Acceptor::new(Listener::Rpc, socket).unwrap();
         let peer = std::net::TcpStream::connect(address).unwrap();
-        let Accepted::Connection(stream, from) = door.accept() else { panic!("nobody came") };
+        let Accepted::Connection(stream, from) = acceptor.accept() else { panic!("nobody came") };
         assert_eq!(from, peer.local_addr().unwrap());
         let options = SockRef::from(&stream);
         assert!(options.tcp_nodelay().unwrap());
         assert!(options.keepalive().unwrap());
         assert_eq!(options.tcp_keepalive_time().unwrap(), ASKED_AFTER);
         assert_eq!(options.tcp_user_timeout().unwrap(), Some(GONE_AFTER));
-        assert!(matches!(door.accept(), Accepted::WouldBlock));
+        assert!(matches!(acceptor.accept(), Accepted::WouldBlock));
     }
 
     #[test]
@@ -299,9 +299,9 @@ mod tests {
         std::net::TcpListener::bind("[::]:0").expect("SKIP: this host has no IPv6");
         let socket = listen("[::]:0".parse().unwrap()).unwrap();
         let port = socket.local_addr().unwrap().port();
-        let mut door = Acceptor::new(Listener::Http, socket).unwrap();
+        let mut acceptor = Acceptor::new(Listener::Http, socket).unwrap();
         let _peer = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let Accepted::Connection(_, from) = door.accept() else { panic!("nobody came") };
+        let Accepted::Connection(_, from) = acceptor.accept() else { panic!("nobody came") };
         assert!(from.is_ipv4());
     }
 }

@@ -129,8 +129,8 @@ mod tests {
     fn wildcard_address_is_never_advertised() {
         assert_eq!(Advertised::instead_of("127.0.0.1:4647".parse().unwrap()), None);
         for all in ["0.0.0.0:4647", "[::]:4647"] {
-            let told = Advertised::instead_of(all.parse().unwrap()).unwrap().address;
-            assert!(!told.ip().is_unspecified() && told.port() == 4647, "{told}");
+            let chosen = Advertised::instead_of(all.parse().unwrap()).unwrap().address;
+            assert!(!chosen.ip().is_unspecified() && chosen.port() == 4647, "{chosen}");
         }
     }
 

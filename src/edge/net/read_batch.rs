@@ -22,7 +22,7 @@ pub(in crate::edge) struct ReadBatch {
 
 impl ReadBatch {
     /// Returns the room for the next read. The batch must not be full.
-    pub(in crate::edge) fn room(&mut self) -> &mut [u8] {
+    pub(in crate::edge) fn free_space(&mut self) -> &mut [u8] {
         let start = self.end();
         self.buffer.resize(BYTES_MAX + READ_BUFFER_BYTES, 0);
         &mut self.buffer[start..start + READ_BUFFER_BYTES]
@@ -61,8 +61,8 @@ mod tests {
         {
             let reads: Vec<_> = (0u8..).zip(sizes).map(|(nth, size)| (ConnId(nth.into()), vec![nth; size])).collect();
             for (conn, bytes) in &reads {
-                assert!(!batch.is_full() && batch.room().len() == READ_BUFFER_BYTES);
-                batch.room()[..bytes.len()].copy_from_slice(bytes);
+                assert!(!batch.is_full() && batch.free_space().len() == READ_BUFFER_BYTES);
+                batch.free_space()[..bytes.len()].copy_from_slice(bytes);
                 batch.add(*conn, bytes.len());
             }
             assert_eq!(batch.is_full(), is_full);

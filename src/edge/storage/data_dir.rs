@@ -55,7 +55,7 @@ impl DataDir {
         let lock = DataDirLock::take(path)?;
         format::check_and_mark(path)?;
         let snapshots = SnapshotFiles::open(path)?;
-        has_log(path, &snapshots)?;
+        check_log_beside_snapshot(path, &snapshots)?;
         let mut warnings = Vec::new();
         // Read the log and the snapshot in parallel: both mostly wait for the disk.
         let (mut log, newest) = thread::scope(|scope| {
@@ -84,7 +84,7 @@ fn is_log_missing(data_dir: &Path) -> bool {
 /// Names the folder and the remedy.
 pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
     let has_run = format::is_marked(data_dir) && data_dir.join(keyring::FOLDER).exists();
-    // With a snapshot, `has_log` has the better advice.
+    // With a snapshot, `check_log_beside_snapshot` has the better advice.
     let has_snapshot = || fs::read_dir(data_dir.join("snapshots")).is_ok_and(|mut listing| listing.next().is_some());
     if has_run && is_log_missing(data_dir) && !has_snapshot() {
         let folder = data_dir.join(log_store::FOLDER);
@@ -99,7 +99,7 @@ pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
 
 /// Fails if there is a snapshot but no log. Snapshots are only written beside a log, so the log was lost, together with
 /// every write acknowledged since the snapshot.
-fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
+fn check_log_beside_snapshot(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     let (folder, is_missing) = (data_dir.join(log_store::FOLDER), is_log_missing(data_dir));
     match snapshots.list()?.first() {
         Some(newest) if is_missing => Err(format!(
@@ -174,16 +174,16 @@ impl DataDirLock {
     /// Another process holds the lock (the message names it, if known), or an I/O error occurs.
     pub fn take(data_dir: &Path) -> Result<DataDirLock, String> {
         let path = data_dir.join("lock");
-        let said = |e: std::io::Error| unusable("taking the lock", &path, &e);
+        let failed = |e: std::io::Error| unusable("taking the lock", &path, &e);
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let mut file = opened.map_err(said)?;
+        let mut file = opened.map_err(failed)?;
         match lock_with_retries(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),
-            other => other.map_err(|e| said(e.into()))?,
+            other => other.map_err(|e| failed(e.into()))?,
         }
-        file.set_len(0).map_err(said)?;
-        file.seek(SeekFrom::Start(0)).map_err(said)?;
-        writeln!(file, "{}", std::process::id()).map_err(said)?;
+        file.set_len(0).map_err(failed)?;
+        file.seek(SeekFrom::Start(0)).map_err(failed)?;
+        writeln!(file, "{}", std::process::id()).map_err(failed)?;
         Ok(DataDirLock { _file: file })
     }
 }

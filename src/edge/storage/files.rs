@@ -272,11 +272,11 @@ mod tests {
 
     #[test]
     fn permission_error_includes_a_remedy() {
-        let said = |kind: ErrorKind| unusable("reading", Path::new("/data/file"), &io::Error::from(kind));
-        let denied = said(ErrorKind::PermissionDenied);
+        let message = |kind: ErrorKind| unusable("reading", Path::new("/data/file"), &io::Error::from(kind));
+        let denied = message(ErrorKind::PermissionDenied);
         assert!(denied.starts_with("reading /data/file: permission denied. This process runs as user "), "{denied}");
         assert!(denied.contains(" /data); if they are that user's"), "{denied}");
-        assert_eq!(said(ErrorKind::StorageFull), "reading /data/file: no storage space");
+        assert_eq!(message(ErrorKind::StorageFull), "reading /data/file: no storage space");
     }
 
     #[test]

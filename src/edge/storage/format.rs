@@ -82,9 +82,12 @@ mod tests {
         assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
         check_and_mark(dir).unwrap();
         fs::write(&file, "2\n").unwrap();
-        for told in [check(dir), check_and_mark(dir)] {
-            let told = told.unwrap_err();
-            assert!(told.starts_with(&format!("the data directory {} is of format 2, and", dir.display())), "{told}");
+        for refusal in [check(dir), check_and_mark(dir)] {
+            let refusal = refusal.unwrap_err();
+            assert!(
+                refusal.starts_with(&format!("the data directory {} is of format 2, and", dir.display())),
+                "{refusal}"
+            );
         }
         assert_eq!(fs::read_to_string(&file).unwrap(), "2\n");
         for wrong in ["", "one", "-1", "0", "99999999999", &"1".repeat(100)] {

@@ -48,11 +48,11 @@ mod tests {
     fn zero_fill_stays_after_the_records_and_within_the_file() {
         const END: u64 = 4 * 1024 * 1024 + 69;
         for (bytes, fills) in [(100, 16..26), (4096, 16..26), (5001, 16..26), (RECORD_BYTES_MAX + 1, 0..1)] {
-            let mut room = Prealloc::default();
-            room.on_resized(END);
+            let mut prealloc = Prealloc::default();
+            prealloc.on_resized(END);
             let (mut count, mut filled) = (0, 0);
             for start in (0..END / bytes).map(|nth| nth * bytes) {
-                let zeros = room.on_record(start..start + bytes);
+                let zeros = prealloc.on_record(start..start + bytes);
                 if !zeros.is_empty() {
                     assert!(zeros.start >= filled.max(start + bytes) && zeros.end <= END, "{zeros:?}");
                     (count, filled) = (count + 1, zeros.end);
@@ -64,10 +64,10 @@ mod tests {
 
     #[test]
     fn unreserved_space_is_not_zero_filled() {
-        let mut room = Prealloc::default();
-        assert!(room.on_record(100_000..100_100).is_empty());
-        room.on_resized(1_000_000);
-        room.on_resized(100_100);
-        assert!(room.on_record(100_100..110_000).is_empty());
+        let mut prealloc = Prealloc::default();
+        assert!(prealloc.on_record(100_000..100_100).is_empty());
+        prealloc.on_resized(1_000_000);
+        prealloc.on_resized(100_100);
+        assert!(prealloc.on_record(100_100..110_000).is_empty());
     }
 }

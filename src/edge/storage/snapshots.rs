@@ -200,10 +200,10 @@ impl SnapshotFiles {
     /// The file is damaged or unreadable.
     pub fn read(&self, path: &Path) -> Result<(SnapshotMeta, State), SnapshotReadError> {
         let refused = |error: io::Error| {
-            let said = unusable("reading", path, &error);
+            let message = unusable("reading", path, &error);
             // A disk that has lost a block says so with this number.
             let is_lost = error.raw_os_error() == Some(Errno::IO.raw_os_error());
-            if is_lost { SnapshotReadError::Damaged(said) } else { SnapshotReadError::Refused(said) }
+            if is_lost { SnapshotReadError::Damaged(message) } else { SnapshotReadError::Refused(message) }
         };
         let (read, pieces) = bounded(1);
         let (give_back, spare) = bounded(2);

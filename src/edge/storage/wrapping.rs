@@ -67,8 +67,8 @@ impl WrappingKeys {
     /// The key is larger than the cipher allows.
     pub(crate) fn wrap(&self, key_id: &str, key: &[u8]) -> Result<Vec<u8>, String> {
         let Some(Some(cipher)) = self.0.first() else { return Ok(key.to_vec()) };
-        let sealed = cipher.seal(CONTEXT, key_id, 0, key).map_err(|_| "the key is too large")?;
-        Ok([HEADER, &sealed.bytes.0].concat())
+        let encrypted = cipher.seal(CONTEXT, key_id, 0, key).map_err(|_| "the key is too large")?;
+        Ok([HEADER, &encrypted.bytes.0].concat())
     }
 
     /// Returns the key in a file, which need not be wrapped.
@@ -80,8 +80,8 @@ impl WrappingKeys {
             return Ok(file.to_vec());
         }
         let bytes = file.strip_prefix(HEADER).ok_or("a later version of holdfast has encrypted it")?;
-        let sealed = EncryptedItems { key_id: CONTEXT.into(), bytes: SharedBytes(bytes.into()) };
-        let key = self.0.iter().flatten().find_map(|cipher| cipher.open(CONTEXT, key_id, &sealed).ok());
+        let encrypted = EncryptedItems { key_id: CONTEXT.into(), bytes: SharedBytes(bytes.into()) };
+        let key = self.0.iter().flatten().find_map(|cipher| cipher.open(CONTEXT, key_id, &encrypted).ok());
         key.ok_or(match self.0.iter().flatten().next() {
             Some(_) => "it is encrypted with another wrapping key, or it is damaged",
             None => "it is encrypted, and no wrapping key is given",

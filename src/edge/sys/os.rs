@@ -63,7 +63,7 @@ struct MapHead {
     length: u64,
     flags: u32,
     mapped: u32,
-    room: u32,
+    extent_count: u32,
     reserved: u32,
 }
 
@@ -90,7 +90,8 @@ pub(in crate::edge) fn unallocated_ranges(file: &File) -> io::Result<Vec<Range<u
     const FIEMAP_EXTENT_DELALLOC: u32 = 4;
     let (mut ranges, mut start, end) = (Vec::new(), 0, file.metadata()?.len());
     while start < end {
-        let head = MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, room: 1, ..MapHead::default() };
+        let head =
+            MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, extent_count: 1, ..MapHead::default() };
         let mut map = Map { head, ..Map::default() };
         // SAFETY: the request takes a `struct fiemap` with as many extents behind it as its head says, which `Map` is.
         // Any bits are a value of it.

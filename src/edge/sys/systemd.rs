@@ -36,7 +36,7 @@ pub struct Notifier {
     waiting: VecDeque<String>,
     watchdog: Option<Duration>,
     /// Whether `READY=1` has been sent.
-    told_ready: bool,
+    sent_ready: bool,
     /// Whether another process has become the main process of the service.
     passed_on: bool,
 }
@@ -74,21 +74,21 @@ impl Notifier {
 
     /// `READY=1`
     pub fn ready(&mut self) {
-        self.told_ready = true;
+        self.sent_ready = true;
         self.tell(&[NotifyState::Ready]);
     }
 
     /// Sends `READY=1` at the end of a reload. A reload during startup is not reported, so that it does not end the
     /// startup.
     pub fn reloaded(&mut self) {
-        if self.told_ready {
+        if self.sent_ready {
             self.tell(&[NotifyState::Ready]);
         }
     }
 
     /// `RELOADING=1`, with the time that the manager compares the end with.
     pub fn reloading(&mut self) {
-        if !self.told_ready {
+        if !self.sent_ready {
             return;
         }
         match NotifyState::monotonic_usec_now() {

@@ -23,7 +23,7 @@ use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
-use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable as said};
+use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable};
 use crate::edge::sys::clock;
 use crate::edge::sys::panics::catch_panic;
 
@@ -80,14 +80,14 @@ impl BackupFolder {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub(in crate::edge) fn start(&self, request: BackupRequest, post: &InboxSender) -> Result<(), String> {
-        let (folder, post) = (self.clone(), post.clone());
+    pub(in crate::edge) fn start(&self, request: BackupRequest, inbox: &InboxSender) -> Result<(), String> {
+        let (folder, inbox) = (self.clone(), inbox.clone());
         let work = move || {
             let report = catch_panic(|| folder.perform(request, clock::wall())).unwrap_or_else(|panic| {
                 let error = format!("{}: {panic}", folder.path.display());
                 BackupReport { error: Some(error), ..BackupReport::default() }
             });
-            post.tell(InboxMessage::BackedUp(Box::new(report)));
+            inbox.tell(InboxMessage::BackedUp(Box::new(report)));
         };
         let started = thread::Builder::new().name("backup".to_owned()).spawn(work);
         started.map(drop).map_err(|error| format!("starting the thread for backups: {error}"))
@@ -130,8 +130,8 @@ impl BackupFolder {
         // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
         match DirBuilder::new().mode(0o700).create(&self.path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(said("making", &self.path, &error)),
-            Ok(()) => sync_name(&self.path).map_err(|error| said("syncing the name of", &self.path, &error))?,
+            Err(error) => return Err(unusable("making", &self.path, &error)),
+            Ok(()) => sync_name(&self.path).map_err(|error| unusable("syncing the name of", &self.path, &error))?,
         }
         let mut found = BackupListing { all: self.list(now, troubles)?, ..BackupListing::default() };
         for named in &found.all {
@@ -151,7 +151,7 @@ impl BackupFolder {
 
     /// Lists the backups, newest first, and removes partial files left by a crash.
     fn list(&self, now: WallTime, troubles: &mut Vec<String>) -> Result<Vec<BackupFile>, String> {
-        let listing = |error: io::Error| said("listing", &self.path, &error);
+        let listing = |error: io::Error| unusable("listing", &self.path, &error);
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.path).map_err(listing)? {
             let entry = entry.map_err(listing)?;
@@ -192,9 +192,9 @@ impl BackupFolder {
     ) -> Result<(BackupFile, u64), String> {
         self.check_free_space(0, state)?;
         let index = meta.index;
-        let packed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
-        let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
-        let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
+        let compressed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
+        let compressed = compressed.map_err(|error| format!("{}: {error}", self.path.display()))?;
+        let bytes: u64 = compressed.pieces.iter().map(|piece| piece.len() as u64).sum();
         self.check_free_space(bytes, state)?;
         // Names must sort in the order of creation, even if two are taken in one second or clocks differ a little.
         let after = found
@@ -205,9 +205,9 @@ impl BackupFolder {
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
         let name = format!("holdfast-{}-{}-{index}.snap", self.region, at.basic_utc());
         let (path, unfinished) = (self.path.join(&name), self.path.join(format!("{name}{UNFINISHED}")));
-        let written = write(&unfinished, &packed.pieces).map_err(|error| said("writing", &unfinished, &error));
+        let written = write(&unfinished, &compressed.pieces).map_err(|error| unusable("writing", &unfinished, &error));
         let renamed = written
-            .and_then(|()| fs::rename(&unfinished, &path).map_err(|error| said("renaming", &unfinished, &error)));
+            .and_then(|()| fs::rename(&unfinished, &path).map_err(|error| unusable("renaming", &unfinished, &error)));
         if let Err(error) = renamed {
             // Free the space in case the disk is full, and report the first error.
             let _ = fs::remove_file(&unfinished);
@@ -216,7 +216,7 @@ impl BackupFolder {
         let sound = sync_folder(&self.path).and_then(|()| {
             let read = read(&path).and_then(|held| check_bytes(&held).map(|()| held));
             let read = read.map_err(|error| format!("reading back {}: {error}", path.display()))?;
-            let same = digest(&SHA256, &read).as_ref() == packed.sha256;
+            let same = digest(&SHA256, &read).as_ref() == compressed.sha256;
             same.then_some(()).ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
         });
         if let Err(error) = sound {
@@ -255,7 +255,7 @@ impl BackupFolder {
     fn remove(&self, name: &str, troubles: &mut Vec<String>) {
         let path = self.path.join(name);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => troubles.push(said("removing", &path, &error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => troubles.push(unusable("removing", &path, &error)),
             _ => {}
         }
     }

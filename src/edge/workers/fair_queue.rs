@@ -16,21 +16,21 @@ const QUEUED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// One queue per key, served round-robin.
 struct RoundRobin<K, L> {
-    lines: BTreeMap<K, L>,
+    queues: BTreeMap<K, L>,
     /// Keys whose line is not empty, the next one first.
     turns: VecDeque<K>,
 }
 
 impl<K, L> Default for RoundRobin<K, L> {
     fn default() -> RoundRobin<K, L> {
-        RoundRobin { lines: BTreeMap::new(), turns: VecDeque::new() }
+        RoundRobin { queues: BTreeMap::new(), turns: VecDeque::new() }
     }
 }
 
 impl<K: Ord + Copy, L: Default> RoundRobin<K, L> {
     /// Returns the queue of `key`, creating it if necessary. The caller must add an item.
-    fn line(&mut self, key: K) -> &mut L {
-        self.lines.entry(key).or_insert_with(|| {
+    fn queue(&mut self, key: K) -> &mut L {
+        self.queues.entry(key).or_insert_with(|| {
             self.turns.push_back(key);
             L::default()
         })
@@ -40,11 +40,11 @@ impl<K: Ord + Copy, L: Default> RoundRobin<K, L> {
     fn next<T>(&mut self, may: impl Fn(&K) -> bool, take: impl FnOnce(&mut L) -> (Option<T>, bool)) -> Option<T> {
         let at = self.turns.iter().position(may)?;
         let key = self.turns.remove(at)?;
-        let (taken, is_left) = take(self.lines.get_mut(&key)?);
+        let (taken, is_left) = take(self.queues.get_mut(&key)?);
         if is_left {
             self.turns.push_back(key);
         } else {
-            self.lines.remove(&key);
+            self.queues.remove(&key);
         }
         taken
     }
@@ -60,7 +60,7 @@ struct AddressQueue {
 
 impl AddressQueue {
     fn pop(&mut self) -> Option<Job> {
-        let job = self.by_port.next(|_| true, |line| (line.pop_front(), !line.is_empty()))?;
+        let job = self.by_port.next(|_| true, |queue| (queue.pop_front(), !queue.is_empty()))?;
         self.count -= 1;
         self.bytes -= large_bytes(&job);
         Some(job)
@@ -103,16 +103,17 @@ impl FairQueue {
     pub(in crate::edge) fn push(&self, job: Job) -> Result<(), Job> {
         let (address, port) = (address_of(&job), job.caller.peer.port());
         let mut waiting = lock(&self.waiting);
-        let (own, own_bytes) = waiting.by_address.lines.get(&address).map_or((0, 0), |line| (line.count, line.bytes));
+        let (own, own_bytes) =
+            waiting.by_address.queues.get(&address).map_or((0, 0), |queue| (queue.count, queue.bytes));
         let bytes = large_bytes(&job);
         let lacks_bytes = bytes > 0 && own_bytes + bytes > QUEUED_BYTES_MAX.saturating_sub(waiting.bytes);
         if waiting.closed || own >= self.most.saturating_sub(waiting.count) || lacks_bytes {
             return Err(job);
         }
-        let line = waiting.by_address.line(address);
-        line.count += 1;
-        line.bytes += bytes;
-        line.by_port.line(port).push_back(job);
+        let queue = waiting.by_address.queue(address);
+        queue.count += 1;
+        queue.bytes += bytes;
+        queue.by_port.queue(port).push_back(job);
         waiting.count += 1;
         waiting.bytes += bytes;
         drop(waiting);
@@ -129,7 +130,7 @@ impl FairQueue {
             }
             let Waiting { by_address, running, .. } = &mut *waiting;
             let may = |address: &IpAddr| running.get(address).is_none_or(|count| *count < self.at_once);
-            if let Some(job) = by_address.next(may, |line| (line.pop(), line.count > 0)) {
+            if let Some(job) = by_address.next(may, |queue| (queue.pop(), queue.count > 0)) {
                 *running.entry(address_of(&job)).or_default() += 1;
                 waiting.count -= 1;
                 waiting.bytes -= large_bytes(&job);

@@ -53,20 +53,25 @@ impl FileWorker {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<FileWorker> {
-        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), post)
+    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<FileWorker> {
+        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), inbox)
     }
 
     /// Like [`FileWorker::start`], for a keyring whose files may be encrypted.
     pub(in crate::edge) fn with_keyring(
         data_dir: &Path,
         keyring: Keyring,
-        post: &InboxSender,
+        inbox: &InboxSender,
     ) -> io::Result<FileWorker> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
-        let mut worker =
-            Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped, unreadable: BTreeSet::new() };
+        let mut worker = Worker {
+            data_dir: data_dir.to_owned(),
+            keyring,
+            inbox: inbox.clone(),
+            stopped,
+            unreadable: BTreeSet::new(),
+        };
         let work = move || receiver.iter().try_for_each(|request| worker.perform(request));
         thread::Builder::new().name("files".to_owned()).spawn(work)?;
         Ok(FileWorker { requests, _stop: stop })
@@ -81,7 +86,7 @@ impl FileWorker {
 struct Worker {
     data_dir: PathBuf,
     keyring: Keyring,
-    post: InboxSender,
+    inbox: InboxSender,
     stopped: Receiver<()>,
     /// The keys whose files could not be read last time. Other servers keep asking, and the error is logged once.
     unreadable: BTreeSet<String>,
@@ -116,7 +121,7 @@ impl Worker {
                 return Some(());
             }
         };
-        self.post.tell(answer).then_some(())
+        self.inbox.tell(answer).then_some(())
     }
 
     /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.

@@ -51,16 +51,17 @@ impl HandlerPool {
     pub fn start(
         threads: usize,
         queued_max: usize,
-        root: &Arc<ArcSwap<State>>,
-        post: &InboxSender,
+        current_state: &Arc<ArcSwap<State>>,
+        inbox: &InboxSender,
     ) -> io::Result<HandlerPool> {
         let queue = Arc::new(FairQueue::new(2 * queued_max, threads));
         let (ended, all_ended) = crossbeam_channel::bounded::<()>(0);
         let mut pool = HandlerPool { queue, threads: Vec::new(), all_ended };
         for number in 0..=threads {
-            let (jobs, root, post, ended) = (Arc::clone(&pool.queue), Arc::clone(root), post.clone(), ended.clone());
+            let (jobs, current_state, inbox, ended) =
+                (Arc::clone(&pool.queue), Arc::clone(current_state), inbox.clone(), ended.clone());
             let thread = thread::Builder::new().name(format!("handler-{number}")).spawn(move || {
-                work(&jobs, &root, &post);
+                work(&jobs, &current_state, &inbox);
                 drop(ended);
             })?;
             pool.threads.push(thread);
@@ -90,11 +91,11 @@ impl HandlerPool {
     }
 }
 
-fn work(jobs: &FairQueue, root: &ArcSwap<State>, post: &InboxSender) {
+fn work(jobs: &FairQueue, current_state: &ArcSwap<State>, inbox: &InboxSender) {
     while let Some(job) = jobs.pop() {
-        let outcome = run_job(&job, &root.load());
+        let outcome = run_job(&job, &current_state.load());
         jobs.done(address_of(&job));
-        if !post.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
+        if !inbox.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
             return;
         }
     }
@@ -228,10 +229,10 @@ mod tests {
     #[test]
     fn full_queue_refuses_at_once_and_a_panic_fails_only_its_job() {
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
-        let (post, inbox) = InboxSender::new(bell);
-        let root = Arc::new(ArcSwap::from_pointee(State::default()));
-        let pool = HandlerPool::start(2, 3, &root, &post).unwrap();
+        let waker = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
+        let (inbox, messages) = InboxSender::new(waker);
+        let current_state = Arc::new(ArcSwap::from_pointee(State::default()));
+        let pool = HandlerPool::start(2, 3, &current_state, &inbox).unwrap();
         let gate = GATE.lock().unwrap();
         // Two run, three wait; which of the first two a thread takes when is the system's choice, so all are offered
         // until one comes back.
@@ -246,15 +247,16 @@ mod tests {
             }
         };
         assert!((3..=5).contains(&taken) && refused == CallId(taken));
-        assert!(inbox.is_empty());
+        assert!(messages.is_empty());
         drop(gate);
-        let told = |inbox: &Receiver<InboxMessage>| match inbox.recv_timeout(Duration::from_secs(60)).unwrap() {
+        let receive = |messages: &Receiver<InboxMessage>| match messages.recv_timeout(Duration::from_secs(60)).unwrap()
+        {
             InboxMessage::Ran { job, outcome } => (job.0, *outcome),
             other => panic!("{other:?}"),
         };
         let mut done: Vec<u64> = (0..taken)
             .map(|_| {
-                let (job, outcome) = told(&inbox);
+                let (job, outcome) = receive(&messages);
                 assert_eq!(outcome, answer());
                 job
             })
@@ -262,9 +264,9 @@ mod tests {
         done.sort_unstable();
         assert_eq!(done, (0..taken).collect::<Vec<_>>());
         assert!(pool.run(job(100, &PANICS)).is_none());
-        assert_eq!(told(&inbox), (100, JobOutcome::Panicked("a fault of ours".to_owned())));
+        assert_eq!(receive(&messages), (100, JobOutcome::Panicked("a fault of ours".to_owned())));
         assert!(pool.run(job(101, &WAITS)).is_none());
-        assert_eq!(told(&inbox), (101, answer()));
+        assert_eq!(receive(&messages), (101, answer()));
         assert!(pool.stop());
     }
 }

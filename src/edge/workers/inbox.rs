@@ -125,25 +125,25 @@ pub enum InboxMessage {
 #[derive(Clone, Debug)]
 pub struct InboxSender {
     sender: Sender<InboxMessage>,
-    bell: Arc<LoopWaker>,
+    waker: Arc<LoopWaker>,
 }
 
 impl InboxSender {
     /// Creates an inbox and returns its sender and receiver.
-    pub fn new(bell: Arc<LoopWaker>) -> (InboxSender, Receiver<InboxMessage>) {
+    pub fn new(waker: Arc<LoopWaker>) -> (InboxSender, Receiver<InboxMessage>) {
         let (sender, receiver) = crossbeam_channel::bounded(INBOX_MESSAGES_MAX);
-        (InboxSender { sender, bell }, receiver)
+        (InboxSender { sender, waker }, receiver)
     }
 
     /// Sends a message and wakes the loop, blocking while the inbox is full. Returns `false` if the loop has ended.
     pub fn tell(&self, what: InboxMessage) -> bool {
-        let told = self.sender.send(what).is_ok();
-        self.bell.ring();
-        told
+        let is_sent = self.sender.send(what).is_ok();
+        self.waker.ring();
+        is_sent
     }
 
     /// Returns the loop's waker, for use with other channels.
     pub fn bell(&self) -> &Arc<LoopWaker> {
-        &self.bell
+        &self.waker
     }
 }

@@ -149,15 +149,15 @@ impl Keyring {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn fetch(&self, wanted: Option<String>, fresh: bool, post: &InboxSender) -> std::io::Result<()> {
-        let (keyring, post) = (self.clone(), post.clone());
+    pub fn fetch(&self, wanted: Option<String>, fresh: bool, inbox: &InboxSender) -> std::io::Result<()> {
+        let (keyring, inbox) = (self.clone(), inbox.clone());
         thread::Builder::new().name("signing-key".to_owned()).spawn(move || {
             let signer = if fresh { keyring.make_another() } else { keyring.load_or_make(wanted.as_deref()) };
             let result = signer.and_then(|signer| {
-                let sealer = keyring.sealer(signer.key_id())?;
-                Ok((Arc::new(signer), Arc::new(sealer)))
+                let cipher = keyring.cipher(signer.key_id())?;
+                Ok((Arc::new(signer), Arc::new(cipher)))
             });
-            post.tell(InboxMessage::SigningKey { wanted, fresh, result });
+            inbox.tell(InboxMessage::SigningKey { wanted, fresh, result });
         })?;
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Keyring {
     }
 
     /// Loads all keys on disk for decryption, with `active` as the key that encrypts.
-    fn sealer(&self, active: &str) -> Result<VariableCipher, String> {
+    fn cipher(&self, active: &str) -> Result<VariableCipher, String> {
         let mut keys = Vec::new();
         for key_id in self.ids()? {
             let path = self.path_of(&key_id);
@@ -394,24 +394,24 @@ mod tests {
         let first = keyring.load_or_make(None).unwrap();
         let second = keyring.make_another().unwrap();
         assert_ne!(first.key_id(), second.key_id());
-        let sealer = keyring.sealer(second.key_id()).unwrap();
-        assert!(sealer.has(first.key_id()) && **sealer.active_id() == *second.key_id());
+        let cipher = keyring.cipher(second.key_id()).unwrap();
+        assert!(cipher.has(first.key_id()) && **cipher.active_id() == *second.key_id());
         let laid = keyring.rename_deleted(first.key_id()).unwrap();
         assert_eq!(laid.file_name().unwrap().to_str().unwrap(), format!("{}.pk8.deleted", first.key_id()));
         assert!(laid.exists());
-        assert!(!keyring.sealer(second.key_id()).unwrap().has(first.key_id()), "it is loaded no more");
+        assert!(!keyring.cipher(second.key_id()).unwrap().has(first.key_id()), "it is loaded no more");
         // Once only, and nothing outside the folder.
         assert!(keyring.rename_deleted(first.key_id()).unwrap_err().contains(first.key_id()));
         assert!(keyring.rename_deleted("../../etc/passwd").is_err());
         // Its old name brings it back.
         fs::rename(&laid, laid.with_extension("")).unwrap();
-        assert!(keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
+        assert!(keyring.cipher(second.key_id()).unwrap().has(first.key_id()));
         for _ in 0..2 {
             keyring.set_aside(first.key_id());
             assert_eq!(keyring.ids().unwrap(), [second.key_id()]);
         }
         keyring.put_back(first.key_id());
-        assert!(!laid.exists() && keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
+        assert!(!laid.exists() && keyring.cipher(second.key_id()).unwrap().has(first.key_id()));
     }
 
     #[test]

@@ -62,7 +62,7 @@ enum Queued {
 
 struct Tap {
     lines: Sender<Arc<LogLine>>,
-    bell: Arc<LoopWaker>,
+    waker: Arc<LoopWaker>,
 }
 
 struct Inner {
@@ -140,10 +140,10 @@ impl Logs {
 
     /// Returns the receiver of log lines for monitors. Lines are sent once [`Logs::monitor`] sets a level. Call it only
     /// once per process.
-    pub fn connect_tap(&self, bell: &Arc<LoopWaker>) -> Receiver<Arc<LogLine>> {
+    pub fn connect_tap(&self, waker: &Arc<LoopWaker>) -> Receiver<Arc<LogLine>> {
         let (lines, receiver) = crossbeam_channel::bounded(TAPPED_LINES_MAX);
         // A second tap would get nothing: its sender is dropped, and its receiver says so.
-        let _ = self.inner.tap.set(Tap { lines, bell: Arc::clone(bell) });
+        let _ = self.inner.tap.set(Tap { lines, waker: Arc::clone(waker) });
         receiver
     }
 
@@ -206,7 +206,7 @@ impl Log for Logs {
                 location,
             };
             if tap.lines.try_send(Arc::new(line)).is_ok() {
-                tap.bell.ring();
+                tap.waker.ring();
             }
         }
     }
@@ -298,7 +298,7 @@ fn write_text(line: &mut String, record: &Record<'_>) {
 
 /// Runs the writer thread, the only one that a slow reader of the log can block.
 fn write_lines(lines: &Receiver<Queued>, mut to: impl Write, style: Style, lost: &AtomicU64) {
-    let mut told = 0;
+    let mut reported = 0;
     let mut batch = Vec::new();
     while let Some(first) = next_message(lines) {
         batch.clear();
@@ -310,18 +310,18 @@ fn write_lines(lines: &Receiver<Queued>, mut to: impl Write, style: Style, lost:
             }
         }
         let total = lost.load(Ordering::SeqCst);
-        if total > told {
+        if total > reported {
             let line = format_line(
                 style,
                 clock::wall(),
                 &Record::builder()
                     .level(Level::Warn)
                     .target("holdfast::log")
-                    .args(format_args!("log lines lost, nobody read them: count={}", total - told))
+                    .args(format_args!("log lines lost, nobody read them: count={}", total - reported))
                     .build(),
             );
             batch.extend_from_slice(line.as_bytes());
-            told = total;
+            reported = total;
         }
         // Nothing can be said about a standard error that takes nothing.
         let _ = to.write_all(&batch).and_then(|()| to.flush());
@@ -368,8 +368,8 @@ mod tests {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let logs = Logs::start("warn", Style::Journald, ours).unwrap();
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
-        let tapped = logs.connect_tap(&bell);
+        let waker = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
+        let tapped = logs.connect_tap(&waker);
         let mut read = BufReader::new(theirs);
         let mut next = || {
             let mut line = String::new();

@@ -129,7 +129,7 @@ impl ConfigSource {
         known.extend(read.tls.overdue_list(clock::wall()));
         known.extend(read.tls.warnings);
         let implicit = own_address::implicit_advertised(&read.config);
-        known.extend(implicit.into_iter().map(|(key, told)| format!("{key} is not set: advertising {told}")));
+        known.extend(implicit.into_iter().map(|(key, chosen)| format!("{key} is not set: advertising {chosen}")));
         Ok(known)
     }
 
@@ -213,15 +213,15 @@ impl Reloader {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(&mut self, post: &InboxSender) -> std::io::Result<bool> {
+    pub fn start(&mut self, inbox: &InboxSender) -> std::io::Result<bool> {
         if self.reading {
             self.again = true;
             return Ok(false);
         }
-        let (source, post) = (self.source.clone(), post.clone());
+        let (source, inbox) = (self.source.clone(), inbox.clone());
         let (region, faults) = (self.in_force.config.region.clone(), self.in_force.tls.faults.clone());
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            post.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
+            inbox.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
         })?;
         self.reading = true;
         Ok(true)

@@ -46,11 +46,11 @@ impl SnapshotReceiver {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<SnapshotReceiver> {
+    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<SnapshotReceiver> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let mut keeper = ChunkWriter { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
-        let post = post.clone();
-        thread::Builder::new().name("snapshot-in".to_owned()).spawn(move || keeper.run(&receiver, &post))?;
+        let inbox = inbox.clone();
+        thread::Builder::new().name("snapshot-in".to_owned()).spawn(move || keeper.run(&receiver, &inbox))?;
         Ok(SnapshotReceiver { requests })
     }
 
@@ -92,7 +92,7 @@ struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    fn run(&mut self, requests: &Receiver<ChunkRequest>, post: &InboxSender) {
+    fn run(&mut self, requests: &Receiver<ChunkRequest>, inbox: &InboxSender) {
         for request in requests {
             let (ticket, result) = match request {
                 ChunkRequest::Keep { ticket, number, bytes, last } => (ticket, self.keep(ticket, number, &bytes, last)),
@@ -102,7 +102,7 @@ impl ChunkWriter {
                 }
             };
             let Some(result) = result.transpose() else { continue };
-            if !post.tell(InboxMessage::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
+            if !inbox.tell(InboxMessage::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
                 return;
             }
         }

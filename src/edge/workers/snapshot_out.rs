@@ -40,14 +40,14 @@ struct Waiting {
 /// All states that are being sent.
 #[derive(Debug)]
 pub(in crate::edge) struct SnapshotReaders {
-    post: InboxSender,
+    inbox: InboxSender,
     readers: BTreeMap<u64, Sender<()>>,
     waiting: VecDeque<Waiting>,
 }
 
 impl SnapshotReaders {
-    pub(in crate::edge) fn new(post: &InboxSender) -> SnapshotReaders {
-        SnapshotReaders { post: post.clone(), readers: BTreeMap::new(), waiting: VecDeque::new() }
+    pub(in crate::edge) fn new(inbox: &InboxSender) -> SnapshotReaders {
+        SnapshotReaders { inbox: inbox.clone(), readers: BTreeMap::new(), waiting: VecDeque::new() }
     }
 
     /// Starts encoding `state` at chunk `from`, replacing any snapshot with the same ticket.
@@ -81,8 +81,8 @@ impl SnapshotReaders {
     fn start_waiting(&mut self) {
         while self.readers.len() < READERS_MAX {
             let Some(Waiting { ticket, state, from, requests, receiver }) = self.waiting.pop_front() else { return };
-            let post = self.post.clone();
-            let job = move || give_chunks(ticket, &state, from, &receiver, &post);
+            let inbox = self.inbox.clone();
+            let job = move || give_chunks(ticket, &state, from, &receiver, &inbox);
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
                 Ok(_) => drop(self.readers.insert(ticket, requests)),
                 // The requester times out and asks again.
@@ -93,14 +93,14 @@ impl SnapshotReaders {
 }
 
 /// Sends one chunk per request, until the last chunk or until the requests end.
-fn give_chunks(ticket: u64, state: &State, from: u32, requests: &Receiver<()>, post: &InboxSender) {
+fn give_chunks(ticket: u64, state: &State, from: u32, requests: &Receiver<()>, inbox: &InboxSender) {
     let mut parts = snapshot::write(state);
     let mut chunks = std::iter::from_fn(|| join(&mut parts)).skip(from as usize).peekable();
     for (number, ()) in (from..).zip(requests) {
         // An empty chunk follows the end, so that every request is answered.
         let bytes = chunks.next().unwrap_or_default();
         let last = chunks.peek().is_none();
-        if !post.tell(InboxMessage::SnapshotChunk { ticket, number, bytes, last }) || last {
+        if !inbox.tell(InboxMessage::SnapshotChunk { ticket, number, bytes, last }) || last {
             return;
         }
     }
@@ -135,29 +135,29 @@ pub(in crate::edge) mod tests {
         state
     }
 
-    fn inbox() -> (InboxSender, Receiver<InboxMessage>, mio::Poll) {
+    fn new_inbox() -> (InboxSender, Receiver<InboxMessage>, mio::Poll) {
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
-        let (post, told) = InboxSender::new(bell);
-        (post, told, poll)
+        let waker = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
+        let (inbox, messages) = InboxSender::new(waker);
+        (inbox, messages, poll)
     }
 
-    fn take(told: &Receiver<InboxMessage>, wanted: u64) -> (u32, Vec<u8>, bool) {
-        match told.recv_timeout(Duration::from_secs(60)).unwrap() {
+    fn take(messages: &Receiver<InboxMessage>, wanted: u64) -> (u32, Vec<u8>, bool) {
+        match messages.recv_timeout(Duration::from_secs(60)).unwrap() {
             InboxMessage::SnapshotChunk { ticket, number, bytes, last } if ticket == wanted => (number, bytes, last),
             other => panic!("{other:?}"),
         }
     }
 
     fn all_from(from: u32) -> Vec<Vec<u8>> {
-        let (post, told, _poll) = inbox();
-        let mut readers = SnapshotReaders::new(&post);
+        let (inbox, messages, _poll) = new_inbox();
+        let mut readers = SnapshotReaders::new(&inbox);
         readers.begin(3, Arc::new(large_state()), from);
         let mut chunks = Vec::new();
         loop {
-            assert!(told.is_empty(), "a chunk comes only when it is asked for");
+            assert!(messages.is_empty(), "a chunk comes only when it is asked for");
             readers.next(3);
-            let (number, bytes, last) = take(&told, 3);
+            let (number, bytes, last) = take(&messages, 3);
             assert_eq!(number as usize, from as usize + chunks.len());
             chunks.push(bytes);
             if last {
@@ -180,8 +180,8 @@ pub(in crate::edge) mod tests {
 
     #[test]
     fn concurrent_snapshot_encoders_are_capped_and_the_rest_queue() {
-        let (post, told, _poll) = inbox();
-        let mut readers = SnapshotReaders::new(&post);
+        let (inbox, messages, _poll) = new_inbox();
+        let mut readers = SnapshotReaders::new(&inbox);
         let state = Arc::new(large_state());
         let count = READERS_MAX as u64 + 2;
         for ticket in 0..count {
@@ -189,19 +189,19 @@ pub(in crate::edge) mod tests {
             readers.next(ticket);
         }
         assert_eq!((readers.readers.len(), readers.waiting.len()), (READERS_MAX, 2));
-        let mut first: Vec<u64> = (0..READERS_MAX).map(|_| ticket_of(&told)).collect();
+        let mut first: Vec<u64> = (0..READERS_MAX).map(|_| ticket_of(&messages)).collect();
         first.sort_unstable();
         assert_eq!(first, [0, 1, 2, 3]);
         readers.end(2);
-        assert_eq!(ticket_of(&told), 4);
+        assert_eq!(ticket_of(&messages), 4);
         readers.end(5);
         (0..count).for_each(|ticket| readers.end(ticket));
         assert!(readers.readers.is_empty() && readers.waiting.is_empty());
-        assert!(told.is_empty());
+        assert!(messages.is_empty());
     }
 
-    fn ticket_of(told: &Receiver<InboxMessage>) -> u64 {
-        match told.recv_timeout(Duration::from_secs(60)).unwrap() {
+    fn ticket_of(messages: &Receiver<InboxMessage>) -> u64 {
+        match messages.recv_timeout(Duration::from_secs(60)).unwrap() {
             InboxMessage::SnapshotChunk { ticket, number: 0, last: false, .. } => ticket,
             other => panic!("{other:?}"),
         }

@@ -58,7 +58,7 @@ fn session_in(state: State) -> (MuxSession, u32) {
     if matches!(state, Finished | Closed | ProposedFinished) {
         session.finish(at(0), id(stream));
     }
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     (session, stream)
 }
 
@@ -145,7 +145,7 @@ fn local_operations_follow_the_stream_state() {
         assert_eq!(session.credit(id(stream)), if send { 262_144 } else { 0 }, "{state:?}");
         assert_eq!(session.send(id(stream), b"abc").is_ok(), send, "{state:?}");
         let expected = if send { format!(">data {stream} abc") } else { String::new() };
-        assert_eq!(said(&mut session, &[]), expected, "{state:?}");
+        assert_eq!(outputs(&mut session, &[]), expected, "{state:?}");
         for (act, expected) in [finish, reset, accept].into_iter().enumerate() {
             let (mut session, stream) = session_in(state);
             for expected in [expected, ""] {
@@ -155,7 +155,7 @@ fn local_operations_follow_the_stream_state() {
                     _ => session.accept(id(stream)),
                 }
                 let expected = expected.replace('#', &stream.to_string());
-                assert_eq!(said(&mut session, &[]), expected, "{state:?}");
+                assert_eq!(outputs(&mut session, &[]), expected, "{state:?}");
             }
         }
     }
@@ -212,7 +212,7 @@ fn stream_ids_may_arrive_out_of_order_but_not_twice() {
     for (stream, expected) in [(5, "opened 5"), (1, "opened 1"), (9, "opened 9"), (7, "opened 7"), (3, "opened 3")] {
         assert_eq!(feed(&mut session, &update(SYN, stream, 0)), expected);
         session.reset(id(stream));
-        assert_eq!(said(&mut session, &[]), format!(">update+RST {stream} 0"));
+        assert_eq!(outputs(&mut session, &[]), format!(">update+RST {stream} 0"));
     }
     assert_eq!(feed(&mut session, &update(SYN, 7, 0)), USED);
     let strict = Limits { max_skipped_ids: 0, ..Limits::default() };
@@ -228,9 +228,9 @@ fn our_ids_are_odd_for_a_client_and_even_for_a_server() {
         for step in 0..4 {
             let stream = session.open(at(0)).unwrap();
             assert_eq!(stream, id(first + 2 * step));
-            assert_eq!(said(&mut session, &[]), format!(">update+SYN {stream} 0"));
+            assert_eq!(outputs(&mut session, &[]), format!(">update+SYN {stream} 0"));
             session.reset(stream);
-            said(&mut session, &[]);
+            outputs(&mut session, &[]);
         }
     }
 }
@@ -246,7 +246,7 @@ fn any_reply_frame_cancels_the_stream_open_timeout() {
         feed(&mut session, &ping(ACK, 0));
         session.handle_timeout(at(29));
         session.handle_timeout(at(80));
-        assert_eq!(said(&mut session, &[]), ">ping+SYN 0 0", "no time-out of the stream after {bytes:?}");
+        assert_eq!(outputs(&mut session, &[]), ">ping+SYN 0 0", "no time-out of the stream after {bytes:?}");
     }
 }
 
@@ -264,7 +264,7 @@ fn peer_go_away_stops_our_opens_and_keeps_existing_streams() {
     let mut session = server();
     feed(&mut session, &update(SYN, 1, 0));
     let own = session.open(at(0)).unwrap();
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     assert_eq!(feed(&mut session, &go_away(0)), "gone");
     assert_eq!(feed(&mut session, &go_away(0)), "");
     assert_eq!(session.open(at(0)), Err(super::super::session::OpenError::GoneAway));
@@ -286,14 +286,14 @@ fn our_go_away_refuses_new_streams() {
     feed(&mut session, &update(SYN, 1, 0));
     for expected in [">goaway 0", ""] {
         session.go_away(GoAway::Normal);
-        assert_eq!(said(&mut session, &[]), expected);
+        assert_eq!(outputs(&mut session, &[]), expected);
     }
     assert_eq!(feed(&mut session, &[data(SYN, 3, b"abc"), data(0, 1, b"abc")].concat()), {
         "data 1 abc, >update+RST 3 0"
     });
     assert!(session.open(at(0)).is_err());
     session.go_away(GoAway::InternalError);
-    assert_eq!(said(&mut session, &[]), ">goaway 2");
+    assert_eq!(outputs(&mut session, &[]), ">goaway 2");
     assert_eq!(session.streams(), 1);
 }
 
@@ -310,7 +310,7 @@ fn session_is_inert_after_a_protocol_violation() {
         let mut session = server();
         feed(&mut session, &update(SYN, 1, 0));
         let own = session.open(at(0)).unwrap();
-        said(&mut session, &[]);
+        outputs(&mut session, &[]);
         let seen = feed(&mut session, &[bytes, update(SYN, 3, 0), ping(SYN, 1)].concat());
         assert_eq!(seen, format!("Violation({what:?}), >goaway 1"));
         assert_eq!(feed(&mut session, &ping(SYN, 2)), "");
@@ -322,7 +322,7 @@ fn session_is_inert_after_a_protocol_violation() {
         session.consume(own, 5);
         session.go_away(crate::wire::yamux::GoAway::Normal);
         assert!(session.send(own, b"abc").is_err() && session.open(at(0)).is_err());
-        assert_eq!(said(&mut session, &[]), "");
+        assert_eq!(outputs(&mut session, &[]), "");
     }
 }
 
@@ -334,18 +334,18 @@ fn locally_reset_stream_emits_no_more_events() {
     session.handle_bytes(at(1), &bytes);
     assert_eq!(session.poll_event(), Some(Event::Opened(id(1))));
     session.reset(id(1));
-    assert_eq!(said(&mut session, &bytes), "opened 3, data 3 de, finished 3, >update+RST 1 0");
+    assert_eq!(outputs(&mut session, &bytes), "opened 3, data 3 de, finished 3, >update+RST 1 0");
     // Also when its payload is half way, and when the peer has reset it in the same bytes.
     let cut = data(SYN, 5, b"abcdef");
     session.handle_bytes(at(1), &cut[..14]);
-    assert_eq!(said(&mut session, &cut), "opened 5, data 5 ab");
+    assert_eq!(outputs(&mut session, &cut), "opened 5, data 5 ab");
     session.reset(id(5));
     assert_eq!(feed(&mut session, &cut[14..]), ">update+RST 5 0");
     let bytes = [data(SYN, 7, b"abc"), update(RST, 7, 0)].concat();
     session.handle_bytes(at(1), &bytes);
     assert_eq!(session.poll_event(), Some(Event::Opened(id(7))));
     session.reset(id(7));
-    assert_eq!(said(&mut session, &bytes), "");
+    assert_eq!(outputs(&mut session, &bytes), "");
 }
 
 #[test]
@@ -356,6 +356,6 @@ fn fin_takes_effect_after_its_payload() {
     assert_eq!(feed(&mut session, &bytes[..15]), "opened 1, data 1 abc");
     session.accept(id(1));
     session.finish(at(1), id(1));
-    assert_eq!(said(&mut session, &[]), ">update+ACK 1 0, >update+FIN 1 0");
+    assert_eq!(outputs(&mut session, &[]), ">update+ACK 1 0, >update+FIN 1 0");
     assert_eq!(feed(&mut session, &bytes[15..]), "data 1 def, finished 1, closed 1");
 }

@@ -34,7 +34,7 @@ fn the_backlog_is_bounded() {
     feed(&mut session, &update(RST, 5, 0));
     feed(&mut session, &update(FIN, 7, 0));
     session.finish(at(1), id(7));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     let bytes: Vec<u8> = (300..305).flat_map(|n| update(SYN, n * 2 + 1, 0)).collect();
     assert_eq!(feed(&mut session, &bytes), "opened 601, opened 603, opened 605, opened 607, >update+RST 609 0");
     assert_eq!(feed(&mut session, &update(SYN, 515, 0)), "Violation(\"stream id already used\"), >goaway 1");
@@ -72,15 +72,15 @@ fn a_send_stops_at_the_window() {
     let mut session = session(Limits { window_bytes: 10, ..Limits::default() });
     feed(&mut session, &update(SYN, 1, 0));
     session.accept(id(1));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     assert_eq!(session.send(id(1), b""), Ok(0));
     assert_eq!(session.send(id(1), b"abcdefgh"), Ok(8));
-    assert_eq!((session.credit(id(1)), said(&mut session, &[]).as_str()), (2, ">data 1 abcdefgh"));
+    assert_eq!((session.credit(id(1)), outputs(&mut session, &[]).as_str()), (2, ">data 1 abcdefgh"));
     // Credit without need gives no event.
     assert_eq!(feed(&mut session, &update(0, 1, 1)), "");
     assert_eq!(session.send(id(1), b"ijklm"), Ok(3));
     assert_eq!(session.send(id(1), b"lm"), Ok(0));
-    assert_eq!(said(&mut session, &[]), ">data 1 ijk");
+    assert_eq!(outputs(&mut session, &[]), ">data 1 ijk");
     assert_eq!(feed(&mut session, &update(0, 1, 0)), "");
     assert_eq!(feed(&mut session, &update(0, 1, 1)), "writable 1");
     assert_eq!(feed(&mut session, &update(0, 1, 1)), "");
@@ -88,7 +88,7 @@ fn a_send_stops_at_the_window() {
     // Nor does it after a finish, and no credit helps then.
     assert_eq!(session.send(id(1), b"n"), Ok(0));
     session.finish(at(1), id(1));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     assert_eq!(feed(&mut session, &update(0, 1, 9)), "");
     assert_eq!((session.send(id(1), b"n"), session.credit(id(1))), (Err(StreamGone), 0));
 }
@@ -115,13 +115,13 @@ fn credit_is_granted_as_the_application_reads() {
     let mut session = session(Limits { window_bytes: 100, ..Limits::default() });
     assert_eq!(feed(&mut session, &data(SYN, 1, &[0xff; 100])), "opened 1, data 1 of 100");
     session.consume(id(1), 49);
-    assert_eq!(said(&mut session, &[]), "");
+    assert_eq!(outputs(&mut session, &[]), "");
     session.consume(id(1), 1);
-    assert_eq!(said(&mut session, &[]), ">update 1 50");
+    assert_eq!(outputs(&mut session, &[]), ">update 1 50");
     // More than has come is not granted.
     session.consume(id(1), 5000);
     session.consume(id(1), usize::MAX);
-    assert_eq!(said(&mut session, &[]), ">update 1 50");
+    assert_eq!(outputs(&mut session, &[]), ">update 1 50");
     assert_eq!(feed(&mut session, &data(0, 1, &[0xff; 60])), "data 1 of 60");
     assert_eq!(feed(&mut session, &data(0, 1, &[0xff; 41])), "Violation(\"recv window exceeded\"), >goaway 1");
 }
@@ -134,10 +134,10 @@ fn no_credit_for_a_peer_that_has_finished() {
     let last = data(FIN, 1, &[0xff; 30]);
     feed(&mut session, &last[..20]);
     session.consume(id(1), 68);
-    assert_eq!(said(&mut session, &[]), "", "its last frame is under way");
+    assert_eq!(outputs(&mut session, &[]), "", "its last frame is under way");
     feed(&mut session, &last[20..]);
     session.consume(id(1), 90);
-    assert_eq!(said(&mut session, &[]), "");
+    assert_eq!(outputs(&mut session, &[]), "");
     // Data after its own FIN is taken, within what was left (vector data_after_fin).
     assert_eq!(feed(&mut session, &data(0, 1, b"abc")), "data 1 abc");
     assert_eq!(feed(&mut session, &data(0, 1, &[1; 8])), "Violation(\"recv window exceeded\"), >goaway 1");
@@ -169,20 +169,20 @@ fn a_silent_peer_is_pinged_and_dropped() {
     let mut session = server();
     assert_eq!(session.poll_timeout(), Some(at(30)));
     session.handle_timeout(at(29));
-    assert_eq!(said(&mut session, &[]), "");
+    assert_eq!(outputs(&mut session, &[]), "");
     session.handle_timeout(at(30));
-    assert_eq!(said(&mut session, &[]), ">ping+SYN 0 0");
+    assert_eq!(outputs(&mut session, &[]), ">ping+SYN 0 0");
     session.handle_bytes(at(31), &ping(ACK, 0));
     assert_eq!(session.poll_timeout(), Some(at(61)));
     session.handle_timeout(at(61));
-    assert_eq!(said(&mut session, &[]), ">ping+SYN 0 1");
+    assert_eq!(outputs(&mut session, &[]), ">ping+SYN 0 1");
     // Frames that move no data are no answer.
     session.handle_bytes(at(65), &[update(SYN, 1, 0), ping(ACK, 0), ping(ACK, 2)].concat());
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     assert_eq!(session.poll_timeout(), Some(at(71)));
     session.handle_timeout(at(71));
     assert_eq!(session.poll_event(), Some(Event::Ended(EndReason::KeepaliveTimeout)));
-    assert_eq!(said(&mut session, &[]), "", "Go sends no GoAway then");
+    assert_eq!(outputs(&mut session, &[]), "", "Go sends no GoAway then");
     assert_eq!((session.poll_timeout(), session.streams()), (None, 0));
 }
 
@@ -213,11 +213,11 @@ fn unacknowledged_stream_open_ends_the_session() {
     assert_eq!(session.poll_timeout(), Some(at(75)));
     session.handle_bytes(at(70), &update(ACK, first.0, 0));
     assert_eq!(session.poll_timeout(), Some(at(80)));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     session.handle_timeout(at(79));
-    assert_eq!(said(&mut session, &[]), "");
+    assert_eq!(outputs(&mut session, &[]), "");
     session.handle_timeout(at(80));
-    assert_eq!(said(&mut session, &[]), "OpenTimeout");
+    assert_eq!(outputs(&mut session, &[]), "OpenTimeout");
     let mut session = self::session(Limits { stream_open_timeout: Duration::ZERO, ..limits });
     session.open(at(0)).unwrap();
     assert_eq!(session.poll_timeout(), None);
@@ -234,13 +234,13 @@ fn a_peer_that_does_not_finish_is_reset() {
         session.finish(at(10), id(stream));
     }
     assert_eq!(session.poll_timeout(), Some(at(310)));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     // A FIN or a reset takes the deadline away.
     assert_eq!(feed(&mut session, &update(FIN, 3, 0)), "finished 3, closed 3");
     session.reset(id(5));
-    said(&mut session, &[]);
+    outputs(&mut session, &[]);
     session.handle_timeout(at(310));
-    assert_eq!(said(&mut session, &[]), "reset 1, >update+RST 1 0");
+    assert_eq!(outputs(&mut session, &[]), "reset 1, >update+RST 1 0");
     assert_eq!((session.poll_timeout(), session.streams()), (None, 0));
     // One that we opened: the time runs once the peer has taken it up.
     let own = session.open(at(400)).unwrap();
@@ -276,7 +276,7 @@ fn unread_replies_to_a_frame_flood_are_bounded() {
             stuck.set_blocked(true);
             stuck.handle_bytes(at(1), frame);
         }
-        assert!(said(&mut stuck, &[]).contains(what));
+        assert!(outputs(&mut stuck, &[]).contains(what));
         other.set_blocked(false);
         other.set_blocked(true);
         assert_eq!(feed(&mut other, &frames[3..6].concat()).matches('>').count(), 3);

@@ -55,11 +55,11 @@ fn id(stream: u32) -> StreamId {
 /// Hands in bytes and tells what came of it: the events, then the frames in the output, in words.
 fn feed(session: &mut MuxSession, bytes: &[u8]) -> String {
     session.handle_bytes(at(1), bytes);
-    said(session, bytes)
+    outputs(session, bytes)
 }
 
 /// Describes the events and output since the last call. `bytes` is the most recent input.
-fn said(session: &mut MuxSession, bytes: &[u8]) -> String {
+fn outputs(session: &mut MuxSession, bytes: &[u8]) -> String {
     let mut words = Vec::new();
     while let Some(event) = session.poll_event() {
         words.push(match event {

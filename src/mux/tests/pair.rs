@@ -30,13 +30,13 @@ struct Half {
     finished: bool,
     peer_finished: bool,
     reset: bool,
-    told_reset: bool,
+    reported_reset: bool,
     closed: bool,
 }
 
 impl Half {
     fn gone(&self) -> bool {
-        self.reset || self.told_reset || self.closed
+        self.reset || self.reported_reset || self.closed
     }
 }
 
@@ -168,7 +168,7 @@ impl Pair {
                 }
                 Event::Reset(_) | Event::Refused(_) => {
                     assert!(half.knows && (other.reset || !other.knows), "nobody reset {stream}");
-                    half.told_reset = true;
+                    half.reported_reset = true;
                 }
                 Event::Writable(_) => assert!(std::mem::take(&mut half.cut_short) && !half.finished),
                 Event::GoAway | Event::Ended(_) => panic!("{event:?}"),
@@ -210,7 +210,7 @@ impl Pair {
             }
         }
         for (stream, [client, server]) in &self.streams {
-            let touched = client.reset || server.reset || client.told_reset || server.told_reset;
+            let touched = client.reset || server.reset || client.reported_reset || server.reported_reset;
             let over = [client, server].iter().all(|half| half.gone() || !half.knows);
             assert!(over, "stream {stream}: {client:?} {server:?}");
             if !touched {

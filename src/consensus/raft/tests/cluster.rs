@@ -159,7 +159,7 @@ impl World {
         let Some(Some(rig)) = self.rigs.get_mut(&n) else { return };
         let notices: Vec<Notice> = rig.notices.drain(..).collect();
         let messages: Vec<RaftMessage> = rig.outbox.drain(..).collect();
-        let (root, digest_at) = (rig.root.clone(), rig.root.index().0);
+        let (state, digest_at) = (rig.state.clone(), rig.state.index().0);
         for notice in notices {
             match notice {
                 Notice::Resolved { id, resolution } if id.0 < 1_000_000 => {
@@ -181,8 +181,8 @@ impl World {
             self.enqueue(Packet::Message(message));
         }
         if digest_at > 0 && self.looked_at.insert(n, digest_at) != Some(digest_at) {
-            let digest = *self.agreed.entry(digest_at).or_insert_with(|| root.digest());
-            assert_eq!(digest, root.digest(), "replica {n} differs at {digest_at}");
+            let digest = *self.agreed.entry(digest_at).or_insert_with(|| state.digest());
+            assert_eq!(digest, state.digest(), "replica {n} differs at {digest_at}");
         }
     }
 
@@ -335,8 +335,8 @@ impl World {
         self.run(Duration::from_secs(8));
         let leader = self.elect();
         self.run(Duration::from_secs(2));
-        let root = self.rig(leader).root.clone();
-        let has = |call: u64| root.signing_keys().iter().any(|key| key.key_id == format!("key-{call}"));
+        let state = self.rig(leader).state.clone();
+        let has = |call: u64| state.signing_keys().iter().any(|key| key.key_id == format!("key-{call}"));
         for (call, ended) in &self.ended {
             match ended {
                 Resolution::Applied { .. } => assert!(has(*call), "{call} was acknowledged and is lost"),
@@ -345,7 +345,7 @@ impl World {
             }
         }
         for n in &self.rig(leader).replica.members.voters {
-            assert_eq!(self.rig(n.0).root.index(), root.index(), "replica {n} is behind");
+            assert_eq!(self.rig(n.0).state.index(), state.index(), "replica {n} is behind");
         }
     }
 }
@@ -479,7 +479,7 @@ fn finish_the_write(mut world: World, leader: u64, pending: &Persist) {
     world.input(leader, Input::Persisted { ticket: pending.ticket });
     world.settle_and_check();
     assert!(matches!(world.ended[&1], Resolution::Applied { .. } | Resolution::Unknown));
-    assert_eq!(world.rig(leader).root.signing_keys().len(), 1, "the write was committed");
+    assert_eq!(world.rig(leader).state.signing_keys().len(), 1, "the write was committed");
 }
 
 // R8.4

@@ -93,11 +93,11 @@ impl Group {
 
     /// Commits a command at the leader, and returns its log time.
     fn write(&mut self, leader: usize, command: Command) -> i64 {
-        let before = self.rigs[leader].root.index();
+        let before = self.rigs[leader].state.index();
         self.rigs[leader].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command }]));
         self.run(3);
-        assert!(self.rigs[leader].root.index() > before);
-        self.rigs[leader].root.time_unix_nanos()
+        assert!(self.rigs[leader].state.index() > before);
+        self.rigs[leader].state.time_unix_nanos()
     }
 }
 
@@ -116,7 +116,7 @@ fn three_replicas_agree_deterministically() {
         let first = group.rigs[leader].resolved();
         assert_eq!(first, (1..=5).map(|id| (id, applied(id + 4))).collect::<Vec<_>>());
         group.run(3);
-        let digests: Vec<_> = group.rigs.iter().map(|rig| rig.root.digest()).collect();
+        let digests: Vec<_> = group.rigs.iter().map(|rig| rig.state.digest()).collect();
         assert!(digests.iter().all(|digest| *digest == digests[0]));
         (leader, group.rigs[leader].now, group.rigs[leader].replica.leadership().clone())
     };
@@ -271,7 +271,7 @@ fn a_new_leader_ignores_its_wall_clock_until_it_has_applied_its_log() {
     group.rigs.iter_mut().for_each(|rig| rig.wall += HOUR_NANOS);
     group.proposes_when_elected = true;
     let new = group.elect(&others(group.cut[0]));
-    let state = &group.rigs[new].root;
+    let state = &group.rigs[new].state;
     assert_eq!(state.lock_count(), 1);
     assert!(state.time_unix_nanos() - wall < 60 * SECOND_NANOS, "{} ns", state.time_unix_nanos() - wall);
     assert!(matches!(group.rigs[new].resolved()[..], [(2, Resolution::Applied { .. })]));

@@ -10,9 +10,9 @@ use crate::consensus::{Limits, LogEntry, Replica, Resolution};
 use crate::state::State;
 
 /// The index a key was added at; keys are what the proposals of these tests add.
-fn added_at(root: &State, id: u64) -> Option<u64> {
+fn added_at(state: &State, id: u64) -> Option<u64> {
     let name = format!("key-{id}");
-    root.signing_keys().iter().find(|key| key.key_id == name).map(|key| key.create_index)
+    state.signing_keys().iter().find(|key| key.key_id == name).map(|key| key.create_index)
 }
 
 #[test]
@@ -31,10 +31,10 @@ fn every_prefix_of_what_was_written_recovers() {
         let mut again = Rig::start(1, limits(), disk, Some(vec![ReplicaId(1)]));
         again.settle();
         assert!(again.replica.leadership().ready, "after {written} entries");
-        let state = replay(&again.disk.entries, again.root.index());
-        assert_eq!(state.digest(), again.root.digest());
+        let state = replay(&again.disk.entries, again.state.index());
+        assert_eq!(state.digest(), again.state.digest());
         for (id, ended) in acknowledged {
-            let index = added_at(&again.root, id).expect("no acknowledged entry is lost");
+            let index = added_at(&again.state, id).expect("no acknowledged entry is lost");
             assert_eq!(ended, applied(index), "{id} after {written} entries");
         }
     }
@@ -120,8 +120,8 @@ impl World {
             let first = self.rig.pending.iter().flat_map(|persist| &persist.entries);
             history.extend(first.filter(|entry| entry.kind == 1).cloned());
         }
-        let state = replay(&history, self.rig.root.index());
-        assert_eq!(state.digest(), self.rig.root.digest(), "the state is what the log says");
+        let state = replay(&history, self.rig.state.index());
+        assert_eq!(state.digest(), self.rig.state.digest(), "the state is what the log says");
     }
 }
 
@@ -143,7 +143,7 @@ proptest! {
         world.remember();
         world.check();
         for (id, index) in &world.acknowledged {
-            prop_assert_eq!(added_at(&world.rig.root, *id), Some(*index), "{} is lost", id);
+            prop_assert_eq!(added_at(&world.rig.state, *id), Some(*index), "{} is lost", id);
         }
     }
 }

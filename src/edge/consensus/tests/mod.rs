@@ -33,14 +33,14 @@ pub(super) fn limits() -> Limits {
 struct Running {
     commands: Sender<ConsensusCommand>,
     notices: Receiver<Vec<Notice>>,
-    root: Arc<ArcSwap<State>>,
+    state: Arc<ArcSwap<State>>,
     thread: JoinHandle<()>,
 }
 
 fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<SnapshotWriter>) -> Running {
     let bootstrap = Some(vec![ReplicaId(1)]);
     let replica = RaftReplica::new(ReplicaId(1), 1, limits(), recovered, bootstrap, Instant::ZERO).unwrap();
-    let root = Arc::new(ArcSwap::new(replica.root()));
+    let state = Arc::new(ArcSwap::new(replica.root()));
     let (commands, inbox) = bounded(64);
     let (sender, notices) = unbounded();
     let parts = ConsensusParts {
@@ -49,12 +49,12 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
         write_snapshot,
         commands: inbox,
         inputs: never(),
-        root: Arc::clone(&root),
+        root: Arc::clone(&state),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(group::HandClock::default()),
     };
-    Running { commands, notices, root, thread: spawn(parts).unwrap() }
+    Running { commands, notices, state, thread: spawn(parts).unwrap() }
 }
 
 /// On a real folder. The lock goes with the closure that writes snapshots.
@@ -111,16 +111,16 @@ fn a_thousand_proposals_of_several_senders_are_there_after_a_restart() {
         .collect();
     let ended = running.ended(1000);
     senders.into_iter().for_each(|sender| sender.join().unwrap());
-    let (root, before) = (running.root.load_full(), running.root.load().digest());
+    let (state, before) = (running.state.load_full(), running.state.load().digest());
     running.stop();
 
     let running = start_in(folder.path());
     running.commands.send(ConsensusCommand::Propose(Instant::ZERO, vec![proposal(1000)])).unwrap();
     running.ended(1);
-    let again = running.root.load_full();
+    let again = running.state.load_full();
     running.stop();
     assert_eq!(again.signing_keys().len(), 1001);
-    assert_eq!(root.digest(), before, "a root that was taken never changes");
+    assert_eq!(state.digest(), before, "a root that was taken never changes");
     for (id, resolution) in ended {
         let name = format!("key-{id}");
         let key = again.signing_keys().iter().find(|key| key.key_id == name).unwrap();

@@ -14,16 +14,16 @@ use super::diagnose::durability;
 use super::libpq::{Connection, Error};
 use super::statements::{Statements, quoted};
 use super::threads::Shared;
-use super::{LOG_TARGET, PATIENCE};
+use super::{LOG_TARGET, TIMEOUT};
 
 impl Statements {
     /// Opens a connection to the host of `url` that takes writes. Its timeouts release any lock within one lease
     /// duration.
     ///
-    /// `patience` limits the attempt if the URL has one address and no `connect_timeout`. See [`hosts::search`].
-    pub(in crate::edge) fn connect(&self, url: &str, patience: Duration) -> Result<Connection, Error> {
+    /// `timeout` limits the attempt if the URL has one address and no `connect_timeout`. See [`hosts::search`].
+    pub(in crate::edge) fn connect(&self, url: &str, timeout: Duration) -> Result<Connection, Error> {
         let limit = self.times.duration;
-        hosts::search(url, patience, limit, |target| {
+        hosts::search(url, timeout, limit, |target| {
             let (mut connection, access) = session::open(target, limit)?;
             if let Some(why) = access.obstacle() {
                 return Err(Error::Unreached(why.to_owned()));
@@ -52,22 +52,22 @@ impl Shared {
     pub(super) fn connected<'a>(
         &self,
         kept: &'a mut Option<Connection>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<&'a mut Connection, Error> {
         let connection = match kept.take().filter(|connection| !connection.is_replaced()) {
             Some(connection) => connection,
-            None => self.statements.connect(&self.url, patience)?,
+            None => self.statements.connect(&self.url, timeout)?,
         };
         Ok(kept.insert(connection))
     }
 }
 
 /// Opens a connection for diagnostics: to the primary, or else to a host that only reads.
-pub(super) fn inspect(url: &str, patience: Duration) -> Result<(Connection, Access), Error> {
+pub(super) fn inspect(url: &str, timeout: Duration) -> Result<(Connection, Access), Error> {
     let mut fallback = None;
-    let primary = hosts::search(url, patience, patience, |target| {
+    let primary = hosts::search(url, timeout, timeout, |target| {
         // The client gives up first, so that a statement that waits is reported alike whatever it waits for.
-        let (connection, access) = session::open(target, patience * 2)?;
+        let (connection, access) = session::open(target, timeout * 2)?;
         let Some(why) = access.obstacle() else { return Ok(connection) };
         fallback = Some((connection, access));
         Err(Error::Unreached(why.to_owned()))
@@ -78,14 +78,14 @@ pub(super) fn inspect(url: &str, patience: Duration) -> Result<(Connection, Acce
 #[cfg(test)]
 impl Connection {
     /// Opens a connection without a lease holder's identity.
-    pub(super) fn open(url: &str, patience: Duration) -> Result<Connection, Error> {
-        inspect(url, patience).map(|(connection, _)| connection)
+    pub(super) fn open(url: &str, timeout: Duration) -> Result<Connection, Error> {
+        inspect(url, timeout).map(|(connection, _)| connection)
     }
 }
 
 /// Logs the ways in which the database may lose confirmed writes.
 pub(super) fn warn_of_settings(connection: &mut Connection) {
-    let findings = durability::examine(connection, 1, PATIENCE).unwrap_or_default();
+    let findings = durability::examine(connection, 1, TIMEOUT).unwrap_or_default();
     for finding in findings.iter().filter(|finding| finding.severity > 1) {
         warn!(target: LOG_TARGET, "the database may lose confirmed writes: {}", finding.detail);
     }

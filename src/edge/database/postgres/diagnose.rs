@@ -19,7 +19,7 @@ use super::libpq::{Connection, Error};
 use super::statements::{Holder, Statements, TABLES};
 
 /// Timeout of each request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of commits that are timed.
 const COMMITS: u32 = 16;
 /// Commit latency above which a warning is given: every write that is not batched with others waits this long.
@@ -27,8 +27,8 @@ const SLOW_COMMIT: Duration = Duration::from_millis(20);
 /// Maximum number of log problems reported.
 const FAULTS_MAX: usize = 20;
 
-fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'static str) -> DatabaseFinding {
-    DatabaseFinding { severity: trouble, what, detail: detail.into(), hint }
+fn finding(severity: u8, what: &'static str, detail: impl Into<String>, hint: &'static str) -> DatabaseFinding {
+    DatabaseFinding { severity, what, detail: detail.into(), hint }
 }
 
 /// Returns statements with an empty identity, for read-only use.
@@ -42,24 +42,24 @@ fn read_only_statements(config: &PostgresConfig) -> Statements {
 pub(crate) fn examine(config: &PostgresConfig) -> Vec<DatabaseFinding> {
     let url = match super::url(config) {
         Ok(url) => url,
-        Err(why) => return vec![seen(3, "database", why, "")],
+        Err(why) => return vec![finding(3, "database", why, "")],
     };
-    let (mut connection, access) = match connect::inspect(&url, PATIENCE) {
+    let (mut connection, access) = match connect::inspect(&url, TIMEOUT) {
         Ok(opened) => opened,
         // These messages include their remedy.
-        Err(Error::Refused { code, text }) if code == "pooler" => return vec![seen(3, "pooler", text, "")],
+        Err(Error::Refused { code, text }) if code == "pooler" => return vec![finding(3, "pooler", text, "")],
         Err(Error::Refused { code, text }) if code == "url" || code == "version" => {
-            return vec![seen(3, "database", text, "")];
+            return vec![finding(3, "database", text, "")];
         }
         Err(why) => {
             let hint =
                 "see that the database runs, and that pg_hba.conf, the user and the password let this machine in";
-            return vec![seen(3, "database", why.to_string(), hint)];
+            return vec![finding(3, "database", why.to_string(), hint)];
         }
     };
     let mut all = Vec::new();
     if let Err(why) = look(config, &url, &mut connection, access, &mut all) {
-        all.push(seen(3, "database", why.to_string(), "ask whoever runs the database"));
+        all.push(finding(3, "database", why.to_string(), "ask whoever runs the database"));
     }
     all
 }
@@ -72,24 +72,24 @@ fn look(
     access: Access,
     all: &mut Vec<DatabaseFinding>,
 ) -> Result<(), Error> {
-    let version = connection.run("SELECT current_setting('server_version')", &[], PATIENCE)?.text(0, 0);
-    all.push(seen(0, "database", format!("PostgreSQL {version}"), ""));
-    if connect::backend(connection, PATIENCE)? != connection.backend() {
+    let version = connection.run("SELECT current_setting('server_version')", &[], TIMEOUT)?.text(0, 0);
+    all.push(finding(0, "database", format!("PostgreSQL {version}"), ""));
+    if connect::backend(connection, TIMEOUT)? != connection.backend() {
         let hint = "keep it in session mode, with room for four connections of each server";
-        all.push(seen(1, "pooler", "one in session mode is between this machine and the database", hint));
+        all.push(finding(1, "pooler", "one in session mode is between this machine and the database", hint));
     }
-    all.push(judge_rights(config, connection)?);
+    all.push(check_permissions(config, connection)?);
     if let Some(why) = access.obstacle() {
-        all.push(seen(3, "role of the database", why, "list the primary among the hosts of the URL"));
+        all.push(finding(3, "role of the database", why, "list the primary among the hosts of the URL"));
         return Ok(());
     }
-    all.extend(durability::examine(connection, connect::host_count(url), PATIENCE)?);
+    all.extend(durability::examine(connection, connect::host_count(url), TIMEOUT)?);
     all.push(time_commits(connection));
     Ok(())
 }
 
-fn judge_rights(config: &PostgresConfig, connection: &mut Connection) -> Result<DatabaseFinding, Error> {
-    let rights = format!(
+fn check_permissions(config: &PostgresConfig, connection: &mut Connection) -> Result<DatabaseFinding, Error> {
+    let permissions = format!(
         "SELECT to_regnamespace(quote_ident($1::text)) IS NOT NULL, \
          CASE WHEN to_regnamespace(quote_ident($1::text)) IS NULL \
               THEN has_database_privilege(current_database(), 'CREATE') \
@@ -101,12 +101,14 @@ fn judge_rights(config: &PostgresConfig, connection: &mut Connection) -> Result<
             has_table_privilege(quote_ident($1::text) || '.' || name, 'UPDATE') AND \
             has_table_privilege(quote_ident($1::text) || '.' || name, 'DELETE')))"
     );
-    let rights = connection.run(&rights, &[config.schema.as_str().into()], PATIENCE)?;
+    let permissions = connection.run(&permissions, &[config.schema.as_str().into()], TIMEOUT)?;
     let hint = "have the owner of the database run postgres.sql from the documentation's examples";
-    Ok(match (rights.flag(0, 1), rights.number(0, 2)) {
-        (_, 1..) => seen(3, "rights", format!("tables in the schema {} are closed to this user", config.schema), hint),
-        (false, _) => seen(3, "rights", format!("no tables can be made in the schema {}", config.schema), hint),
-        (true, 0) => seen(0, "rights", format!("tables in the schema {}", config.schema), ""),
+    Ok(match (permissions.flag(0, 1), permissions.number(0, 2)) {
+        (_, 1..) => {
+            finding(3, "rights", format!("tables in the schema {} are closed to this user", config.schema), hint)
+        }
+        (false, _) => finding(3, "rights", format!("no tables can be made in the schema {}", config.schema), hint),
+        (true, 0) => finding(0, "rights", format!("tables in the schema {}", config.schema), ""),
     })
 }
 
@@ -115,18 +117,20 @@ fn time_commits(connection: &mut Connection) -> DatabaseFinding {
     for _ in 0..COMMITS {
         let began = Instant::now();
         // Writes to the log of the database, and nothing else.
-        match connection.run("SELECT pg_logical_emit_message(true, 'holdfast', 'doctor')::text", &[], PATIENCE) {
+        match connection.run("SELECT pg_logical_emit_message(true, 'holdfast', 'doctor')::text", &[], TIMEOUT) {
             Ok(_) => times.push(began.elapsed()),
-            Err(why @ Error::Refused { .. }) => return seen(1, "commit", format!("cannot be timed: {why}"), ""),
-            Err(why) => return seen(3, "commit", why.to_string(), "look at the disk and at the synchronous standbys"),
+            Err(why @ Error::Refused { .. }) => return finding(1, "commit", format!("cannot be timed: {why}"), ""),
+            Err(why) => {
+                return finding(3, "commit", why.to_string(), "look at the disk and at the synchronous standbys");
+            }
         }
     }
     times.sort_unstable();
     let middle = times[times.len() / 2];
     let detail = format!("{:.1} ms, half of {COMMITS}", middle.as_secs_f64() * 1e3);
     match middle > SLOW_COMMIT {
-        true => seen(2, "commit", detail, "each write waits for one: look at the disk and the way there"),
-        false => seen(0, "commit", detail, ""),
+        true => finding(2, "commit", detail, "each write waits for one: look at the disk and the way there"),
+        false => finding(0, "commit", detail, ""),
     }
 }
 
@@ -148,7 +152,7 @@ pub(crate) fn check_log(config: &PostgresConfig, url: &str) -> Result<LogReport,
 }
 
 fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {
-    let (mut connection, _) = connect::inspect(url, PATIENCE)?;
+    let (mut connection, _) = connect::inspect(url, TIMEOUT)?;
     let mut report = LogReport::default();
     if let Some((meta, parts)) = statements.newest_snapshot(&mut connection)? {
         report.snapshot = meta.index.0;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::edge::sys::panics::lock;
 
 /// Maximum time that an append waits for a renewal, which may never complete.
-const PATIENCE: Duration = Duration::from_millis(250);
+const WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The gate between the thread that appends entries and the one that renews the lease.
 #[derive(Debug, Default)]
@@ -26,10 +26,10 @@ impl Gate {
         Refresh(self)
     }
 
-    /// Waits until no renewal is in progress, for at most `PATIENCE`.
+    /// Waits until no renewal is in progress, for at most `WAIT_MAX`.
     pub(super) fn pass(&self) {
         let refreshing = lock(&self.refreshing);
-        drop(self.done.wait_timeout_while(refreshing, PATIENCE, |refreshing| *refreshing));
+        drop(self.done.wait_timeout_while(refreshing, WAIT_MAX, |refreshing| *refreshing));
     }
 }
 

@@ -79,7 +79,7 @@ impl Guard {
     }
 
     /// Judges a database by its cluster ID, its timeline, and whether its log has any entry.
-    fn judge(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
+    fn check(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
         // The last entry is never pruned, so an empty log is a table that a restore has not reached yet.
         let refusal = if cluster_id == self.cluster_id && !has_log && self.files.has_index() {
             Some((Fault::OtherCluster, "log=empty".to_owned()))
@@ -101,16 +101,16 @@ impl Guard {
         &self,
         connection: &mut Connection,
         is_new: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Timeline>, Error> {
-        let asked = (is_new || !self.is_blind.load(Ordering::Relaxed)).then(|| connection.run(TIMELINE, &[], patience));
-        let rows = match asked {
+        let result = (is_new || !self.is_blind.load(Ordering::Relaxed)).then(|| connection.run(TIMELINE, &[], timeout));
+        let rows = match result {
             Some(Err(Error::Refused { code, text })) if WITHHELD.contains(&code.as_str()) => {
                 if !self.is_blind.swap(true, Ordering::Relaxed) {
                     let what = "the database withholds its timeline, so a former primary will not be recognized";
                     warn!(target: LOG_TARGET, "{what}: error={text:?}");
                 }
-                connection.run("SELECT pg_is_in_recovery()", &[], patience)?
+                connection.run("SELECT pg_is_in_recovery()", &[], timeout)?
             }
             Some(rows) => rows.inspect(|_| self.is_blind.store(false, Ordering::Relaxed))?,
             None => return Ok(None),
@@ -130,10 +130,10 @@ impl Guard {
         connection: &mut Connection,
         last: Position,
         lost: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Survey, Error> {
         let s = quoted(&statements.schema);
-        let timeline = self.timeline_of(connection, false, patience)?;
+        let timeline = self.timeline_of(connection, false, timeout)?;
         let sql = format!(
             "SELECT c.cluster_id, c.tableoid::int8, (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
                h.system_id, h.timeline, h.table_oid, h.index_floor, l.\"index\", l.epoch, l.head, \
@@ -142,8 +142,8 @@ impl Guard {
                SELECT \"index\", epoch, substring(entry FOR {HEAD_BYTES}) AS head FROM {s}.log \
                WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT 1) l ON true"
         );
-        let rows = connection.run(&sql, &[last.index.0.into()], patience)?;
-        self.judge(&rows.text(0, 0), timeline, rows.flag(0, 10))?;
+        let rows = connection.run(&sql, &[last.index.0.into()], timeout)?;
+        self.check(&rows.text(0, 0), timeline, rows.flag(0, 10))?;
         let [table, micros, system, number, used_table, mut floor, index, epoch] =
             [1, 2, 3, 4, 5, 6, 7, 8].map(|column| rows.number(0, column));
         let next = (index > 0).then(|| Position::of(Index(index), Term(epoch), rows.bytes(0, 9)));
@@ -160,7 +160,7 @@ impl Guard {
                    system_id = excluded.system_id, timeline = excluded.timeline, table_oid = excluded.table_oid, \
                    index_floor = greatest(h.index_floor, excluded.index_floor)"
             );
-            connection.run(&sql, &[system, number, table, floor].map(Param::from), patience)?;
+            connection.run(&sql, &[system, number, table, floor].map(Param::from), timeout)?;
         }
         Ok(if last.is_lost(next) { Survey::Replaced } else { Survey::Intact { timeline, floor } })
     }
@@ -184,16 +184,16 @@ impl Statements {
 
     fn check(&self, connection: &mut Connection, checks_log: bool) -> Result<(), Error> {
         let Some(guard) = &self.guard else { return Ok(()) };
-        let timeline = guard.timeline_of(connection, true, self.patience())?;
+        let timeline = guard.timeline_of(connection, true, self.timeout())?;
         let catalog = self.catalog(connection)?;
         let cluster_id = if catalog.is_complete { self.stored_cluster_id(connection)? } else { String::new() };
         let sql = format!("SELECT EXISTS (SELECT 1 FROM {}.log)", quoted(&self.schema));
-        let has_log = !checks_log || !catalog.is_complete || connection.run(&sql, &[], self.patience())?.flag(0, 0);
-        guard.judge(&cluster_id, timeline, has_log)?;
+        let has_log = !checks_log || !catalog.is_complete || connection.run(&sql, &[], self.timeout())?.flag(0, 0);
+        guard.check(&cluster_id, timeline, has_log)?;
         self.migrate(connection, catalog)?;
         let tag = if timeline.is_some() { tag(timeline) } else { self.timeline_tag() };
         let sql = format!("SELECT set_config('{TIMELINE_SETTING}', $1::text, false)");
-        connection.run(&sql, &[Param::Text(tag)], self.patience()).map(drop)
+        connection.run(&sql, &[Param::Text(tag)], self.timeout()).map(drop)
     }
 }
 

@@ -202,12 +202,12 @@ impl Connection {
         Ok(Connection { raw, prepared: BTreeMap::new(), instance: None, has_warned: false })
     }
 
-    /// Connects to the one address that `conninfo` names. Returns `None` if it does not answer within `patience`.
+    /// Connects to the one address that `conninfo` names. Returns `None` if it does not answer within `timeout`.
     ///
     /// # Errors
     /// The connection failed.
-    pub(super) fn dial(conninfo: &str, patience: Duration) -> Result<Option<Connection>, Error> {
-        let deadline = Instant::now() + patience;
+    pub(super) fn dial(conninfo: &str, timeout: Duration) -> Result<Option<Connection>, Error> {
+        let deadline = Instant::now() + timeout;
         let connection = Connection::start(conninfo)?;
         let raw = connection.raw;
         let mut wanted = PollFlags::OUT;
@@ -296,11 +296,11 @@ impl Connection {
     ///
     /// # Errors
     /// As for [`Connection::run`].
-    pub(super) fn run_script(&mut self, sql: &str, patience: Duration) -> Result<Rows, Error> {
+    pub(super) fn run_script(&mut self, sql: &str, timeout: Duration) -> Result<Rows, Error> {
         let sql = c_string(sql)?;
         // SAFETY: the text lives as long as the call, and libpq copies it.
         let sent = unsafe { pq_sys::PQsendQuery(self.raw.as_ptr(), sql.as_ptr()) };
-        self.answer(sent, Instant::now() + patience)
+        self.answer(sent, Instant::now() + timeout)
     }
 
     /// Runs one statement and returns its rows.
@@ -308,11 +308,11 @@ impl Connection {
     /// # Errors
     /// The statement had no effect, or its outcome is unknown. The connection stays usable only after
     /// [`Error::Refused`].
-    pub(in crate::edge) fn run(&mut self, sql: &str, params: &[Param], patience: Duration) -> Result<Rows, Error> {
+    pub(in crate::edge) fn run(&mut self, sql: &str, params: &[Param], timeout: Duration) -> Result<Rows, Error> {
         if self.is_replaced() {
             return Err(Error::Lost(REPLACED.to_owned()));
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let texts: Vec<Option<CString>> = params
             .iter()
             .map(|param| if let Param::Text(text) = param { CString::new(text.as_str()).ok() } else { None })

@@ -45,7 +45,7 @@ const LOG_TARGET: &str = "holdfast::edge::postgres";
 /// Interval between attempts to reach the database at startup.
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout of each request to the database at startup.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The systemd credential that gives the URL, where the configuration has none.
 const CREDENTIAL: &str = "postgres.url";
@@ -83,12 +83,12 @@ fn reach(
         (Some(guard), _) => Arc::clone(guard),
         (None, Some(cluster_id)) => Guard::new(cluster_id.to_owned(), files),
         (None, None) => {
-            let mut connection = statements.connect(url, PATIENCE)?;
+            let mut connection = statements.connect(url, TIMEOUT)?;
             Guard::new(statements.make_tables(&mut connection, member.cluster_id)?, files)
         }
     };
     statements.guard = Some(Arc::clone(&guard));
-    match statements.connect(url, PATIENCE) {
+    match statements.connect(url, TIMEOUT) {
         Ok(mut connection) => warn_of_settings(&mut connection),
         Err(why) if guard.fault().is_some() || (member.remembered.is_some() && !why.is_permanent()) => {}
         Err(why) => return Err(why),
@@ -134,16 +134,16 @@ pub(in crate::edge) fn start(
         }
     };
     let no_threads = |error| format!("the threads for the database: {error}");
-    let bell = Arc::new(NotifySignal::new().map_err(no_threads)?);
-    let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), bell };
+    let signal = Arc::new(NotifySignal::new().map_err(no_threads)?);
+    let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), signal };
     let cluster_id = guard.cluster_id.clone();
-    let lane = threads::start(&shared, guard, memory).map_err(no_threads)?;
+    let channel = threads::start(&shared, guard, memory).map_err(no_threads)?;
     let log = Box::new(TableLog::new(shared.clone()));
     let write_snapshot = Arc::new(move |meta: &_, state: &_| {
         table_log::write_snapshot(&shared, meta, state);
         Ok(())
     });
-    Ok(Some(Database { cluster_id, channel: lane, log, write_snapshot }))
+    Ok(Some(Database { cluster_id, channel, log, write_snapshot }))
 }
 
 #[cfg(test)]

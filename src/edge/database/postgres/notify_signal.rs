@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// A flag and a wake-up pipe, shared by the notifying thread and the threads that signal it.
 #[derive(Debug)]
 pub(super) struct NotifySignal {
-    is_rung: AtomicBool,
+    is_set: AtomicBool,
     wake: UnixStream,
     woken: UnixStream,
 }
@@ -21,12 +21,12 @@ impl NotifySignal {
         let (wake, woken) = UnixStream::pair()?;
         wake.set_nonblocking(true)?;
         woken.set_nonblocking(true)?;
-        Ok(NotifySignal { is_rung: AtomicBool::new(false), wake, woken })
+        Ok(NotifySignal { is_set: AtomicBool::new(false), wake, woken })
     }
 
     /// Records that entries were written, and wakes the notifying thread.
-    pub(super) fn ring(&self) {
-        if !self.is_rung.swap(true, Ordering::AcqRel) {
+    pub(super) fn set(&self) {
+        if !self.is_set.swap(true, Ordering::AcqRel) {
             self.wake();
         }
     }
@@ -37,13 +37,13 @@ impl NotifySignal {
     }
 
     /// Whether entries were written since the last notification.
-    pub(super) fn is_rung(&self) -> bool {
-        self.is_rung.load(Ordering::Acquire)
+    pub(super) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
     }
 
     /// Clears the flag, because a notification is about to be sent.
-    pub(super) fn silence(&self) {
-        self.is_rung.store(false, Ordering::Release);
+    pub(super) fn clear(&self) {
+        self.is_set.store(false, Ordering::Release);
     }
 
     /// Returns a descriptor that becomes readable on a wake-up.

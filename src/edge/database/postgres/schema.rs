@@ -70,7 +70,7 @@ impl Statements {
                bool_or(name = 'history' AND id IS NOT NULL), \
                bool_or(name = 'lease' AND EXISTS (SELECT 1 FROM pg_class WHERE oid = id AND relreplident <> 'd')) FROM t"
         );
-        let rows = connection.run(&sql, &[self.schema.as_str().into()], self.patience())?;
+        let rows = connection.run(&sql, &[self.schema.as_str().into()], self.timeout())?;
         Ok(Catalog {
             has_tables: rows.flag(0, 0),
             is_complete: rows.flag(0, 1),
@@ -82,28 +82,28 @@ impl Statements {
     /// Runs statements in one transaction, which waits for other servers that change the schema.
     fn change_schema(&self, connection: &mut Connection, statements: &[String]) -> Result<(), Error> {
         let lock = format!("SELECT pg_advisory_xact_lock({SCHEMA_LOCK})");
-        connection.run("BEGIN", &[], self.patience())?;
+        connection.run("BEGIN", &[], self.timeout())?;
         let done = [&lock]
             .into_iter()
             .chain(statements)
-            .try_for_each(|sql| connection.run(sql, &[], self.patience()).map(drop));
+            .try_for_each(|sql| connection.run(sql, &[], self.timeout()).map(drop));
         let end = match done {
             Ok(()) => "COMMIT",
             Err(Error::Refused { .. }) => "ROLLBACK",
             Err(_) => return done,
         };
-        done.and(connection.run(end, &[], self.patience()).map(drop))
+        done.and(connection.run(end, &[], self.timeout()).map(drop))
     }
 
     /// Creates any missing tables and returns the cluster ID: the stored one, or `cluster_id` if there is none yet. Only
     /// a server that remembers no cluster may call this.
     pub(in crate::edge) fn make_tables(&self, connection: &mut Connection, cluster_id: &str) -> Result<String, Error> {
-        let (s, patience) = (quoted(&self.schema), self.patience());
+        let (s, timeout) = (quoted(&self.schema), self.timeout());
         let catalog = self.catalog(connection)?;
         if !catalog.has_tables {
             // The owner of the schema need not be allowed to create one.
             let sql = "SELECT to_regnamespace(quote_ident($1::text)) IS NOT NULL";
-            let has_schema = connection.run(sql, &[self.schema.as_str().into()], patience)?.flag(0, 0);
+            let has_schema = connection.run(sql, &[self.schema.as_str().into()], timeout)?.flag(0, 0);
             let schema = (!has_schema).then(|| format!("CREATE SCHEMA IF NOT EXISTS {s}"));
             self.change_schema(connection, &schema.into_iter().chain(tables(&self.schema)).collect::<Vec<_>>())?;
         } else if !catalog.is_complete {
@@ -113,15 +113,14 @@ impl Statements {
             "INSERT INTO {s}.cluster (format, cluster_id) SELECT {FORMAT}, $1::text \
              WHERE NOT EXISTS (SELECT 1 FROM {s}.cluster) ON CONFLICT DO NOTHING"
         );
-        connection.run(&insert, &[cluster_id.into()], patience)?;
+        connection.run(&insert, &[cluster_id.into()], timeout)?;
         self.stored_cluster_id(connection)
     }
 
     /// Returns the cluster ID in the tables, or an empty string if they have none.
     pub(super) fn stored_cluster_id(&self, connection: &mut Connection) -> Result<String, Error> {
         let s = quoted(&self.schema);
-        let rows =
-            connection.run(&format!("SELECT cluster_id, format::int8 FROM {s}.cluster"), &[], self.patience())?;
+        let rows = connection.run(&format!("SELECT cluster_id, format::int8 FROM {s}.cluster"), &[], self.timeout())?;
         match rows.number(0, 1) {
             format if format == FORMAT || rows.len() == 0 => Ok(rows.text(0, 0)),
             other => {

@@ -79,7 +79,7 @@ impl Statements {
     }
 
     /// Returns the client-side timeout of a statement, which applies whatever the server does.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.times.duration
     }
 
@@ -89,7 +89,7 @@ impl Statements {
         &self,
         connection: &mut Connection,
         takes: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Claim, Error> {
         let s = quoted(&self.schema);
         let sql = format!(
@@ -128,7 +128,7 @@ impl Statements {
             if takes { "true" } else { "false" }.into(),
             Statements::seconds(self.times.refresh * 2),
         ];
-        let rows = connection.run(&sql, &params, patience)?;
+        let rows = connection.run(&sql, &params, timeout)?;
         if rows.len() == 0 {
             return Ok(Claim::Nobody);
         }
@@ -145,7 +145,7 @@ impl Statements {
         &self,
         connection: &mut Connection,
         heir: Option<ReplicaId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Error> {
         let s = quoted(&self.schema);
         let sql = format!(
@@ -156,7 +156,7 @@ impl Statements {
         );
         let heir = heir.map_or(Param::Null, |heir| heir.0.into());
         let params = [self.holder.client_id.as_str().into(), heir, self.schema.as_str().into()];
-        connection.run(&sql, &params, patience).map(drop)
+        connection.run(&sql, &params, timeout).map(drop)
     }
 
     /// Returns the CTE that locks the lease row. It yields a row only while this process holds the lease in this epoch.
@@ -189,7 +189,7 @@ impl Statements {
         params.push(Param::numbers(entries.iter().map(|entry| i64::from(entry.kind))));
         params.push(Param::all_bytes(entries.iter().map(|entry| entry.data.as_slice())));
         params.push(Param::Text(self.timeline_tag()));
-        let rows = connection.run(&sql, &params, self.patience())?;
+        let rows = connection.run(&sql, &params, self.timeout())?;
         if rows.number(0, 2) == 0 {
             return Err(Error::Unreached("the connection was opened before a standby was promoted".to_owned()));
         }
@@ -204,14 +204,14 @@ impl Statements {
              ON l.\"index\" = e.at WHERE l.epoch = $1::int8 AND l.entry = e.entry"
         );
         let there = [params[1].clone(), params[2].clone(), params[4].clone()];
-        let rows = connection.run(&sql, &there, self.patience())?;
+        let rows = connection.run(&sql, &there, self.timeout())?;
         Ok(if rows.number(0, 0) == entries.len() as u64 { Appended::Done } else { Appended::Taken })
     }
 
     /// Notifies the followers of new entries.
-    pub(in crate::edge) fn tell(&self, connection: &mut Connection) -> Result<(), Error> {
+    pub(in crate::edge) fn notify(&self, connection: &mut Connection) -> Result<(), Error> {
         let sql = "SELECT pg_notify($1::text, '')::text";
-        connection.run(sql, &[self.schema.as_str().into()], self.patience()).map(drop)
+        connection.run(sql, &[self.schema.as_str().into()], self.timeout()).map(drop)
     }
 
     /// Reads a page of the entries that follow the entry `last`.
@@ -225,7 +225,7 @@ impl Statements {
                  FROM {s}.log WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT {PAGE_ENTRIES}) page) sums \
              WHERE before < {PAGE_BYTES} ORDER BY \"index\""
         );
-        let rows = connection.run(&sql, &[after.0.into()], self.patience())?;
+        let rows = connection.run(&sql, &[after.0.into()], self.timeout())?;
         let entry = |row| LogEntry {
             index: Index(rows.number(row, 0)),
             term: Term(rows.number(row, 1)),
@@ -248,7 +248,7 @@ impl Statements {
     ) -> Result<Option<(SnapshotMeta, u64)>, Error> {
         let s = quoted(&self.schema);
         let sql = format!("SELECT \"index\", epoch, parts, voters FROM {s}.snapshot ORDER BY \"index\" DESC LIMIT 1");
-        let rows = connection.run(&sql, &[], self.patience())?;
+        let rows = connection.run(&sql, &[], self.timeout())?;
         let meta = || SnapshotMeta {
             index: Index(rows.number(0, 0)),
             term: Term(rows.number(0, 1)),
@@ -269,7 +269,7 @@ impl Statements {
         let sql = format!("SELECT bytes FROM {s}.snapshot_part WHERE \"index\" = $1::int8 AND part = $2::int8");
         let mut bytes = Vec::new();
         for part in 0..parts {
-            let rows = connection.run(&sql, &[index.0.into(), part.into()], self.patience())?;
+            let rows = connection.run(&sql, &[index.0.into(), part.into()], self.timeout())?;
             bytes.extend(rows.bytes(0, 0));
         }
         Ok(bytes)
@@ -288,7 +288,7 @@ impl Statements {
             "INSERT INTO {s}.snapshot_part VALUES ($1::int8, $2::int8, $3::bytea) \
              ON CONFLICT (\"index\", part) DO UPDATE SET bytes = excluded.bytes"
         );
-        connection.run(&sql, &[index.0.into(), part.into(), Param::Bytes(bytes)], self.patience()).map(drop)
+        connection.run(&sql, &[index.0.into(), part.into(), Param::Bytes(bytes)], self.timeout()).map(drop)
     }
 
     /// Marks a snapshot as complete. Returns `false` if another process holds the lease.
@@ -307,7 +307,7 @@ impl Statements {
         let mut params = self.fence(meta.term);
         let voters = Param::numbers(meta.voters.iter().map(|voter| voter.0.cast_signed()));
         params.extend([meta.index.0.into(), parts.into(), voters]);
-        Ok(connection.run(&sql, &params, self.patience())?.number(0, 0) == 1)
+        Ok(connection.run(&sql, &params, self.timeout())?.number(0, 0) == 1)
     }
 
     /// Drops entries up to an index, as far as a whole snapshot holds them, and all snapshots but the newest two.
@@ -321,19 +321,19 @@ impl Statements {
         );
         let mut params = self.fence(epoch);
         params.push(up_to.0.into());
-        while connection.run(&sql, &params, self.patience())?.number(0, 0) == PRUNED_AT_ONCE {}
+        while connection.run(&sql, &params, self.timeout())?.number(0, 0) == PRUNED_AT_ONCE {}
         let old = format!("(SELECT \"index\" FROM {s}.snapshot ORDER BY \"index\" DESC OFFSET 2)");
         let sql = format!(
             "WITH {held}, gone AS (DELETE FROM {s}.snapshot WHERE EXISTS (SELECT 1 FROM held) AND \"index\" IN {old} \
              RETURNING 1) SELECT count(*) FROM gone"
         );
-        connection.run(&sql, &self.fence(epoch), self.patience())?;
+        connection.run(&sql, &self.fence(epoch), self.timeout())?;
         // Parts of snapshots that were never finished too, but for one that is being written: it is the newest of all.
         let sql = format!(
             "DELETE FROM {s}.snapshot_part WHERE \"index\" < (SELECT max(\"index\") FROM {s}.snapshot) \
              AND \"index\" NOT IN (SELECT \"index\" FROM {s}.snapshot)"
         );
-        connection.run(&sql, &[], self.patience()).map(drop)
+        connection.run(&sql, &[], self.timeout()).map(drop)
     }
 }
 

@@ -42,7 +42,7 @@ impl TableLog {
             statements.await_replication(connection).map_err(|why| Error::Lost(why.to_string()))?;
             self.is_in_doubt = false;
         }
-        self.shared.bell.ring();
+        self.shared.signal.set();
         Ok(appended)
     }
 }

@@ -22,7 +22,7 @@ mod history;
 
 use self::server::Postgres;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn statements(replica: u64) -> Statements {
     let holder = Holder {
@@ -31,7 +31,7 @@ fn statements(replica: u64) -> Statements {
         name: format!("s{replica}"),
         address: format!("10.0.0.{replica}:4647"),
     };
-    let times = LeaseTimes { duration: PATIENCE, refresh: Duration::from_secs(1) };
+    let times = LeaseTimes { duration: TIMEOUT, refresh: Duration::from_secs(1) };
     Statements { schema: "holdfast".to_owned(), holder, times, guard: None }
 }
 
@@ -40,7 +40,7 @@ fn entry(index: u64, epoch: u64) -> LogEntry {
 }
 
 fn connect(server: &Postgres, replica: u64) -> Connection {
-    let mut connection = statements(replica).connect(&server.url(), PATIENCE).unwrap();
+    let mut connection = statements(replica).connect(&server.url(), TIMEOUT).unwrap();
     statements(replica).make_tables(&mut connection, "cluster").unwrap();
     connection
 }
@@ -66,8 +66,8 @@ enum Came {
 fn perform(step: Step, connection: &mut Connection) -> Result<Came, Error> {
     match step {
         Step::Append => statements(1).append(connection, &[entry(2, 1)]).map(Came::Appended),
-        Step::Refresh => statements(1).claim(connection, true, PATIENCE).map(Came::Claimed),
-        Step::TakeOver => statements(2).claim(connection, true, PATIENCE).map(Came::Claimed),
+        Step::Refresh => statements(1).claim(connection, true, TIMEOUT).map(Came::Claimed),
+        Step::TakeOver => statements(2).claim(connection, true, TIMEOUT).map(Came::Claimed),
     }
 }
 
@@ -87,7 +87,7 @@ fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
             assert_eq!(perform(Step::Refresh, &mut first), Ok(Came::Claimed(Claim::Held(Term(1)))), "{case}");
             assert_eq!(statements(1).append(&mut first, &[entry(1, 1)]), Ok(Appended::Done), "{case}");
             server.sql("UPDATE holdfast.lease SET expires_at = now() - interval '1 hour'");
-            first.run("BEGIN", &[], PATIENCE).unwrap();
+            first.run("BEGIN", &[], TIMEOUT).unwrap();
             let before = perform(held, &mut first).unwrap();
             let (sender, came) = mpsc::channel();
             let waits = thread::spawn(move || {
@@ -99,7 +99,7 @@ fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
             while server.sql(blocked) == "0" {
                 assert!(came.try_recv().is_err(), "{case}: it did not wait");
             }
-            first.run(if commits { "COMMIT" } else { "ROLLBACK" }, &[], PATIENCE).unwrap();
+            first.run(if commits { "COMMIT" } else { "ROLLBACK" }, &[], TIMEOUT).unwrap();
             let after = came.recv().unwrap().unwrap();
             second = waits.join().unwrap();
             let overtakes = |came: &Came| *came == Came::Claimed(Claim::Held(Term(2)));
@@ -135,9 +135,9 @@ fn entries_that_are_there_are_not_written_twice() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
     let me = statements(1);
-    assert_eq!(me.claim(&mut connection, false, PATIENCE), Ok(Claim::Nobody));
+    assert_eq!(me.claim(&mut connection, false, TIMEOUT), Ok(Claim::Nobody));
     assert_eq!(me.append(&mut connection, &[entry(1, 1)]), Ok(Appended::Fenced), "without a lease");
-    assert_eq!(me.claim(&mut connection, true, PATIENCE), Ok(Claim::Held(Term(1))));
+    assert_eq!(me.claim(&mut connection, true, TIMEOUT), Ok(Claim::Held(Term(1))));
     for entries in [&[entry(1, 1)][..], &[entry(1, 1)], &[entry(1, 1), entry(2, 1)]] {
         assert_eq!(me.append(&mut connection, entries), Ok(Appended::Done));
     }
@@ -153,7 +153,7 @@ fn database_that_lost_entries_is_detected() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
     let me = statements(1);
-    me.claim(&mut connection, true, PATIENCE).unwrap();
+    me.claim(&mut connection, true, TIMEOUT).unwrap();
     let entries: Vec<LogEntry> = (1..=5).map(|index| entry(index, 1)).collect();
     assert_eq!(me.append(&mut connection, &entries), Ok(Appended::Done));
     let mut is_replaced =
@@ -178,7 +178,7 @@ fn tables_are_made_once_and_epochs_never_come_again() {
             let url = url.clone();
             thread::spawn(move || {
                 let me = statements(replica);
-                let mut connection = me.connect(&url, PATIENCE)?;
+                let mut connection = me.connect(&url, TIMEOUT)?;
                 me.make_tables(&mut connection, &format!("cluster {replica}"))
             })
         })
@@ -186,17 +186,17 @@ fn tables_are_made_once_and_epochs_never_come_again() {
     let ids: Vec<String> = all.into_iter().map(|one| one.join().unwrap().unwrap()).collect();
     assert!(ids.iter().all(|id| *id == ids[0]), "one cluster: {ids:?}");
     let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
-    assert_eq!(statements(1).claim(&mut first, true, PATIENCE), Ok(Claim::Held(Term(1))));
+    assert_eq!(statements(1).claim(&mut first, true, TIMEOUT), Ok(Claim::Held(Term(1))));
     server.sql("DELETE FROM holdfast.lease");
     // Its time is not over.
-    assert_eq!(statements(2).claim(&mut second, true, PATIENCE), Ok(Claim::Nobody));
-    assert_eq!(statements(1).claim(&mut first, true, PATIENCE), Ok(Claim::Held(Term(2))));
-    statements(1).release(&mut first, Some(ReplicaId(3)), PATIENCE).unwrap();
-    let others = statements(2).claim(&mut second, true, PATIENCE).unwrap();
+    assert_eq!(statements(2).claim(&mut second, true, TIMEOUT), Ok(Claim::Nobody));
+    assert_eq!(statements(1).claim(&mut first, true, TIMEOUT), Ok(Claim::Held(Term(2))));
+    statements(1).release(&mut first, Some(ReplicaId(3)), TIMEOUT).unwrap();
+    let others = statements(2).claim(&mut second, true, TIMEOUT).unwrap();
     assert!(matches!(others, Claim::Others { is_valid: false, .. }), "it is meant for another: {others:?}");
-    statements(1).release(&mut first, None, PATIENCE).unwrap();
+    statements(1).release(&mut first, None, TIMEOUT).unwrap();
     server.sql("UPDATE holdfast.lease SET heir = NULL");
-    assert_eq!(statements(2).claim(&mut second, true, PATIENCE), Ok(Claim::Held(Term(3))));
+    assert_eq!(statements(2).claim(&mut second, true, TIMEOUT), Ok(Claim::Held(Term(3))));
 }
 
 // R5.28, R5.33
@@ -205,7 +205,7 @@ fn a_log_that_was_damaged_by_hand_is_found_out() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
     let me = statements(1);
-    me.claim(&mut connection, true, PATIENCE).unwrap();
+    me.claim(&mut connection, true, TIMEOUT).unwrap();
     let entries: Vec<LogEntry> = (1..=2500).map(|index| entry(index, 1)).collect();
     assert_eq!(me.append(&mut connection, &entries), Ok(Appended::Done));
     let config = PostgresConfig {

@@ -41,7 +41,7 @@ pub(super) struct Shared {
     pub(super) statements: Statements,
     pub(super) clock: SystemClock,
     pub(super) gate: Arc<Gate>,
-    pub(super) bell: Arc<NotifySignal>,
+    pub(super) signal: Arc<NotifySignal>,
 }
 
 /// Starts both threads. They end when the returned channels are dropped.
@@ -49,7 +49,7 @@ pub(super) fn start(shared: &Shared, guard: Arc<Guard>, memory: Memory) -> std::
     let (answer, answers) = bounded(ANSWERS_MAX);
     answer.try_send(Input::Recalled(memory)).map_err(std::io::Error::other)?;
     let (claims, claimed) = bounded(REQUESTS_MAX);
-    let (reads, asked) = bounded(REQUESTS_MAX);
+    let (reads, requests) = bounded(REQUESTS_MAX);
     let holder = LeaseThread {
         shared: shared.clone(),
         guard: Arc::clone(&guard),
@@ -65,24 +65,24 @@ pub(super) fn start(shared: &Shared, guard: Arc<Guard>, memory: Memory) -> std::
         connection: None,
         timeline_tag: String::new(),
         failures: 0,
-        teller: None,
-        tells_at: Instant::ZERO,
-        asked,
+        notifier: None,
+        notify_at: Instant::ZERO,
+        requests,
     };
     Builder::new().name("log-reader".to_owned()).spawn(move || reader.run(&answer))?;
-    let bell = Arc::clone(&shared.bell);
-    let ask = move |wish: Output| {
-        let sent = match wish {
+    let signal = Arc::clone(&shared.signal);
+    let ask = move |request: Output| {
+        let sent = match request {
             Output::RememberIndex(index) => return guard.files.keep_index(index),
             Output::Read { after, epoch, sum } => {
                 let sent = reads.try_send(Position { index: after, epoch, sum }).is_ok();
-                bell.wake();
+                signal.wake();
                 sent
             }
             other => claims.try_send(other).is_ok(),
         };
         if !sent {
-            debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {wish:?}");
+            debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {request:?}");
         }
     };
     Ok(LeaseChannel { ask: Box::new(ask), answers })
@@ -114,9 +114,9 @@ fn is_logged(tries: u64) -> bool {
 }
 
 impl LeaseThread {
-    fn run(mut self, wishes: &Receiver<Output>, answers: &Sender<Input>) {
-        for wish in wishes {
-            let answer = match wish {
+    fn run(mut self, requests: &Receiver<Output>, answers: &Sender<Input>) {
+        for request in requests {
+            let answer = match request {
                 Output::Claim { takes, last, lost } => {
                     let began = self.shared.clock.now();
                     let claim = self.claim(Request { takes, last, lost }, began, answers);
@@ -144,26 +144,26 @@ impl LeaseThread {
 
     fn release(&mut self, heir: Option<ReplicaId>, lost: u64) -> Result<(), Error> {
         let statements = &self.shared.statements;
-        let patience = statements.times.duration;
-        let connection = self.shared.connected(&mut self.connection, patience)?;
+        let timeout = statements.times.duration;
+        let connection = self.shared.connected(&mut self.connection, timeout)?;
         if lost > 0 {
-            self.guard.survey(statements, connection, Position::default(), lost, patience)?;
+            self.guard.survey(statements, connection, Position::default(), lost, timeout)?;
         }
-        statements.release(connection, heir, patience)
+        statements.release(connection, heir, timeout)
     }
 
     /// Checks the database, and claims the lease on the same connection if it passes.
     fn try_claim(&mut self, request: Request, answers: &Sender<Input>) -> Result<Claim, Error> {
-        let patience = self.patience(self.shared.clock.now());
+        let timeout = self.timeout(self.shared.clock.now());
         let statements = &self.shared.statements;
-        let connection = self.shared.connected(&mut self.connection, patience)?;
-        match self.guard.survey(statements, connection, request.last, request.lost, patience)? {
+        let connection = self.shared.connected(&mut self.connection, timeout)?;
+        match self.guard.survey(statements, connection, request.last, request.lost, timeout)? {
             Survey::Replaced => return Ok(Claim::Replaced),
             // If the replica has ended, the next answer fails too and ends the thread.
             Survey::Intact { timeline, floor } => drop(answers.send(Input::Surveyed { timeline, floor })),
         }
         let _first = self.shared.gate.refresh();
-        statements.claim(connection, request.takes, patience)
+        statements.claim(connection, request.takes, timeout)
     }
 
     fn forget(&mut self) {
@@ -173,7 +173,7 @@ impl LeaseThread {
 
     /// Returns the timeout of a claim. For the holder it is the remaining lease time, but at least one refresh
     /// interval.
-    fn patience(&self, now: Instant) -> Duration {
+    fn timeout(&self, now: Instant) -> Duration {
         let times = self.shared.statements.times;
         match self.held {
             Some((_, began)) => (began + times.duration).since(now).max(times.refresh),
@@ -270,20 +270,20 @@ struct ReadThread {
     /// Number of consecutive reads that failed.
     failures: u64,
     /// Connection for sending notifications while this process writes the log.
-    teller: Option<Connection>,
+    notifier: Option<Connection>,
     /// Earliest time of the next notification.
-    tells_at: Instant,
-    asked: Receiver<Position>,
+    notify_at: Instant,
+    requests: Receiver<Position>,
 }
 
 impl ReadThread {
     fn run(mut self, answers: &Sender<Input>) {
         loop {
-            let answer = match self.asked.try_recv() {
+            let answer = match self.requests.try_recv() {
                 Ok(last) => Some(self.read(last)),
                 Err(crossbeam_channel::TryRecvError::Disconnected) => return,
                 Err(crossbeam_channel::TryRecvError::Empty) => {
-                    self.tell();
+                    self.notify();
                     self.wait()
                 }
             };
@@ -294,37 +294,37 @@ impl ReadThread {
     }
 
     /// Tells the other servers of new entries, no more often than they would read them.
-    fn tell(&mut self) {
+    fn notify(&mut self) {
         let now = self.shared.clock.now();
-        if now < self.tells_at || !self.shared.bell.is_rung() {
+        if now < self.notify_at || !self.shared.signal.is_set() {
             return;
         }
-        let Shared { statements, bell, .. } = &self.shared;
-        self.tells_at = now + statements.times.news_gap();
-        bell.silence();
+        let Shared { statements, signal, .. } = &self.shared;
+        self.notify_at = now + statements.times.news_gap();
+        signal.clear();
         // The writer needs no notifications.
         self.connection = None;
-        let patience = statements.times.duration;
-        let told = self.shared.connected(&mut self.teller, patience).and_then(|teller| statements.tell(teller));
-        if let Err(why) = told {
+        let timeout = statements.times.duration;
+        let sent = self.shared.connected(&mut self.notifier, timeout).and_then(|notifier| statements.notify(notifier));
+        if let Err(why) = sent {
             // The other servers also poll the log.
             debug!(target: LOG_TARGET, "the other servers were not told of new entries: {why}");
-            self.teller = None;
+            self.notifier = None;
         }
     }
 
     /// Sleeps until a read is requested, a notification is due, or one arrives from the database.
     fn wait(&mut self) -> Option<Input> {
-        let Shared { bell, clock, .. } = &self.shared;
-        let until = bell.is_rung().then(|| Timespec::try_from(self.tells_at.since(clock.now())).ok()).flatten();
+        let Shared { signal, clock, .. } = &self.shared;
+        let until = signal.is_set().then(|| Timespec::try_from(self.notify_at.since(clock.now())).ok()).flatten();
         let socket = self.connection.as_ref().and_then(Connection::socket);
-        let woken = bell.woken();
+        let woken = signal.woken();
         let mut polled = vec![PollFd::new(&woken, PollFlags::IN)];
         polled.extend(socket.as_ref().map(|socket| PollFd::new(socket, PollFlags::IN)));
         let _ = poll(&mut polled, until.as_ref());
         let has_news = polled.get(1).is_some_and(|socket| !socket.revents().is_empty());
         drop(polled);
-        bell.rest();
+        signal.rest();
         if !has_news {
             return None;
         }
@@ -358,16 +358,16 @@ impl ReadThread {
     fn try_read(&mut self, last: Position) -> Result<Input, Error> {
         let (began, after) = (self.shared.clock.now(), last.index);
         let statements = &self.shared.statements;
-        let patience = statements.times.duration;
+        let timeout = statements.times.duration;
         let tag = statements.timeline_tag();
         if tag != self.timeline_tag {
-            (self.connection, self.teller, self.timeline_tag) = (None, None, tag);
+            (self.connection, self.notifier, self.timeline_tag) = (None, None, tag);
         }
         let connection = match &mut self.connection {
             Some(connection) => connection,
             None => {
-                let mut connection = statements.connect(&self.shared.url, patience)?;
-                connection.run(&format!("LISTEN {}", super::statements::quoted(&statements.schema)), &[], patience)?;
+                let mut connection = statements.connect(&self.shared.url, timeout)?;
+                connection.run(&format!("LISTEN {}", super::statements::quoted(&statements.schema)), &[], timeout)?;
                 self.connection.insert(connection)
             }
         };
@@ -409,7 +409,7 @@ mod tests {
     // R5.15
     #[test]
     fn retries_are_logged_at_growing_intervals() {
-        let told: Vec<u64> = (0..2500).filter(|tries| is_logged(*tries)).collect();
-        assert_eq!(told, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 2000]);
+        let logged: Vec<u64> = (0..2500).filter(|tries| is_logged(*tries)).collect();
+        assert_eq!(logged, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 2000]);
     }
 }

@@ -21,9 +21,9 @@ use crate::edge::workers::snapshot_in::SnapshotReceiver;
 fn rig(folder: &Path) -> Rig {
     fs::create_dir(folder.join("snapshots")).unwrap();
     let mut rig = RigParts::new();
-    let hands = &mut rig.parts.hands;
-    hands.files = Some(FileWorker::start(folder, &hands.post).unwrap());
-    hands.snapshot_keeper = Some(SnapshotReceiver::start(folder, &hands.post).unwrap());
+    let services = &mut rig.parts.hands;
+    services.files = Some(FileWorker::start(folder, &services.post).unwrap());
+    services.snapshot_keeper = Some(SnapshotReceiver::start(folder, &services.post).unwrap());
     rig.start()
 }
 
@@ -99,8 +99,8 @@ fn snapshot_is_sent_and_received_in_chunks() {
 #[test]
 fn consensus_inputs_arrive_in_order() {
     let mut parts = RigParts::new();
-    let (lane, inputs) = ConsensusChannel::new();
-    parts.parts.hands.consensus = lane;
+    let (channel, inputs) = ConsensusChannel::new();
+    parts.parts.hands.consensus = channel;
     let rig = parts.start();
     rig.perform(
         ClusterOutput::Consensus(vec![

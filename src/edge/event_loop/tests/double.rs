@@ -119,7 +119,7 @@ impl Machine for Double {
                 }
             }
             Input::Heard(_) | Input::DiskSpace { .. } => {}
-            Input::Process(facts) => seen.disk_looks.push(facts.disk_free_bytes),
+            Input::Process(stats) => seen.disk_looks.push(stats.disk_free_bytes),
             other => seen.others.push(format!("{other:?}")),
         }
         shared.1.notify_all();
@@ -160,7 +160,7 @@ impl Machine for Double {
 /// A running loop with a double in it.
 pub(in crate::edge) struct Rig {
     shared: Shared,
-    bell: Arc<LoopWaker>,
+    waker: Arc<LoopWaker>,
     pub(in crate::edge) address: SocketAddr,
     thread: Option<JoinHandle<io::Result<u8>>>,
 }
@@ -177,14 +177,14 @@ impl RigParts {
         let shared: Shared = Arc::default();
         lock(&shared).echo = true;
         let poll = Poll::new().unwrap();
-        let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).unwrap());
-        let (post, told) = InboxSender::new(Arc::clone(&bell));
-        let root = Arc::new(ArcSwap::from_pointee(State::default()));
-        let pool = HandlerPool::start(1, 4, &root, &post).unwrap();
+        let waker = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).unwrap());
+        let (inbox, messages) = InboxSender::new(Arc::clone(&waker));
+        let current_state = Arc::new(ArcSwap::from_pointee(State::default()));
+        let pool = HandlerPool::start(1, 4, &current_state, &inbox).unwrap();
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let machine = Double { shared: Arc::clone(&shared), outputs: VecDeque::new(), out: BTreeMap::new() };
-        let hands = Services {
+        let services = Services {
             audit: None,
             pool,
             proposals: Proposals::new(Box::new(|_, proposals| Err(proposals))),
@@ -200,31 +200,32 @@ impl RigParts {
             succession: None,
             bootstrap_reset: None,
             backups: None,
-            post,
+            post: inbox,
         };
-        let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };
+        let channels =
+            Channels { told: messages, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };
         let parts = LoopParts {
             machine,
             poll,
-            bell,
+            bell: waker,
             clock: SystemClock::start(),
             listeners: vec![(Listener::Rpc, listener.into())],
             signals: None,
             channels,
-            hands,
+            hands: services,
         };
         RigParts { shared, parts, address }
     }
 
     pub(in crate::edge) fn start(self) -> Rig {
         let RigParts { shared, parts, address } = self;
-        let bell = Arc::clone(&parts.bell);
+        let waker = Arc::clone(&parts.bell);
         let thread = std::thread::spawn(move || {
-            let (status, hands) = EventLoop::new(parts)?.run()?;
-            assert!(hands.pool.stop());
+            let (status, services) = EventLoop::new(parts)?.run()?;
+            assert!(services.pool.stop());
             Ok(status)
         });
-        Rig { shared, bell, address, thread: Some(thread) }
+        Rig { shared, waker, address, thread: Some(thread) }
     }
 }
 
@@ -240,12 +241,12 @@ impl Rig {
     /// Makes the double emit `output`.
     pub(in crate::edge) fn perform(&self, output: Output) {
         self.seen().to_do.push_back(ToDo::Output(output));
-        self.bell.ring();
+        self.waker.ring();
     }
 
     pub(in crate::edge) fn send(&self, conn: ConnId, bytes: Vec<u8>) {
         self.seen().to_do.push_back(ToDo::Send(conn, bytes));
-        self.bell.ring();
+        self.waker.ring();
     }
 
     /// Waits until `happened` is true of the recorded inputs.

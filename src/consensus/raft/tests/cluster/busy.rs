@@ -74,7 +74,7 @@ fn in_a_series_of_writes_a_commit_travels_with_the_next_entries_or_soon_after() 
     world.now = due;
     world.input(leader, Input::Timeout);
     deliver_at_once(&mut world);
-    assert!((1..=3).all(|n| world.rig(n).root.index() == world.rig(leader).root.index()));
+    assert!((1..=3).all(|n| world.rig(n).state.index() == world.rig(leader).state.index()));
 }
 
 /// Lets all messages arrive and all disks finish, while no time passes.

@@ -24,7 +24,7 @@ fn led(seed: u64, limits: Limits, round_trip: Duration, sync_time: Duration) -> 
 #[test]
 fn no_follower_shows_a_write_before_the_leader_does() {
     let (mut world, leader) = led(1, cluster_limits(), millis(1), Duration::ZERO);
-    let (before, follower) = (world.rig(leader).root.index(), leader % 3 + 1);
+    let (before, follower) = (world.rig(leader).state.index(), leader % 3 + 1);
     world.slow_disks = vec![leader];
     world.propose(leader, 1);
     world.run(millis(300));
@@ -34,11 +34,11 @@ fn no_follower_shows_a_write_before_the_leader_does() {
     assert!(world.rig(leader).replica.node.raft.raft_log.committed > before.0);
     assert!(world.leases[&leader] > world.now);
     assert_eq!(world.reads.get(&7), Some(&true));
-    assert_eq!([1, 2, 3].map(|n| world.rig(n).root.index()), [before; 3]);
+    assert_eq!([1, 2, 3].map(|n| world.rig(n).state.index()), [before; 3]);
     // The followers need not wait for the next heartbeat.
     world.slow_disks.clear();
     world.run(millis(25));
-    assert_eq!([1, 2, 3].map(|n| world.rig(n).root.index().0), [before.0 + 2; 3]);
+    assert_eq!([1, 2, 3].map(|n| world.rig(n).state.index().0), [before.0 + 2; 3]);
 }
 
 #[test]

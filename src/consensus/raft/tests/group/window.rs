@@ -65,7 +65,7 @@ impl SlowFollower {
             self.run();
             assert!(self.held_bytes() <= WINDOW_BYTES, "{}", self.held_bytes());
         }
-        assert_eq!(self.group.rigs[self.slow].root.index(), self.group.rigs[self.leader].root.index());
+        assert_eq!(self.group.rigs[self.slow].state.index(), self.group.rigs[self.leader].state.index());
         total
     }
 }

@@ -53,14 +53,14 @@ impl Target {
 
 /// Returns the first connection that `open` makes and accepts, starting at the last known primary.
 ///
-/// `patience` is the time limit for connecting if there is only one address, and `silence_max` that of TCP afterwards.
+/// `single_timeout` is the time limit for connecting if there is only one address, and `silence_max` that of TCP afterwards.
 /// The URL's own limits take precedence.
 ///
 /// # Errors
 /// No host was accepted. The message has the reason for each.
 pub(super) fn search(
     text: &str,
-    patience: Duration,
+    single_timeout: Duration,
     silence_max: Duration,
     mut open: impl FnMut(&Target) -> Result<Connection, Error>,
 ) -> Result<Connection, Error> {
@@ -77,8 +77,11 @@ pub(super) fn search(
             addresses.sort_by_key(|address| (*address == last.address) == last.instance.is_suspect());
         }
         let is_only = url.hosts.len() == 1 && addresses.len() == 1;
-        let timeout =
-            url.connect_timeout().unwrap_or(if is_only { patience.max(CONNECT_TIMEOUT) } else { CONNECT_TIMEOUT });
+        let timeout = url.connect_timeout().unwrap_or(if is_only {
+            single_timeout.max(CONNECT_TIMEOUT)
+        } else {
+            CONNECT_TIMEOUT
+        });
         for address in addresses {
             let target = Target { conninfo: url.conninfo(host, address, silence_max), timeout };
             let opened = open(&target).and_then(|mut connection| {

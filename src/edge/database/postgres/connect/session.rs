@@ -105,10 +105,10 @@ fn check_version(version: i32) -> Result<(), Error> {
 }
 
 /// Returns the PID of the backend that runs the connection's next transaction.
-pub(in crate::edge) fn backend(connection: &mut Connection, patience: Duration) -> Result<u64, Error> {
+pub(in crate::edge) fn backend(connection: &mut Connection, timeout: Duration) -> Result<u64, Error> {
     // A standby refuses queries if the default is serializable.
     let sql = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.pg_backend_pid()";
-    Ok(connection.run_script(sql, patience)?.text(0, 0).parse().unwrap_or(0))
+    Ok(connection.run_script(sql, timeout)?.text(0, 0).parse().unwrap_or(0))
 }
 
 /// Whether a pooler assigns backends for each transaction. Then either a connection changes its backend, or two

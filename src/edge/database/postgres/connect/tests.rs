@@ -16,18 +16,18 @@ mod server;
 use self::server::Postgres;
 
 /// Longer than any wait of the rig, so that no timeout of the database makes a test pass.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 fn connect(url: &str) -> Result<Connection, Error> {
     let holder =
         Holder { client_id: String::new(), replica: ReplicaId(0), name: String::new(), address: String::new() };
-    let times = LeaseTimes { duration: PATIENCE, refresh: Duration::from_secs(1) };
-    Statements { schema: "holdfast".to_owned(), holder, times, guard: None }.connect(url, PATIENCE)
+    let times = LeaseTimes { duration: TIMEOUT, refresh: Duration::from_secs(1) };
+    Statements { schema: "holdfast".to_owned(), holder, times, guard: None }.connect(url, TIMEOUT)
 }
 
 fn ask(connection: &mut Connection, sql: &str) -> Result<String, Error> {
-    connection.run(sql, &[], PATIENCE).map(|rows| rows.text(0, 0))
+    connection.run(sql, &[], TIMEOUT).map(|rows| rows.text(0, 0))
 }
 
 #[test]

@@ -90,12 +90,12 @@ mod tests {
 
     #[test]
     fn connect_error_is_classified_by_sqlstate_in_any_language() {
-        let said = |line: &str| Error::of_connecting(&format!("failed: {line}\nLOCATION:  f, postmaster.c:1\n"));
-        let starting = said("FATAL:  57P03: das Datenbanksystem startet");
+        let error_of = |line: &str| Error::of_connecting(&format!("failed: {line}\nLOCATION:  f, postmaster.c:1\n"));
+        let starting = error_of("FATAL:  57P03: das Datenbanksystem startet");
         assert_eq!(starting.to_string(), "failed: FATAL: das Datenbanksystem startet (SQLSTATE 57P03)");
         assert!(!starting.is_permanent());
-        assert!(!said("FATAL:  53300: zu viele Verbindungen").is_permanent());
-        assert!(!said("Connection refused").is_permanent());
-        assert!(said("ВАЖНО:  28P01: пароль").is_permanent());
+        assert!(!error_of("FATAL:  53300: zu viele Verbindungen").is_permanent());
+        assert!(!error_of("Connection refused").is_permanent());
+        assert!(error_of("ВАЖНО:  28P01: пароль").is_permanent());
     }
 }

@@ -26,12 +26,12 @@ impl Member {
     }
 
     fn connect(&self, url: &str) -> Result<Connection, Error> {
-        self.statements.connect(url, PATIENCE)
+        self.statements.connect(url, TIMEOUT)
     }
 
     /// Returns the number of the timeline, and the floor.
     fn survey(&self, connection: &mut Connection, lost: u64) -> Result<(Option<u64>, u64), Error> {
-        match self.guard.survey(&self.statements, connection, Position::default(), lost, PATIENCE)? {
+        match self.guard.survey(&self.statements, connection, Position::default(), lost, TIMEOUT)? {
             Survey::Intact { timeline, floor } => Ok((timeline.map(|timeline| timeline.number), floor)),
             Survey::Replaced => panic!("no entry was named"),
         }
@@ -47,16 +47,16 @@ fn the_first_schema_is_migrated_under_a_publication_and_stays_usable_for_its_rel
                    FROM information_schema.columns WHERE table_schema = 'holdfast' AND table_name <> 'history'";
     let before = server.sql(columns);
     // A dump holds such a lock. The connection is usable without the migration.
-    let mut dump = statements(2).connect(&server.url(), PATIENCE).unwrap();
+    let mut dump = statements(2).connect(&server.url(), TIMEOUT).unwrap();
     for sql in ["BEGIN", "LOCK holdfast.lease IN ACCESS SHARE MODE"] {
-        dump.run(sql, &[], PATIENCE).unwrap();
+        dump.run(sql, &[], TIMEOUT).unwrap();
     }
-    let refused = member.statements.release(&mut member.connect(&server.url()).unwrap(), None, PATIENCE);
+    let refused = member.statements.release(&mut member.connect(&server.url()).unwrap(), None, TIMEOUT);
     assert!(matches!(&refused, Err(Error::Refused { text, .. }) if text.contains("replica identity")), "{refused:?}");
-    dump.run("COMMIT", &[], PATIENCE).unwrap();
+    dump.run("COMMIT", &[], TIMEOUT).unwrap();
     let mut connection = member.connect(&server.url()).unwrap();
     assert_eq!(member.survey(&mut connection, 0), Ok((Some(1), 0)), "an upgrade raises no index");
-    assert_eq!(member.statements.claim(&mut connection, true, PATIENCE), Ok(Claim::Held(Term(2))));
+    assert_eq!(member.statements.claim(&mut connection, true, TIMEOUT), Ok(Claim::Held(Term(2))));
     assert_eq!(member.statements.append(&mut connection, &[entry(3, 2)]), Ok(Appended::Done));
     assert_eq!(member.statements.read(&mut connection, Position::default()).unwrap().entries.len(), 3);
     assert!(member.survey(&mut connection, 1 << 51).unwrap().1 > 1 << 51);
@@ -96,7 +96,7 @@ fn an_ordinary_role_sees_a_promotion_at_once_and_leaves_the_former_primary() {
     let url = |server: &Postgres| server.url().replace("holdfast@", "plain@");
     let mut old = member.connect(&url(&primary)).unwrap();
     assert_eq!(member.survey(&mut old, 0), Ok((Some(1), 0)));
-    assert_eq!(member.statements.claim(&mut old, true, PATIENCE), Ok(Claim::Held(Term(2))));
+    assert_eq!(member.statements.claim(&mut old, true, TIMEOUT), Ok(Claim::Held(Term(2))));
     let standby = primary.standby();
     assert!(member.connect(&url(&standby)).is_err() && member.guard.fault().is_none());
     standby.promote();

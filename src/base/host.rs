@@ -30,7 +30,7 @@ impl Host {
             return Some(Host::Address(IpAddr::V4(address)));
         }
         let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-        // What follows a `%` says on which of the client's interfaces the address is.
+        // The zone after a `%` says on which of the client's interfaces the address is.
         let bare = inner.map_or(text, |inner| inner.split('%').next().unwrap_or_default());
         if inner.is_some() || bare.contains(':') {
             return bare.parse::<Ipv6Addr>().ok().map(|address| Host::Address(IpAddr::V6(address).to_canonical()));

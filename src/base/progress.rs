@@ -1,6 +1,6 @@
 //! Deadlines for transfers, which measure the absence of progress instead of the size of the job.
 //!
-//! Each byte postpones the deadline a little, but never beyond the transfer's patience from now. A transfer of any size
+//! Each byte postpones the deadline a little, but never beyond the transfer's timeout from now. A transfer of any size
 //! thus completes at [`MIN_BYTES_PER_MS`] or more, and one that stalls or only trickles ends.
 
 use std::ops::Add;

@@ -265,7 +265,7 @@ impl Conn {
             && matches!(self.layer, Layer::Handshake(_))
             && self.tls.as_ref().is_some_and(|tls| tls.speaks_http())
         {
-            // It would not understand an alert.
+            // An HTTP client would not understand an alert.
             self.tls = None;
             self.outbox.tail().extend_from_slice(IN_CLEAR);
             self.refuse(Cause::HttpInClear, error);
@@ -367,7 +367,7 @@ impl Conn {
         self.end();
     }
 
-    /// Rejects the connection: sends `bytes`, over TLS if it is in use, and closes. Drops pending events except reports.
+    /// Rejects the connection: sends `bytes`, over TLS if in use, and closes. Drops pending events except reports.
     pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
         if matches!(self.layer, Layer::Over) {
             return;

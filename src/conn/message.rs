@@ -108,7 +108,7 @@ impl<H: Head> MessageScan<H> {
             None => {
                 let is_head = |byte| matches!(byte, 0x80..=0x9f | 0xdc..=0xdf);
                 if bytes.first().is_some_and(|byte| !is_head(*byte)) {
-                    // Its first byte is enough to tell, however long it claims to be.
+                    // The first byte is enough to reject the value, however long it claims to be.
                     H::decode(bytes.get(..1).unwrap_or_default())
                         .map_err(|error| Malformed::Value(moved(error, base)))?;
                 }
@@ -232,7 +232,7 @@ impl Output {
         if sent == message.len() {
             return None;
         }
-        // What went out takes no memory while the rest waits, perhaps for long.
+        // The sent part takes no memory while the rest waits, perhaps for long.
         let rest = if sent == 0 { message } else { message.split_off(sent) };
         cx.tally.unsent_bytes = cx.tally.unsent_bytes.saturating_add(rest.len());
         Some(Output { bytes: rest, sent: 0, begun: sent > 0 })

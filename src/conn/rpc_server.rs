@@ -165,7 +165,7 @@ impl RpcServer {
                 Ok(Some(end)) if cx.refuses => {
                     let head = more.scan.take();
                     more.input.take(cx, end);
-                    // What follows it goes with the stream.
+                    // Input after the refused call is dropped with the stream.
                     self.more = Some(more);
                     if let Some((head, _)) = head {
                         self.send(cx, head.seq, &head.service_method, Answer::LastError(DRAINING_ERROR));

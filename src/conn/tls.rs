@@ -43,7 +43,7 @@ impl TlsServer {
         self.fault_at(certificate, unix_time(wall)).map(|error| error.to_string())
     }
 
-    /// Like [`TlsServer::refuses`], but judges an expired certificate as of its last valid moment.
+    /// Like [`TlsServer::refuses`], but checks an expired certificate as of its last valid moment.
     pub(crate) fn refuses_unless_expired(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
         match self.fault_at(certificate, unix_time(wall))? {
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) => {

@@ -166,7 +166,7 @@ impl LeaseReplica {
             io::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
             io::Input::Released => {
                 self.yielding(|giving| giving.released = true);
-                // Who has it next is to be known soon.
+                // An early claim finds out who the next holder is.
                 self.claim_at = now + self.times.refresh / 10;
             }
             io::Input::Read { began, entries, is_end } => self.on_read(now, began, &entries, is_end),

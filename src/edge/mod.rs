@@ -11,7 +11,7 @@
 //! | `consensus` | the consensus thread and its disk thread |
 //! | `storage` | the data directory |
 //! | `database` | PostgreSQL, for the lease engine |
-//! | `node` | the node agent's identity, facts about the machine, and health checks |
+//! | `node` | the node agent's identity, host information, and health checks |
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 

@@ -411,7 +411,7 @@ fn invalid_value_error_names_the_expected_form() {
             "listen.http_origins: \"*\" is no origin and no name: write for example \
              \"https://tools.example.org\", without a path",
         ),
-        // What is refused for itself is left out of the rules between keys.
+        // A value that is invalid by itself is left out of the rules between keys.
         (
             "listen = { rpc = 5, http = \"127.0.0.1:4647\" }",
             "listen.rpc: must be an address such as \"127.0.0.1:4647\"; found an integer",

@@ -156,7 +156,7 @@ fn a_peer_that_does_not_read_is_held_back() {
     // The fifth goes over the cap; the sixth call had been taken.
     assert_eq!(replies, 6);
     assert!(!rig.conn.wants_read());
-    // It reads: the rest is served.
+    // Once the peer reads, the remaining calls are served.
     rig.settle();
     while rig.calls().len() + replies < 100 {
         let taken = rig.calls().len();

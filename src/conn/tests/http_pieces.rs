@@ -246,7 +246,7 @@ fn an_upload_that_does_not_come_ends_in_time() {
         rig.pass(Duration::from_secs(19));
         rig.bytes(b"1\r\nx\r\n");
     }
-    // What is no data does not count.
+    // Bytes other than body data do not count as progress.
     rig.pass(Duration::from_secs(19));
     rig.bytes(b"1;");
     rig.pass(Duration::from_millis(999));
@@ -321,7 +321,7 @@ fn upload_gets_100_continue_only_when_its_owner_asks() {
         rig.settle();
         assert_eq!(sent(&mut rig), expected);
     }
-    // It did not wait to be told.
+    // This client does not wait for `100 Continue`.
     let mut rig = http();
     rig.bytes(head.as_bytes());
     rig.bytes(b"a");

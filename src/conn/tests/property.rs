@@ -273,7 +273,7 @@ fn run(how: How, pieces: &[Vec<u8>], dice: u32, end: bool) -> usize {
         let most = if is_http { SMALL + piece.len() } else { SMALL.max(HELLO_BYTES_MAX) };
         assert!((is_http && !wanted) || owner.conn.held_bytes() <= most, "{} held", owner.conn.held_bytes());
         if !owner.conn.wants_read() && !owner.closed {
-            // It is read again once it is served and sent.
+            // Reading resumes once the requests are served and the replies sent.
             owner.conn.sent(owner.now, usize::MAX);
             owner.settle();
         }

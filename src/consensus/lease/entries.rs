@@ -101,7 +101,7 @@ impl LeaseReplica {
         self.failures.on_written();
         let follows_on = entries.first().is_some_and(|first| first.index.0 <= self.applier.index().0 + 1);
         if self.role != Role::Leading && !follows_on || self.role == Role::Winning {
-            // They are read with all that came before them.
+            // These entries are read back with all that came before them.
             return self.reads.want_anew(now);
         }
         self.apply_all(&entries);
@@ -182,7 +182,7 @@ impl LeaseReplica {
         }
         let poll_at = now + self.times.refresh;
         if !self.reads.has_ended() {
-            // It is known now who may lead.
+            // The members are known now, so this replica may be eligible.
             self.claim_at = now;
         }
         for id in self.reads.ended(now, poll_at) {

@@ -76,7 +76,7 @@ impl LeaseReplica {
             return;
         }
         if until <= now {
-            // It came too late to be of use.
+            // The lease was granted too late to be of use.
             self.claim_at = now;
             return;
         }

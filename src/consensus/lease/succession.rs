@@ -12,7 +12,7 @@ use super::LeaseReplica;
 use super::history::Memory;
 use super::io::Claim;
 
-/// The facts that decide whether a server may succeed the members.
+/// The conditions that decide whether a server may succeed the members.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
     key_ids: Vec<String>,

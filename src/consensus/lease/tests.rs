@@ -160,7 +160,7 @@ fn a_new_holder_reads_the_log_to_its_end_before_it_writes() {
     assert_eq!(rig.claim, Some(true));
     rig.claimed(Claim::Held(Term(3)));
     assert!(rig.append.is_none() && rig.replica.leadership().is_self && !rig.replica.leadership().ready);
-    // What another wrote before it lost the lease.
+    // An entry that another server wrote before it lost the lease.
     let data = Voters { voters: vec![ME.0, OTHER.0] }.to_bytes();
     rig.log.push(LogEntry { index: Index(1), term: Term(1), kind: MEMBERS, data });
     rig.read();
@@ -175,7 +175,7 @@ fn a_new_holder_reads_the_log_to_its_end_before_it_writes() {
 fn a_lost_answer_is_asked_for_until_it_is_known() {
     let mut rig = Rig::leading();
     rig.propose(1);
-    // It was written, and nobody heard.
+    // The append was written, but its answer was lost.
     rig.log.extend(rig.append.as_ref().unwrap().entries.clone());
     rig.fail(AppendError::Unknown("the connection ended".to_owned()));
     rig.propose(2);

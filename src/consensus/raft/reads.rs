@@ -111,7 +111,7 @@ impl RaftReplica {
                 continue;
             }
             self.reads.request.take_if(|(request, _)| *request <= number);
-            // An answer to a later question answers the earlier ones too.
+            // An answer to a later request answers the earlier ones too.
             let later = self.reads.waiting.split_off(&(number + 1));
             let answered = std::mem::replace(&mut self.reads.waiting, later);
             if self.reads.waiting.is_empty() {

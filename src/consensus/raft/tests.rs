@@ -257,7 +257,7 @@ fn replica_without_a_configuration_waits_indefinitely() {
     for bootstrap in [None, Some(Vec::new())] {
         let mut rig = Rig::start(1, limits(), Disk::default(), bootstrap);
         assert_eq!((rig.pending.len(), rig.replica.poll_timeout()), (0, None));
-        // Nobody is a member, and that is told: only then may a cluster be founded.
+        // The empty membership is reported, because only then may a cluster be bootstrapped.
         assert_eq!(rig.notices, [Notice::Members(Membership::default())]);
         rig.propose([1]);
         assert_eq!(rig.resolved(), [(1, Resolution::NotLeader)]);

@@ -75,7 +75,7 @@ pub(super) fn open_database(
     let (marker, secrets) = (data_dir.join(ELSEWHERE), &settings.belonging);
     let own = cluster_id_of(std::slice::from_ref(&settings.server_id));
     let remembered = match settings.cluster.cluster_id.as_str() {
-        // Released versions wrote no cluster file on a server that founded its cluster and stayed alone.
+        // Released versions wrote no cluster file on a server that bootstrapped its cluster and stayed alone.
         "" => (marker.exists() && secrets.kept.number > 0).then_some(own.as_str()),
         stored => Some(stored),
     };

@@ -68,7 +68,7 @@ fn own_names(config: &Config, advertised: [&str; 2]) -> Vec<Host> {
     let names = [config.name.as_str(), &machine].into_iter().filter_map(Host::parse);
     let hosts = advertised.into_iter().filter_map(Host::parse_with_port).map(|(host, _)| host);
     let mut file = Vec::new();
-    // Without it there are only fewer names.
+    // Without the hosts file there are only fewer names.
     let _ = std::fs::File::open("/etc/hosts").and_then(|hosts| hosts.take(HOSTS_FILE_BYTES_MAX).read_to_end(&mut file));
     let file = String::from_utf8_lossy(&file);
     names.chain(hosts).chain(loopback_names(&file).take(HOSTS_FILE_NAMES_MAX)).collect()

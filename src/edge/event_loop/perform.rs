@@ -109,7 +109,7 @@ impl<M: Machine> EventLoop<M> {
     fn close_listeners(&mut self) {
         self.accept_last();
         for acceptor in self.acceptors.drain(..) {
-            // One that the service manager opened stays open with it, and would go on to wake us.
+            // A socket that the service manager opened stays open with it, and would go on to wake us.
             if let Err(error) = acceptor.deregister(self.poll.registry()) {
                 log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");
             }

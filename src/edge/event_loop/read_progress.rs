@@ -106,7 +106,7 @@ mod tests {
         progress.before_poll(at(1), 10);
         progress.after_reads(false);
         assert_eq!(progress.read_until(), at(0));
-        // What came during the stop is reported and read now.
+        // Input that arrived during the stop is reported and read now.
         for turn in [30, 31] {
             progress.before_poll(at(turn), 10);
             progress.after_poll(5, 1024);

@@ -83,7 +83,7 @@ impl<M: Machine> EventLoop<M> {
         if let Some(uid) = owner {
             self.feed(Input::OwnerConnected { conn, uid });
         }
-        // One that was rejected at once is gone, and never costs a registration.
+        // A connection that was rejected at once is gone, and never costs a registration.
         if let Err(error) = self.connections.register(conn, self.poll.registry()) {
             self.fail(conn, &error);
         }

@@ -102,7 +102,7 @@ fn run(program: &Path, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String> {
     drop(command);
     let result = await_ready(&mut ours, &mut child).map(|()| child.id());
     if result.is_err() {
-        // It must not keep the sockets.
+        // A failed successor must not keep the sockets.
         let _ = child.kill();
         child.wait().map_err(wrong)?;
     }
@@ -172,7 +172,7 @@ impl<M: Machine> EventLoop<M> {
         if env::var_os(SOCKETS).is_some() {
             self.acceptors.iter_mut().for_each(|acceptor| acceptor.paused_until = None);
             let mut out = io::stdout();
-            // It may be gone: then nobody has to be told.
+            // The write fails if the predecessor has already exited.
             let _ = out.write_all(b"\n").and_then(|()| out.flush());
         }
     }

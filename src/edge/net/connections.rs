@@ -94,7 +94,7 @@ impl Connections {
         socket.readable |= event.is_readable() || event.is_read_closed();
         socket.peer_ended |= event.is_read_closed();
         if socket.dialling.is_some() {
-            // It may be connected, or have failed; nothing is read or written before that is known.
+            // The dial may have succeeded or failed; nothing is read or written before that is known.
             self.dialling.push(conn);
             return None;
         }

@@ -21,14 +21,14 @@ pub(in crate::edge) struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Returns the room for the next read. The batch must not be full.
+    /// Returns the free space for the next read. The batch must not be full.
     pub(in crate::edge) fn free_space(&mut self) -> &mut [u8] {
         let start = self.end();
         self.buffer.resize(BYTES_MAX + READ_BUFFER_BYTES, 0);
         &mut self.buffer[start..start + READ_BUFFER_BYTES]
     }
 
-    /// Records that `count` bytes of a connection were read into the room.
+    /// Records that `count` bytes of a connection were read into the free space.
     pub(in crate::edge) fn add(&mut self, conn: ConnId, count: usize) {
         self.reads.push((conn, self.end() + count));
     }

@@ -1,4 +1,4 @@
-//! Collects facts about the machine, under the attribute names of Nomad 2.0.5. It reads local files only.
+//! Collects host information, under the attribute names of Nomad 2.0.5. It reads local files only.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ const ADDRESSES_MAX: usize = 32;
 /// Clock rate of a core that reports none, as on many ARM machines, in MHz.
 const UNKNOWN_CORE_MHZ: u64 = 1000;
 
-/// Facts about the machine.
+/// Information about the machine.
 #[derive(Clone, Debug)]
 pub(super) struct HostInfo {
     pub(super) attributes: BTreeMap<String, String>,
@@ -23,7 +23,7 @@ pub(super) struct HostInfo {
 }
 
 impl HostInfo {
-    /// Reads the facts. An attribute that the machine does not provide is left out.
+    /// Reads the information. An attribute that the machine does not provide is left out.
     ///
     /// # Errors
     /// The boot ID, the size of the memory or the number of cores is hidden.

@@ -42,7 +42,7 @@ pub(in crate::edge) struct NodeFiles {
 }
 
 impl NodeFiles {
-    /// Reads the tokens, the facts about the machine and the trusted CAs.
+    /// Reads the tokens, the host information and the trusted CAs.
     ///
     /// # Errors
     /// One of them cannot be read. The message names the configuration key and its line.

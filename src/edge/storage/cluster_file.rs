@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
     }
 
-    // R8.20 and the rules of founding rest on this file.
+    // R8.20 and the rules of bootstrap rest on this file.
     #[test]
     fn damaged_cluster_file_is_refused() {
         // In memory: each read syncs first.

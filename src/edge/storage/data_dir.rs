@@ -141,7 +141,7 @@ fn recover(newest: Newest, log: &mut RaftEngineLog, warnings: &mut Vec<String>) 
     let Newest { snapshot, set_aside } = newest;
     let (index, term) = snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _)| (meta.index, meta.term));
     let entries = log.entries_behind(index, term).and_then(|entries| {
-        // What is left must hold all that the damaged snapshots did.
+        // The older snapshot and the log must hold all that the damaged snapshots did.
         let reaches = index.0.max(entries.last().map_or(0, |entry| entry.index.0));
         let lost = set_aside.iter().filter_map(|path| snapshots::parse_name(path)).map(|(_, index)| index).max();
         if lost.is_none_or(|lost| reaches >= lost) {

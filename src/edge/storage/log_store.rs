@@ -191,7 +191,7 @@ impl Log for RaftEngineLog {
         let entries: Result<Vec<Entry>, String> = what.entries.iter().map(to_raft).collect();
         let added = entries
             .and_then(|entries| self.batch.add_entries::<RaftEntries>(GROUP, &entries).map_err(|e| e.to_string()));
-        // What the kernel kept of a failed write is not known.
+        // The kernel may have kept any part of a failed write.
         added.map_err(|e| self.fail(e)).and_then(|()| self.write(what.hard_state)).map_err(AppendError::Broken)
     }
 

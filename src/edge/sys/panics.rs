@@ -1,4 +1,4 @@
-//! Contains panics: turns them into errors, and keeps the mutexes that they poison usable.
+//! Turns panics into errors, and keeps the mutexes that they poison usable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -118,7 +118,7 @@ impl Notifier {
 
     /// `WATCHDOG=1`
     pub fn feed_watchdog(&mut self) {
-        // One that waits says as much as two.
+        // A second notification is useless while one is queued.
         if self.waiting.is_empty() {
             self.tell(&[NotifyState::Watchdog]);
         }

@@ -67,7 +67,7 @@ impl ExpiryWarnings {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
     }
 
-    /// Watches the certificates of `material`, and records its other facts for [`ExpiryWarnings::status`].
+    /// Watches the certificates of `material`, and records its other properties for [`ExpiryWarnings::status`].
     pub(crate) fn watch_all(&mut self, material: &TlsMaterial) {
         self.watch(&material.ends);
         let has = |kind| material.faults.iter().any(|fault| fault.kind == kind);
@@ -80,7 +80,7 @@ impl ExpiryWarnings {
         };
     }
 
-    /// Returns the facts about the TLS files in force, apart from their expiry times.
+    /// Returns the status of the TLS files in force, apart from their expiry times.
     pub(crate) fn status(&self) -> TlsStatus {
         self.status.clone()
     }

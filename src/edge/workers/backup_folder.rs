@@ -141,7 +141,7 @@ impl BackupFolder {
             let path = self.path.join(&named.name);
             match check(&path) {
                 Ok(bytes) => found.good.push((named.clone(), bytes)),
-                // Somebody has just removed it.
+                // The file was removed after the listing.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => found.damaged.push((named.clone(), format!("{}: {error}", path.display()))),
             }

@@ -17,7 +17,7 @@ const QUEUED_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// One queue per key, served round-robin.
 struct RoundRobin<K, L> {
     queues: BTreeMap<K, L>,
-    /// Keys whose line is not empty, the next one first.
+    /// Keys whose queue is not empty, the next one first.
     turns: VecDeque<K>,
 }
 

@@ -43,7 +43,7 @@ impl LoopWaker {
     /// Makes the loop check its channels. Call it after sending.
     pub fn ring(&self) {
         if !self.woken.swap(true, Ordering::SeqCst) {
-            // It fails only when the poll is gone, and then nobody is left to be woken.
+            // Waking fails only when the poll is gone, and then nobody is left to be woken.
             let _ = self.waker.wake();
         }
     }

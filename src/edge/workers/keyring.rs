@@ -403,7 +403,7 @@ mod tests {
         // Once only, and nothing outside the folder.
         assert!(keyring.rename_deleted(first.key_id()).unwrap_err().contains(first.key_id()));
         assert!(keyring.rename_deleted("../../etc/passwd").is_err());
-        // Its old name brings it back.
+        // Restoring the file's name brings the key back.
         fs::rename(&laid, laid.with_extension("")).unwrap();
         assert!(keyring.cipher(second.key_id()).unwrap().has(first.key_id()));
         for _ in 0..2 {

@@ -47,7 +47,7 @@ pub struct LoadedConfig {
     pub tls: TlsMaterial,
     /// The settings of a relay, or the reason why its token cannot be read.
     pub relay: Result<Option<Relay>, String>,
-    /// The files and facts that the node agent needs; `None` unless it is enabled.
+    /// The files and host information that the node agent needs; `None` unless it is enabled.
     pub(in crate::edge) node: Option<NodeFiles>,
 }
 
@@ -278,7 +278,7 @@ impl Reloader {
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
-        // What can change while running is made equal; a difference that is left needs a restart.
+        // The reloadable settings are copied; any remaining difference needs a restart.
         let mut rest = self.in_force.config.clone();
         rest.tls = new.config.tls.clone();
         rest.log_filter.clone_from(&new.config.log_filter);

@@ -81,7 +81,7 @@ struct Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // One that is not there is as good as removed.
+        // The file may have been removed already, after a failed write.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -208,7 +208,7 @@ mod tests {
             .enumerate()
             .for_each(|(at, chunk)| assert!(matches!(keeper.keep(1, at as u32, chunk, false), Ok(None))));
         assert_eq!(files(&folder), 1);
-        // One that came twice changes nothing; the rest goes on from the middle.
+        // A chunk that came twice changes nothing; the rest goes on from the middle.
         assert!(matches!(keeper.keep(1, 1, &chunks[1], false), Ok(None)));
         let state = give(&mut keeper, 1, &chunks, 3).unwrap().unwrap();
         assert_eq!(state.digest(), large_state().digest());

@@ -268,7 +268,7 @@ fn peer_go_away_stops_our_opens_and_keeps_existing_streams() {
     assert_eq!(feed(&mut session, &go_away(0)), "gone");
     assert_eq!(feed(&mut session, &go_away(0)), "");
     assert_eq!(session.open(at(0)), Err(super::super::session::OpenError::GoneAway));
-    // What is open goes on, and the peer may still open.
+    // Open streams continue, and the peer may still open new ones.
     assert_eq!(session.send(own, b"abc"), Ok(3));
     assert_eq!(feed(&mut session, &update(SYN, 3, 0)), "opened 3, >data 2 abc");
     for code in [1, 2, 9, u32::MAX] {

@@ -49,7 +49,7 @@ struct World {
     syncing: BTreeMap<u64, Instant>,
     /// Least time that a message takes.
     latency: Duration,
-    /// Leases as told: by whom, until when.
+    /// The reported expiry of each replica's lease.
     leases: BTreeMap<u64, Instant>,
     members: BTreeMap<u64, Membership>,
     /// Resolution of each proposal.
@@ -492,7 +492,7 @@ fn a_leader_on_a_stalled_disk_steps_down() {
     finish_the_write(world, leader, &pending);
 }
 
-// A machine that was suspended with a write on its way: all of the process stood still, not the disk alone.
+// A machine that was suspended with a write on its way: the whole process stalled, not the disk alone.
 #[test]
 fn process_pause_is_not_treated_as_a_disk_stall() {
     let (mut world, leader, pending) = with_a_stalled_disk();

@@ -138,7 +138,7 @@ fn all_replicas_learn_the_leaders_address() {
     assert!(group.rigs.iter().all(|rig| rig.replica.leadership().address == "10.0.0.1:4647"));
 }
 
-// Whoever asks for a time-out has something to do then, also when threads are late: else it would use a whole core.
+// A timeout clears the deadline that caused it, even if it is late. Otherwise the thread would spin.
 #[test]
 fn a_read_whose_time_is_over_leaves_no_deadline() {
     let (mut group, leader) = Group::led(&limits());

@@ -18,7 +18,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::Raw;
 use crate::wire::raft::RaftMessage;
 
-/// Goes on when it is told to.
+/// A clock that only the test advances.
 #[derive(Clone, Default)]
 pub(super) struct HandClock(Arc<AtomicU64>);
 
@@ -38,7 +38,7 @@ impl Clock for HandClock {
     }
 }
 
-/// Stands still while it is told to, and knows the thread that wrote last.
+/// A log that the test can stall, and that records the thread that wrote last.
 #[derive(Clone, Default)]
 struct HangingLog(Arc<(Mutex<bool>, Condvar)>, Arc<Mutex<String>>);
 

@@ -78,7 +78,7 @@ impl Guard {
         }
     }
 
-    /// Judges a database by its cluster ID, its timeline, and whether its log has any entry.
+    /// Checks a database by its cluster ID, its timeline, and whether its log has any entry.
     fn check(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
         // The last entry is never pruned, so an empty log is a table that a restore has not reached yet.
         let refusal = if cluster_id == self.cluster_id && !has_log && self.files.has_index() {

@@ -90,7 +90,7 @@ impl Log for TableLog {
     }
 
     fn compact(&mut self, up_to: Index) -> Result<(), String> {
-        // What is left is dropped the next time.
+        // The next compaction drops any entries that this one leaves.
         let statements = &self.shared.statements;
         if let Some(connection) = &mut self.connection
             && let Err(why) = statements.prune(connection, self.epoch, up_to)

@@ -109,7 +109,7 @@ fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
                     let fenced = if commits { Appended::Fenced } else { Appended::Done };
                     assert_eq!(after, Came::Appended(fenced), "{case}");
                 }
-                // Whoever is first has it; the other finds that it has not run out, or is another's.
+                // The first claim gets the lease; the second finds it unexpired, or held by another.
                 (Step::TakeOver, Step::Refresh) | (Step::Refresh, Step::TakeOver) if commits => {
                     assert!(overtakes(&before), "{case}: {before:?}");
                     assert!(!matches!(after, Came::Claimed(Claim::Held(_))), "{case}: {after:?}");
@@ -121,7 +121,7 @@ fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
                 }
                 _ => {}
             }
-            // Whoever has lost it writes nothing more.
+            // A holder that has lost the lease writes nothing more.
             let epoch: u64 = server.sql("SELECT epoch FROM holdfast.lease").parse().unwrap();
             let late = statements(1).append(&mut first, &[entry(3, 1)]).unwrap();
             assert_eq!(late, if epoch == 1 { Appended::Done } else { Appended::Fenced }, "{case}");
@@ -188,7 +188,7 @@ fn tables_are_made_once_and_epochs_never_come_again() {
     let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
     assert_eq!(statements(1).claim(&mut first, true, TIMEOUT), Ok(Claim::Held(Term(1))));
     server.sql("DELETE FROM holdfast.lease");
-    // Its time is not over.
+    // The deleted lease has not expired yet.
     assert_eq!(statements(2).claim(&mut second, true, TIMEOUT), Ok(Claim::Nobody));
     assert_eq!(statements(1).claim(&mut first, true, TIMEOUT), Ok(Claim::Held(Term(2))));
     statements(1).release(&mut first, Some(ReplicaId(3)), TIMEOUT).unwrap();

@@ -66,7 +66,7 @@ fn a_dialled_connection_is_driven_like_any_other() {
     assert_eq!(peer, address);
     let (mut stream, _): (TcpStream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(LONG)).unwrap();
-    // It echoes what comes, and sends what it is given.
+    // The dialled connection carries bytes in both directions.
     stream.write_all(b"hello").unwrap();
     let mut back = [0; 5];
     stream.read_exact(&mut back).unwrap();
@@ -128,6 +128,6 @@ fn dials_are_bounded_and_given_up_at_the_end() {
     }
     let last = failed(&rig, 299);
     assert_eq!(last, format!("dial tcp {address}: too many connections are being dialled"));
-    // It does not wait for the others.
+    // Shutdown does not wait for the other dials.
     assert_eq!(rig.stop(), 0);
 }

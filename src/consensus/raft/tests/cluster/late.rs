@@ -27,7 +27,7 @@ fn late_timeout_now_message_does_not_break_the_lease() {
             world.step();
         }
         assert_eq!(late.len(), 1, "it was told once");
-        // It hears nothing else either; the others elect one of them.
+        // The target receives nothing else either; the others elect one of them.
         world.cut = vec![to];
         world.run(Duration::from_secs(4));
         assert!(matches!(world.other_ends[&1_000_001], Resolution::Rejected(_)), "{:?}", world.other_ends);
@@ -41,7 +41,7 @@ fn late_timeout_now_message_does_not_break_the_lease() {
             let Packet::Message(message) = packet else { continue };
             world.input(to, Input::Raft(io::Input::Messages(vec![message])));
         }
-        // That no two hold a lease is looked at whenever one is told.
+        // `World` checks each reported lease for an overlap with another.
         for _ in 0..200 {
             world.step();
             assert!(world.leases[&next] > world.now, "seed {seed}: the lease of {next} is over at {}", world.now);

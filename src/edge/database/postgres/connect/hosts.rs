@@ -53,7 +53,7 @@ impl Target {
 
 /// Returns the first connection that `open` makes and accepts, starting at the last known primary.
 ///
-/// `single_timeout` is the time limit for connecting if there is only one address, and `silence_max` that of TCP afterwards.
+/// `single_timeout` limits connecting if there is only one address, and `silence_max` is TCP's limit afterwards.
 /// The URL's own limits take precedence.
 ///
 /// # Errors

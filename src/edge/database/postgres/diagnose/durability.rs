@@ -1,4 +1,4 @@
-//! Judges whether a confirmed write survives a crash of the database and a failover.
+//! Checks whether a confirmed write survives a crash of the database and a failover.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(in crate::edge) fn examine(
     Ok(all)
 }
 
-/// Judges a failover from `synchronous_standby_names` and the number of connected standbys.
+/// Assesses a failover from `synchronous_standby_names` and the number of connected standbys.
 fn check_standbys(names: &str, standbys: u64, hosts: usize) -> DatabaseFinding {
     let awaited = awaited(names);
     let detail = format!("commits wait for {awaited} of {standbys} connected standbys");

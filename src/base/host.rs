@@ -30,7 +30,7 @@ impl Host {
             return Some(Host::Address(IpAddr::V4(address)));
         }
         let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-        // What follows a `%` says on which of the client's interfaces the address is.
+        // The zone after a `%` says on which of the client's interfaces the address is.
         let bare = inner.map_or(text, |inner| inner.split('%').next().unwrap_or_default());
         if inner.is_some() || bare.contains(':') {
             return bare.parse::<Ipv6Addr>().ok().map(|address| Host::Address(IpAddr::V6(address).to_canonical()));
@@ -225,7 +225,7 @@ fn default_port(scheme: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    fn told(text: &str) -> Option<String> {
+    fn parsed(text: &str) -> Option<String> {
         let (host, port) = Host::parse_with_port(text)?;
         let kind = if matches!(host, Host::Name(_)) { "name" } else { "address" };
         Some(format!("{kind} {host} {}", port.map_or("-".to_owned(), |port| port.to_string())))
@@ -268,7 +268,7 @@ mod tests {
             ("[::ffff:127.0.0.1]:80", "address 127.0.0.1 80"),
             ("127.1", "name 127.1 -"),
         ] {
-            assert_eq!(told(text).as_deref(), Some(host), "{text}");
+            assert_eq!(parsed(text).as_deref(), Some(host), "{text}");
         }
         let long = "a".repeat(MAX_NAME_BYTES + 1);
         for text in [
@@ -299,7 +299,7 @@ mod tests {
             "%61",
             &long,
         ] {
-            assert_eq!(told(text), None, "{text}");
+            assert_eq!(parsed(text), None, "{text}");
         }
     }
 

@@ -4,26 +4,18 @@
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 
-use super::Conn;
-use super::Event;
-use super::Protocol;
 use super::dial::DialPurpose;
 use super::http::Http;
 use super::linger::LINGER;
 use super::proxied::PendingHeader;
-use super::raft_link::LINK_IDLE;
-use super::raft_link::RaftLink;
+use super::raft_link::{LINK_IDLE, RaftLink};
 use super::report::Cause;
 use super::single::Single;
-use super::sniff;
-use super::sniff::Transport;
-use super::sniff::Verdict;
-use super::stream::LayerContext;
-use super::stream::TIMEOUT;
-use super::stream::report;
+use super::sniff::{Transport, Verdict};
+use super::stream::{LayerContext, TIMEOUT, after, report};
 use super::streams::Streams;
-use super::tls::Tls;
-use super::tls::TlsServer;
+use super::tls::{Tls, TlsServer};
+use super::{Conn, Event, Protocol, sniff};
 
 /// Reply to a client that sends plaintext HTTP to a TLS port.
 const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\
@@ -70,7 +62,7 @@ impl Conn {
     }
 
     pub(super) fn handshake_deadline(&self, now: Instant) -> Option<Instant> {
-        (!self.limits.handshake_timeout.is_zero()).then(|| now + self.limits.handshake_timeout)
+        after(now, self.limits.handshake_timeout)
     }
 
     pub(super) fn take_bytes(&mut self, now: Instant, bytes: &[u8]) {
@@ -115,7 +107,7 @@ impl Conn {
                 plain.clear();
             }
             if received.finished {
-                return self.finished(now);
+                return self.eof(now);
             }
         }
     }
@@ -165,7 +157,7 @@ impl Conn {
             Some(tls) => Transport::Tls(tls.certificate.as_deref()),
             None => Transport::Plain,
         };
-        match (sniff::judge(byte, within, &self.security), self.security.tls.clone()) {
+        match (sniff::check(byte, within, &self.security), self.security.tls.clone()) {
             (Verdict::Refused(report), _) => {
                 self.events.push_back(Event::Report(report));
                 self.end();
@@ -273,7 +265,7 @@ impl Conn {
             && matches!(self.layer, Layer::Handshake(_))
             && self.tls.as_ref().is_some_and(|tls| tls.speaks_http())
         {
-            // It would not understand an alert.
+            // An HTTP client would not understand an alert.
             self.tls = None;
             self.outbox.tail().extend_from_slice(IN_CLEAR);
             self.refuse(Cause::HttpInClear, error);
@@ -284,14 +276,8 @@ impl Conn {
         }
     }
 
-    pub(super) fn eof(&mut self, now: Instant) {
-        if !self.peer_finished {
-            self.finished(now);
-        }
-    }
-
     /// Handles the end of input, signalled by either TLS or the socket.
-    fn finished(&mut self, now: Instant) {
+    pub(super) fn eof(&mut self, now: Instant) {
         self.peer_finished = true;
         self.pass_eof(now);
     }
@@ -381,8 +367,8 @@ impl Conn {
         self.end();
     }
 
-    /// Sends `bytes`, over TLS if it is in use, and closes the connection. Drops pending events except reports.
-    pub(super) fn end_with(&mut self, now: Instant, bytes: &[u8]) {
+    /// Rejects the connection: sends `bytes`, over TLS if in use, and closes. Drops pending events except reports.
+    pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
         if matches!(self.layer, Layer::Over) {
             return;
         }

@@ -43,18 +43,14 @@ use crate::base::time::Instant;
 use crate::mux::session;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
-use crate::wire::http::HttpReply;
-use crate::wire::http::HttpRequest;
+use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::raft::RaftFrame;
 
 use self::layers::Layer;
-use self::outbox::OUTBOX_BYTES;
-use self::outbox::Outbox;
+use self::outbox::{OUTBOX_BYTES, Outbox};
 use self::report::Report;
 use self::single::STREAM;
-use self::tls::PeerCertificate;
-use self::tls::Tls;
-use self::tls::TlsServer;
+use self::tls::{PeerCertificate, Tls, TlsServer};
 
 /// Bytes reserved for the head of a reply.
 const REPLY_HEAD_BYTES: usize = 256;
@@ -366,7 +362,9 @@ impl Conn {
 
     /// Handles the end of input from the peer.
     pub fn handle_eof(&mut self, now: Instant) {
-        self.eof(now);
+        if !self.peer_finished {
+            self.eof(now);
+        }
         self.settle(now);
     }
 
@@ -516,11 +514,11 @@ impl Conn {
 
     /// Returns the number of bytes that [`Conn::send_bytes`] would accept now.
     pub fn send_credit(&self, stream: StreamId) -> usize {
-        let room = OUTBOX_BYTES.saturating_sub(self.outbox.len());
+        let free_bytes = OUTBOX_BYTES.saturating_sub(self.outbox.len());
         match &self.layer {
-            Layer::Single(single) if stream == STREAM && single.can_send() => room,
-            Layer::Http(http) if stream == STREAM && http.can_send() => room,
-            Layer::Streams(streams) => streams.credit(stream).min(room),
+            Layer::Single(single) if stream == STREAM && single.can_send() => free_bytes,
+            Layer::Http(http) if stream == STREAM && http.can_send() => free_bytes,
+            Layer::Streams(streams) => streams.credit(stream).min(free_bytes),
             _ => 0,
         }
     }
@@ -680,11 +678,6 @@ impl Conn {
             self.events.retain(|event| matches!(event, Event::Report(_)));
             self.events.push_back(Event::Closed);
         }
-    }
-
-    /// Rejects the connection: sends `bytes`, over TLS if it is in use, and closes.
-    pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
-        self.end_with(now, bytes);
     }
 
     /// Returns the connection's protocol.

@@ -7,16 +7,11 @@
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::msgpack::Encoder;
-use crate::wire::rpc;
-use crate::wire::rpc::ReplyHead;
+use crate::wire::rpc::{self, ReplyHead};
 
-use super::message::Input;
-use super::message::Malformed;
-use super::message::MessageScan;
-use super::message::Output;
+use super::message::{Input, Malformed, MessageScan, Output};
 use super::report::Cause;
-use super::stream::Context;
-use super::stream::Disposition;
+use super::stream::{Context, Disposition};
 use super::{Event, Refusal};
 
 /// Error text for a call whose reply exceeds the size limit. The other side has carried the call out.
@@ -141,10 +136,10 @@ impl RpcClient {
             Ok(Some(end)) => {
                 let mut input = std::mem::take(&mut self.input);
                 let head = self.scan.take();
-                let fate = self.answered(cx, head, input.bytes(), end);
+                let disposition = self.answered(cx, head, input.bytes(), end);
                 let held = input.len();
                 input.take(cx, held);
-                fate
+                disposition
             }
             Ok(None) => Disposition::Open,
             Err(malformed) => self.rejected(cx, &malformed),
@@ -171,9 +166,7 @@ impl RpcClient {
         self.keeps &= !failed;
         if self.keeps && bytes.len() > end {
             // The call is over, but the stream is of no further use.
-            cx.report(Cause::Stray, STRAY);
-            cx.tally.stray = true;
-            return Disposition::Reset;
+            return stray(cx);
         }
         // A call that was answered before it was read whole is not sent to its end.
         if self.output.is_some() {

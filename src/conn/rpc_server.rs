@@ -8,27 +8,19 @@ use std::time::Duration;
 use crate::base::progress::extended;
 use crate::base::time::Instant;
 use crate::wire::msgpack::Encoder;
-use crate::wire::rpc;
-use crate::wire::rpc::RequestHead;
+use crate::wire::rpc::{self, RequestHead};
 
-use super::Answer;
-use super::Event;
-use super::RpcCall;
 use super::linger::DRAINING_ERROR;
-use super::message::Input;
-use super::message::Malformed;
-use super::message::MessageScan;
-use super::message::Output;
-use super::message::TOO_MUCH;
+use super::message::{Input, Malformed, MessageScan, Output, TOO_MUCH};
 use super::report::Cause;
-use super::stream::Context;
-use super::stream::Disposition;
+use super::stream::{Context, Disposition};
+use super::{Answer, Event, RpcCall};
 
 /// Largest reply body that is copied into one buffer with its head. Larger bodies are sent separately.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Time without progress after which a stream with an incomplete request is reset.
-pub(super) const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The serving side of a stream of calls.
 #[derive(Debug, Default)]
@@ -76,7 +68,7 @@ impl RpcServer {
                 if let Some(more) = &mut self.more {
                     more.input.consume_all(cx);
                     more.scan = scan;
-                    more.deadline = Some(cx.now + REQUEST_PATIENCE);
+                    more.deadline = Some(cx.now + REQUEST_TIMEOUT);
                 }
                 Disposition::Open
             }
@@ -92,12 +84,8 @@ impl RpcServer {
 
     /// Sends more of a blocked reply, then resumes accepting calls.
     pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
-        let more = self.more.as_deref_mut();
-        if let Some(more) = more.filter(|more| more.output.is_some()) {
-            if !more.output.as_mut().is_none_or(|output| output.send_more(cx)) {
-                return Disposition::Open;
-            }
-            more.output = None;
+        if let Some(more) = &mut self.more {
+            more.output.take_if(|output| output.send_more(cx));
         }
         self.advance(cx)
     }
@@ -177,7 +165,7 @@ impl RpcServer {
                 Ok(Some(end)) if cx.refuses => {
                     let head = more.scan.take();
                     more.input.take(cx, end);
-                    // What follows it goes with the stream.
+                    // Input after the refused call is dropped with the stream.
                     self.more = Some(more);
                     if let Some((head, _)) = head {
                         self.send(cx, head.seq, &head.service_method, Answer::LastError(DRAINING_ERROR));
@@ -190,7 +178,7 @@ impl RpcServer {
                 }
                 Ok(None) => {
                     more.input.consume_all(cx);
-                    more.deadline.get_or_insert(cx.now + REQUEST_PATIENCE);
+                    more.deadline.get_or_insert(cx.now + REQUEST_TIMEOUT);
                 }
                 Err(wrong) => {
                     let head = more.scan.head.take().map(|(head, _)| head);
@@ -223,7 +211,7 @@ impl RpcServer {
 
     fn hold(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {
         let more = self.more.get_or_insert_default();
-        more.deadline = more.deadline.map(|deadline| extended(deadline, cx.now, bytes.len(), REQUEST_PATIENCE));
+        more.deadline = more.deadline.map(|deadline| extended(deadline, cx.now, bytes.len(), REQUEST_TIMEOUT));
         more.input.hold(cx, bytes).is_ok()
     }
 

@@ -3,18 +3,12 @@
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
 
-use super::Answer;
-use super::Event;
 use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::rpc_server::RpcServer;
-use super::stream::Context;
-use super::stream::Disposition;
-use super::stream::LayerContext;
-use super::stream::Pipe;
-use super::stream::Stream;
-use super::stream::Tally;
+use super::stream::{Context, Disposition, LayerContext, Stream, Tally};
 use super::streaming::Streaming;
+use super::{Answer, Event};
 
 /// Stream ID used in the events of a connection without yamux.
 pub(super) const STREAM: StreamId = StreamId(0);
@@ -110,7 +104,7 @@ impl Single {
         if !self.can_send() {
             return 0;
         }
-        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.free_bytes()));
         self.starved |= !later.is_empty();
         layer_cx.out.extend_from_slice(now);
         now.len()
@@ -169,17 +163,7 @@ impl Single {
         if self.over {
             return;
         }
-        let mut cx = Context {
-            now: layer_cx.now,
-            stream: STREAM,
-            limits: layer_cx.limits,
-            takes_calls: layer_cx.takes_calls(),
-            refuses: self.draining,
-            tally: &mut self.tally,
-            events: layer_cx.events,
-            queued: layer_cx.sent_bytes.saturating_add(layer_cx.waiting_bytes as u64),
-            pipe: Pipe::Outbox(layer_cx.out),
-        };
+        let mut cx = Context { refuses: self.draining, ..layer_cx.of_stream(STREAM, &mut self.tally, None) };
         if act(&mut self.stream, &mut cx) != Disposition::Open {
             self.stream.release(&mut self.tally);
             self.over = true;

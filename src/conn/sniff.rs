@@ -7,8 +7,7 @@
 use crate::wire::first_byte::FirstByte;
 
 use super::Security;
-use super::report::Cause;
-use super::report::Report;
+use super::report::{Cause, Report};
 use super::tls::PeerCertificate;
 
 /// The decision on a first byte.
@@ -32,7 +31,7 @@ pub(crate) enum Transport<'a> {
 }
 
 /// Decides on a first byte.
-pub(super) fn judge(byte: u8, within: Transport<'_>, security: &Security) -> Verdict {
+pub(super) fn check(byte: u8, within: Transport<'_>, security: &Security) -> Verdict {
     let refused = |cause, fields| Verdict::Refused(Report { cause, fields });
     let plain = matches!(within, Transport::Plain);
     match FirstByte::from_byte(byte) {

@@ -4,15 +4,13 @@
 //! of it immediately, so it holds nothing else while idle.
 
 use std::fmt;
-use std::io::BufRead;
-use std::io::Write;
+use std::io::{BufRead, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::FromDer;
-use x509_parser::prelude::X509Certificate;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::base::time::WallTime;
 use crate::wire::caller::{CertificateId, certificate_id};
@@ -45,7 +43,7 @@ impl TlsServer {
         self.fault_at(certificate, unix_time(wall)).map(|error| error.to_string())
     }
 
-    /// Like [`TlsServer::refuses`], but judges an expired certificate as of its last valid moment.
+    /// Like [`TlsServer::refuses`], but checks an expired certificate as of its last valid moment.
     pub(crate) fn refuses_unless_expired(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
         match self.fault_at(certificate, unix_time(wall))? {
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) => {
@@ -166,14 +164,7 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn accept(server: &TlsServer) -> Result<Tls, rustls::Error> {
-        Ok(Tls {
-            session: rustls::ServerConnection::new(server.config.clone())?.into(),
-            verifies: server.verifier.is_some(),
-            first: [None; 2],
-            established: false,
-            certificate: None,
-            plain: Vec::new(),
-        })
+        Ok(Tls::new(rustls::ServerConnection::new(server.config.clone())?.into(), server.verifier.is_some()))
     }
 
     /// Creates the client side of a session, which expects a certificate for `name`.
@@ -185,14 +176,11 @@ impl Tls {
         };
         let name = name.map_err(|error| error.to_string())?;
         let session = rustls::ClientConnection::new(client.config.clone(), name).map_err(|error| error.to_string())?;
-        Ok(Tls {
-            session: session.into(),
-            verifies: true,
-            first: [None; 2],
-            established: false,
-            certificate: None,
-            plain: Vec::new(),
-        })
+        Ok(Tls::new(session.into(), true))
+    }
+
+    fn new(session: rustls::Connection, verifies: bool) -> Tls {
+        Tls { session, verifies, first: [None; 2], established: false, certificate: None, plain: Vec::new() }
     }
 
     /// Whether no bytes have been received.

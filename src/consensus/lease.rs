@@ -31,9 +31,8 @@ use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::applier::Applier;
-use crate::consensus::raft;
 use crate::consensus::tail::Tail;
-use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica};
+use crate::consensus::{Input, Leadership, Limits, Membership, Notice, Output, Replica, raft};
 use crate::state::State;
 
 use self::continuity::Continuity;
@@ -167,7 +166,7 @@ impl LeaseReplica {
             io::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
             io::Input::Released => {
                 self.yielding(|giving| giving.released = true);
-                // Who has it next is to be known soon.
+                // An early claim finds out who the next holder is.
                 self.claim_at = now + self.times.refresh / 10;
             }
             io::Input::Read { began, entries, is_end } => self.on_read(now, began, &entries, is_end),
@@ -303,7 +302,7 @@ impl Replica for LeaseReplica {
     }
 
     fn root(&self) -> Arc<State> {
-        self.applier.root()
+        self.applier.current_state()
     }
 
     fn leadership(&self) -> &Leadership {

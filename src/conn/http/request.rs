@@ -5,21 +5,9 @@ use crate::conn::Event;
 use crate::conn::report::Cause;
 use crate::conn::single::STREAM;
 use crate::conn::stream::LayerContext;
-use crate::wire::http;
-use crate::wire::http::BodyLength;
-use crate::wire::http::ChunkError;
-use crate::wire::http::ChunkedBody;
-use crate::wire::http::HeadError;
-use crate::wire::http::HttpRequest;
-use crate::wire::http::LengthError;
-use crate::wire::http::RequestHead;
+use crate::wire::http::{self, BodyLength, ChunkError, ChunkedBody, HeadError, HttpRequest, LengthError, RequestHead};
 
-use super::Http;
-use super::Progress;
-use super::Remaining;
-use super::Stage;
-use super::UPLOAD_WINDOW_BYTES;
-use super::after;
+use super::{Http, Progress, Remaining, Stage, UPLOAD_WINDOW_BYTES, after};
 
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -175,22 +163,11 @@ impl Http {
     pub(super) fn read_body(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let Stage::Body(body) = &mut self.stage else { return Progress::Waits };
         let (request, remaining) = body.as_mut();
-        let max_bytes = layer_cx.limits.http_max_body_bytes;
-        let (taken, done) = match remaining {
-            Remaining::Bytes(left) => {
-                let taken = self.input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                request.body.extend_from_slice(self.input.get(..taken).unwrap_or_default());
-                *left -= taken as u64;
-                (Ok(taken), *left == 0)
-            }
-            Remaining::Chunks(chunks) => (chunks.take(&self.input, &mut request.body, max_bytes), chunks.is_done()),
-        };
-        match taken {
-            Ok(taken) => {
-                self.input.drain(..taken);
-            }
+        let (taken, done) = match remaining.take(&self.input, &mut request.body, layer_cx.limits.http_max_body_bytes) {
+            Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
-        }
+        };
+        self.input.drain(..taken);
         if done {
             let request = std::mem::take(request);
             self.deliver(layer_cx, request);
@@ -207,21 +184,12 @@ impl Http {
 
     /// Delivers as much of an upload as the owner's window allows. The body timeout runs only while input is awaited.
     pub(super) fn read_upload(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
-        let room = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
+        let free_bytes = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
         let Stage::Upload(remaining) = &mut self.stage else { return Progress::Waits };
-        let there = self.input.get(..room.min(self.input.len())).unwrap_or_default();
+        let there = self.input.get(..free_bytes.min(self.input.len())).unwrap_or_default();
         let mut piece = Vec::new();
-        let (taken, done) = match remaining {
-            Remaining::Bytes(left) => {
-                let taken = there.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                piece.extend_from_slice(there.get(..taken).unwrap_or_default());
-                *left -= taken as u64;
-                (Ok(taken), *left == 0)
-            }
-            Remaining::Chunks(chunks) => (chunks.take(there, &mut piece, usize::MAX), chunks.is_done()),
-        };
-        let taken = match taken {
-            Ok(taken) => taken,
+        let (taken, done) = match remaining.take(there, &mut piece, usize::MAX) {
+            Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
         };
         self.input.drain(..taken);
@@ -250,6 +218,21 @@ impl Http {
             ChunkError::TooLarge => self.refuse(layer_cx, 413, "request body is too large"),
         }
         Progress::Waits
+    }
+}
+
+impl Remaining {
+    /// Appends the data in `input` to `body`. Returns the number of bytes used, and whether the body is complete.
+    fn take(&mut self, input: &[u8], body: &mut Vec<u8>, max_bytes: usize) -> Result<(usize, bool), ChunkError> {
+        match self {
+            Remaining::Bytes(left) => {
+                let taken = input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
+                body.extend_from_slice(input.get(..taken).unwrap_or_default());
+                *left -= taken as u64;
+                Ok((taken, *left == 0))
+            }
+            Remaining::Chunks(chunks) => Ok((chunks.take(input, body, max_bytes)?, chunks.is_done())),
+        }
     }
 }
 

@@ -10,9 +10,7 @@ use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::conn::linger::Linger;
 use crate::conn::rpc_server::RpcServer;
-use crate::conn::stream::Disposition;
-use crate::conn::stream::LayerContext;
-use crate::conn::stream::Stream;
+use crate::conn::stream::{Disposition, LayerContext, Stream};
 use crate::wire::yamux::GoAway;
 
 use super::Streams;
@@ -58,7 +56,7 @@ impl Streams {
     pub(in crate::conn) fn update_linger(&mut self, now: Instant) {
         if self.linger.is_some() {
             let is_busy = self.is_busy();
-            self.linger.iter_mut().for_each(|farewell| farewell.watch(now, is_busy));
+            self.linger.iter_mut().for_each(|linger| linger.watch(now, is_busy));
         }
     }
 

@@ -156,8 +156,9 @@ impl RaftReplica {
     /// Returns the most up-to-date of the recently heard voters, preferring those with enough disk space.
     fn successor(&self, now: Instant) -> Option<ReplicaId> {
         let raft = &self.node.raft;
-        let heard = |id: &ReplicaId| self.heard.get(&id.0).is_some_and(|at| now.since(*at) < self.election_timeout());
-        let others = self.members.voters.iter().filter(|id| **id != self.id && heard(id)).copied();
+        let is_active =
+            |id: &ReplicaId| self.last_contact.get(&id.0).is_some_and(|at| now.since(*at) < self.election_timeout());
+        let others = self.members.voters.iter().filter(|id| **id != self.id && is_active(id)).copied();
         let progress = others.filter_map(|id| raft.prs().get(id.0).map(|one| (id, one)));
         let able = progress.filter(|(_, one)| one.state != ProgressState::Snapshot);
         let enough = raft.raft_log.last_index().saturating_sub(PREFERRED_LAG_MAX);
@@ -216,11 +217,15 @@ impl RaftReplica {
 
     /// Gives up leadership immediately, and tells the successor to campaign if it is fully caught up.
     pub(super) fn step_down(&mut self, now: Instant) {
+        let last = self.node.raft.raft_log.last_index();
+        let is_caught_up = |id: &ReplicaId| self.node.raft.prs().get(id.0).is_some_and(|one| one.matched == last);
+        self.step_down_for(self.successor(now).filter(is_caught_up));
+    }
+
+    /// Gives up leadership immediately, and tells `next` to campaign.
+    pub(super) fn step_down_for(&mut self, next: Option<ReplicaId>) {
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
-        let last = self.node.raft.raft_log.last_index();
-        let next = self.successor(now);
-        let next = next.filter(|id| self.node.raft.prs().get(id.0).is_some_and(|one| one.matched == last));
         if let Some(next) = next {
             self.node.raft.send_timeout_now(next.0);
         }
@@ -255,7 +260,7 @@ impl RaftReplica {
     /// Resets the leader's bookkeeping when leadership is gained or lost.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
         self.commit_news = CommitBroadcast::default();
-        self.heard.clear();
+        self.last_contact.clear();
         self.active.clear();
         self.progress_at = None;
         self.ticks_since_beat = 0;

@@ -35,10 +35,10 @@ pub(in crate::edge) fn settings(
             return Ok(address.clone());
         }
         let bound = address_of(listeners, listener)?;
-        let Some(told) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
-        let level = if told.is_doubtful() { Level::Warn } else { Level::Info };
-        log!(target: LOG_TARGET, level, "{key} is not set: advertising {told}");
-        Ok::<_, String>(told.address.to_string())
+        let Some(chosen) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
+        let level = if chosen.is_doubtful() { Level::Warn } else { Level::Info };
+        log!(target: LOG_TARGET, level, "{key} is not set: advertising {chosen}");
+        Ok::<_, String>(chosen.address.to_string())
     };
     let rpc = advertised("advertise.rpc", &config.advertise_rpc, Listener::Rpc)?;
     let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;
@@ -68,7 +68,7 @@ fn own_names(config: &Config, advertised: [&str; 2]) -> Vec<Host> {
     let names = [config.name.as_str(), &machine].into_iter().filter_map(Host::parse);
     let hosts = advertised.into_iter().filter_map(Host::parse_with_port).map(|(host, _)| host);
     let mut file = Vec::new();
-    // Without it there are only fewer names.
+    // Without the hosts file there are only fewer names.
     let _ = std::fs::File::open("/etc/hosts").and_then(|hosts| hosts.take(HOSTS_FILE_BYTES_MAX).read_to_end(&mut file));
     let file = String::from_utf8_lossy(&file);
     names.chain(hosts).chain(loopback_names(&file).take(HOSTS_FILE_NAMES_MAX)).collect()

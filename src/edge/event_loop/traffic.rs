@@ -33,7 +33,7 @@ const WRITE_AT_ONCE_BYTES: usize = 8 * 1024;
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
         for number in 0..self.acceptors.len() {
-            if self.connections.handshakes.has_room(number) {
+            if self.connections.handshakes.has_space(number) {
                 self.accept_on(number);
             }
         }
@@ -83,7 +83,7 @@ impl<M: Machine> EventLoop<M> {
         if let Some(uid) = owner {
             self.feed(Input::OwnerConnected { conn, uid });
         }
-        // One that was rejected at once is gone, and never costs a registration.
+        // A connection that was rejected at once is gone, and never costs a registration.
         if let Err(error) = self.connections.register(conn, self.poll.registry()) {
             self.fail(conn, &error);
         }
@@ -125,7 +125,7 @@ impl<M: Machine> EventLoop<M> {
                 // The others first.
                 return self.connections.queue_rest(conn);
             }
-            match socket.read(batch.room()) {
+            match socket.read(batch.free_space()) {
                 ReadStep::Bytes(count) => {
                     left = left.saturating_sub(count);
                     batch.add(conn, count);
@@ -202,9 +202,7 @@ impl<M: Machine> EventLoop<M> {
     /// Closes a socket. Returns `true` if the server had not already closed the connection.
     fn forget(&mut self, conn: ConnId) -> bool {
         let Some(socket) = self.connections.remove(conn) else { return false };
-        if let Some(deadline) = socket.linger_deadline() {
-            self.timers.cancel(deadline, Timer::Linger(conn));
-        }
+        self.timers.reschedule(socket.linger_deadline(), None, Timer::Linger(conn));
         socket.lingering.is_none()
     }
 
@@ -241,9 +239,7 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         socket.start_lingering(now, tail);
-        if let Some(deadline) = socket.linger_deadline() {
-            self.timers.set(deadline, Timer::Linger(conn));
-        }
+        self.timers.reschedule(None, socket.linger_deadline(), Timer::Linger(conn));
         self.continue_lingering(conn);
     }
 
@@ -269,9 +265,6 @@ impl<M: Machine> EventLoop<M> {
             self.forget(conn);
             return;
         }
-        if let Some(after) = socket.linger_deadline().filter(|after| *after != before) {
-            self.timers.cancel(before, Timer::Linger(conn));
-            self.timers.set(after, Timer::Linger(conn));
-        }
+        self.timers.reschedule(Some(before), socket.linger_deadline(), Timer::Linger(conn));
     }
 }

@@ -13,15 +13,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::base::id::{Index, Term};
 use crate::consensus::{Recovered, SnapshotMeta};
-use crate::edge::storage::files::{START_ANEW, make_private_folder, unusable};
+use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_folder, unusable};
 use crate::edge::storage::format;
-use crate::edge::storage::log_store::{self, LOCK_PAUSE, LOCK_TRIES, RaftEngineLog};
+use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
+use crate::edge::sys::panics::panic_text;
 use crate::edge::workers::keyring;
 use crate::state::State;
 
@@ -54,7 +55,7 @@ impl DataDir {
         let lock = DataDirLock::take(path)?;
         format::check_and_mark(path)?;
         let snapshots = SnapshotFiles::open(path)?;
-        has_log(path, &snapshots)?;
+        check_log_beside_snapshot(path, &snapshots)?;
         let mut warnings = Vec::new();
         // Read the log and the snapshot in parallel: both mostly wait for the disk.
         let (mut log, newest) = thread::scope(|scope| {
@@ -62,7 +63,7 @@ impl DataDir {
                 thread::Builder::new().name("log-read".to_owned()).spawn_scoped(scope, || RaftEngineLog::open(path));
             let opening = opening.map_err(|error| format!("starting the thread that reads the log: {error}"))?;
             let newest = read_newest(&snapshots, &mut warnings);
-            let log = opening.join().unwrap_or_else(|panic| Err(log_store::panic_text(&*panic)));
+            let log = opening.join().unwrap_or_else(|panic| Err(panic_text(&*panic)));
             log.map(|log| (log, newest))
         })?;
         let recovered = recover(newest?, &mut log, &mut warnings)?;
@@ -83,7 +84,7 @@ fn is_log_missing(data_dir: &Path) -> bool {
 /// Names the folder and the remedy.
 pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
     let has_run = format::is_marked(data_dir) && data_dir.join(keyring::FOLDER).exists();
-    // With a snapshot, `has_log` has the better advice.
+    // With a snapshot, `check_log_beside_snapshot` has the better advice.
     let has_snapshot = || fs::read_dir(data_dir.join("snapshots")).is_ok_and(|mut listing| listing.next().is_some());
     if has_run && is_log_missing(data_dir) && !has_snapshot() {
         let folder = data_dir.join(log_store::FOLDER);
@@ -98,7 +99,7 @@ pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
 
 /// Fails if there is a snapshot but no log. Snapshots are only written beside a log, so the log was lost, together with
 /// every write acknowledged since the snapshot.
-fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
+fn check_log_beside_snapshot(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     let (folder, is_missing) = (data_dir.join(log_store::FOLDER), is_log_missing(data_dir));
     match snapshots.list()?.first() {
         Some(newest) if is_missing => Err(format!(
@@ -140,7 +141,7 @@ fn recover(newest: Newest, log: &mut RaftEngineLog, warnings: &mut Vec<String>) 
     let Newest { snapshot, set_aside } = newest;
     let (index, term) = snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _)| (meta.index, meta.term));
     let entries = log.entries_behind(index, term).and_then(|entries| {
-        // What is left must hold all that the damaged snapshots did.
+        // The older snapshot and the log must hold all that the damaged snapshots did.
         let reaches = index.0.max(entries.last().map_or(0, |entry| entry.index.0));
         let lost = set_aside.iter().filter_map(|path| snapshots::parse_name(path)).map(|(_, index)| index).max();
         if lost.is_none_or(|lost| reaches >= lost) {
@@ -173,23 +174,16 @@ impl DataDirLock {
     /// Another process holds the lock (the message names it, if known), or an I/O error occurs.
     pub fn take(data_dir: &Path) -> Result<DataDirLock, String> {
         let path = data_dir.join("lock");
-        let said = |e: std::io::Error| unusable("taking the lock", &path, &e);
+        let failed = |e: std::io::Error| unusable("taking the lock", &path, &e);
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let mut file = opened.map_err(said)?;
-        // Like the log's lock, it may still be held briefly by a child process.
-        let mut tries = 1;
-        loop {
-            match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => break,
-                Err(Errno::WOULDBLOCK) if tries < LOCK_TRIES => thread::sleep(LOCK_PAUSE),
-                Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),
-                Err(e) => return Err(said(e.into())),
-            }
-            tries += 1;
+        let mut file = opened.map_err(failed)?;
+        match lock_with_retries(&file, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),
+            other => other.map_err(|e| failed(e.into()))?,
         }
-        file.set_len(0).map_err(said)?;
-        file.seek(SeekFrom::Start(0)).map_err(said)?;
-        writeln!(file, "{}", std::process::id()).map_err(said)?;
+        file.set_len(0).map_err(failed)?;
+        file.seek(SeekFrom::Start(0)).map_err(failed)?;
+        writeln!(file, "{}", std::process::id()).map_err(failed)?;
         Ok(DataDirLock { _file: file })
     }
 }

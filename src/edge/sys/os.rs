@@ -12,8 +12,7 @@ use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
-use rustix::net::sockopt;
-use rustix::net::{AddressFamily, SocketType};
+use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Pid, Signal};
 
 /// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,
@@ -64,7 +63,7 @@ struct MapHead {
     length: u64,
     flags: u32,
     mapped: u32,
-    room: u32,
+    extent_count: u32,
     reserved: u32,
 }
 
@@ -91,7 +90,8 @@ pub(in crate::edge) fn unallocated_ranges(file: &File) -> io::Result<Vec<Range<u
     const FIEMAP_EXTENT_DELALLOC: u32 = 4;
     let (mut ranges, mut start, end) = (Vec::new(), 0, file.metadata()?.len());
     while start < end {
-        let head = MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, room: 1, ..MapHead::default() };
+        let head =
+            MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, extent_count: 1, ..MapHead::default() };
         let mut map = Map { head, ..Map::default() };
         // SAFETY: the request takes a `struct fiemap` with as many extents behind it as its head says, which `Map` is.
         // Any bits are a value of it.

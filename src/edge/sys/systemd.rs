@@ -36,7 +36,7 @@ pub struct Notifier {
     waiting: VecDeque<String>,
     watchdog: Option<Duration>,
     /// Whether `READY=1` has been sent.
-    told_ready: bool,
+    sent_ready: bool,
     /// Whether another process has become the main process of the service.
     passed_on: bool,
 }
@@ -46,17 +46,11 @@ impl Notifier {
     pub fn from_environment() -> Notifier {
         let watchdog = sd_notify::watchdog_enabled();
         let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Notifier::default() };
-        match Notifier::to(&address, watchdog) {
-            Ok(notifier) => notifier,
-            Err(error) => {
-                log::warn!(
-                    target: LOG_TARGET,
-                    "cannot notify the service manager: socket={} error=\"{error}\"",
-                    address.display()
-                );
-                Notifier::default()
-            }
-        }
+        Notifier::to(&address, watchdog).unwrap_or_else(|error| {
+            let socket = address.display();
+            log::warn!(target: LOG_TARGET, "cannot notify the service manager: socket={socket} error=\"{error}\"");
+            Notifier::default()
+        })
     }
 
     /// Creates a notifier for the socket at `address`. A leading `@` denotes an abstract name.
@@ -80,21 +74,21 @@ impl Notifier {
 
     /// `READY=1`
     pub fn ready(&mut self) {
-        self.told_ready = true;
+        self.sent_ready = true;
         self.tell(&[NotifyState::Ready]);
     }
 
     /// Sends `READY=1` at the end of a reload. A reload during startup is not reported, so that it does not end the
     /// startup.
     pub fn reloaded(&mut self) {
-        if self.told_ready {
+        if self.sent_ready {
             self.tell(&[NotifyState::Ready]);
         }
     }
 
     /// `RELOADING=1`, with the time that the manager compares the end with.
     pub fn reloading(&mut self) {
-        if !self.told_ready {
+        if !self.sent_ready {
             return;
         }
         match NotifyState::monotonic_usec_now() {
@@ -124,7 +118,7 @@ impl Notifier {
 
     /// `WATCHDOG=1`
     pub fn feed_watchdog(&mut self) {
-        // One that waits says as much as two.
+        // A second notification is useless while one is queued.
         if self.waiting.is_empty() {
             self.tell(&[NotifyState::Watchdog]);
         }

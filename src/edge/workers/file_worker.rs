@@ -14,8 +14,7 @@ use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::{Keyring, is_key_id};
-use crate::edge::storage::cluster_file;
-use crate::edge::storage::secret_file;
+use crate::edge::storage::{cluster_file, secret_file};
 
 const LOG_TARGET: &str = "holdfast::edge::file_worker";
 
@@ -54,50 +53,46 @@ impl FileWorker {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<FileWorker> {
-        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), post)
+    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<FileWorker> {
+        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), inbox)
     }
 
     /// Like [`FileWorker::start`], for a keyring whose files may be encrypted.
     pub(in crate::edge) fn with_keyring(
         data_dir: &Path,
         keyring: Keyring,
-        post: &InboxSender,
+        inbox: &InboxSender,
     ) -> io::Result<FileWorker> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
-        let mut worker =
-            Worker { data_dir: data_dir.to_owned(), keyring, post: post.clone(), stopped, unreadable: BTreeSet::new() };
-        thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
+        let mut worker = Worker {
+            data_dir: data_dir.to_owned(),
+            keyring,
+            inbox: inbox.clone(),
+            stopped,
+            unreadable: BTreeSet::new(),
+        };
+        let work = move || receiver.iter().try_for_each(|request| worker.perform(request));
+        thread::Builder::new().name("files".to_owned()).spawn(work)?;
         Ok(FileWorker { requests, _stop: stop })
     }
 
     /// Queues a request. Returns it if the queue is full.
     pub(in crate::edge) fn ask(&self, request: FileRequest) -> Result<(), FileRequest> {
-        self.requests.try_send(request).map_err(|error| match error {
-            TrySendError::Full(request) | TrySendError::Disconnected(request) => request,
-        })
+        self.requests.try_send(request).map_err(TrySendError::into_inner)
     }
 }
 
 struct Worker {
     data_dir: PathBuf,
     keyring: Keyring,
-    post: InboxSender,
+    inbox: InboxSender,
     stopped: Receiver<()>,
     /// The keys whose files could not be read last time. Other servers keep asking, and the error is logged once.
     unreadable: BTreeSet<String>,
 }
 
 impl Worker {
-    fn run(&mut self, requests: &Receiver<FileRequest>) {
-        for request in requests {
-            if self.perform(request).is_none() {
-                return;
-            }
-        }
-    }
-
     /// Performs and answers a request. Returns `None` if the daemon has stopped.
     fn perform(&mut self, request: FileRequest) -> Option<()> {
         let answer = match request {
@@ -126,25 +121,21 @@ impl Worker {
                 return Some(());
             }
         };
-        self.post.tell(answer).then_some(())
+        self.inbox.tell(answer).then_some(())
     }
 
     /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
     fn keep(&self, write: impl Fn() -> Result<(), String>) -> Option<()> {
-        loop {
-            match write() {
-                Ok(()) => return Some(()),
-                Err(error) => {
-                    log::error!(
-                        target: LOG_TARGET,
-                        "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
-                    )
-                }
-            }
+        while let Err(error) = write() {
+            log::error!(
+                target: LOG_TARGET,
+                "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
+            );
             if self.stopped.recv_timeout(RETRY) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
         }
+        Some(())
     }
 
     fn read_keys(&mut self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {

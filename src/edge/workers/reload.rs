@@ -2,7 +2,6 @@
 //! the event loop, and changes nothing if the configuration is invalid.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -17,6 +16,7 @@ use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::check_wrapping_key;
 use crate::edge::net::own_address;
 use crate::edge::node::{self, NodeFiles};
+use crate::edge::storage::files::read_start;
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
@@ -47,7 +47,7 @@ pub struct LoadedConfig {
     pub tls: TlsMaterial,
     /// The settings of a relay, or the reason why its token cannot be read.
     pub relay: Result<Option<Relay>, String>,
-    /// The files and facts that the node agent needs; `None` unless it is enabled.
+    /// The files and host information that the node agent needs; `None` unless it is enabled.
     pub(in crate::edge) node: Option<NodeFiles>,
 }
 
@@ -129,7 +129,7 @@ impl ConfigSource {
         known.extend(read.tls.overdue_list(clock::wall()));
         known.extend(read.tls.warnings);
         let implicit = own_address::implicit_advertised(&read.config);
-        known.extend(implicit.into_iter().map(|(key, told)| format!("{key} is not set: advertising {told}")));
+        known.extend(implicit.into_iter().map(|(key, chosen)| format!("{key} is not set: advertising {chosen}")));
         Ok(known)
     }
 
@@ -179,9 +179,8 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
 /// The file is unreadable or holds anything else. The message never repeats its contents.
 pub(in crate::edge) fn read_token(key: &str, path: &Path, bytes_max: u64) -> Result<Token, String> {
     let wrong = |why: &str| format!("{key} = {:?}: {why}", secret::path(path));
-    let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
-    let length = read.map_err(|error| wrong(&error.to_string()))?;
+    let bytes = read_start(path, bytes_max + 1).map_err(|error| wrong(&error.to_string()))?;
+    let length = bytes.len();
     let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
     if token.is_empty() || length as u64 > bytes_max || token.contains(char::is_whitespace) {
@@ -214,15 +213,15 @@ impl Reloader {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(&mut self, post: &InboxSender) -> std::io::Result<bool> {
+    pub fn start(&mut self, inbox: &InboxSender) -> std::io::Result<bool> {
         if self.reading {
             self.again = true;
             return Ok(false);
         }
-        let (source, post) = (self.source.clone(), post.clone());
+        let (source, inbox) = (self.source.clone(), inbox.clone());
         let (region, faults) = (self.in_force.config.region.clone(), self.in_force.tls.faults.clone());
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            post.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
+            inbox.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
         })?;
         self.reading = true;
         Ok(true)
@@ -279,7 +278,7 @@ impl Reloader {
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
-        // What can change while running is made equal; a difference that is left needs a restart.
+        // The reloadable settings are copied; any remaining difference needs a restart.
         let mut rest = self.in_force.config.clone();
         rest.tls = new.config.tls.clone();
         rest.log_filter.clone_from(&new.config.log_filter);

@@ -46,11 +46,11 @@ impl SnapshotReceiver {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<SnapshotReceiver> {
+    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<SnapshotReceiver> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let mut keeper = ChunkWriter { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
-        let post = post.clone();
-        thread::Builder::new().name("snapshot-in".to_owned()).spawn(move || keeper.run(&receiver, &post))?;
+        let inbox = inbox.clone();
+        thread::Builder::new().name("snapshot-in".to_owned()).spawn(move || keeper.run(&receiver, &inbox))?;
         Ok(SnapshotReceiver { requests })
     }
 
@@ -81,7 +81,7 @@ struct Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // One that is not there is as good as removed.
+        // The file may have been removed already, after a failed write.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -92,7 +92,7 @@ struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    fn run(&mut self, requests: &Receiver<ChunkRequest>, post: &InboxSender) {
+    fn run(&mut self, requests: &Receiver<ChunkRequest>, inbox: &InboxSender) {
         for request in requests {
             let (ticket, result) = match request {
                 ChunkRequest::Keep { ticket, number, bytes, last } => (ticket, self.keep(ticket, number, &bytes, last)),
@@ -102,7 +102,7 @@ impl ChunkWriter {
                 }
             };
             let Some(result) = result.transpose() else { continue };
-            if !post.tell(InboxMessage::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
+            if !inbox.tell(InboxMessage::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
                 return;
             }
         }
@@ -208,7 +208,7 @@ mod tests {
             .enumerate()
             .for_each(|(at, chunk)| assert!(matches!(keeper.keep(1, at as u32, chunk, false), Ok(None))));
         assert_eq!(files(&folder), 1);
-        // One that came twice changes nothing; the rest goes on from the middle.
+        // A chunk that came twice changes nothing; the rest goes on from the middle.
         assert!(matches!(keeper.keep(1, 1, &chunks[1], false), Ok(None)));
         let state = give(&mut keeper, 1, &chunks, 3).unwrap().unwrap();
         assert_eq!(state.digest(), large_state().digest());

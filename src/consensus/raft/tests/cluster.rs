@@ -49,7 +49,7 @@ struct World {
     syncing: BTreeMap<u64, Instant>,
     /// Least time that a message takes.
     latency: Duration,
-    /// Leases as told: by whom, until when.
+    /// The reported expiry of each replica's lease.
     leases: BTreeMap<u64, Instant>,
     members: BTreeMap<u64, Membership>,
     /// Resolution of each proposal.
@@ -106,6 +106,13 @@ impl World {
         world
     }
 
+    /// Returns a cluster of three that has elected a leader, and the leader.
+    fn led(seed: u64, limits: Limits) -> (World, u64) {
+        let mut world = World::new(seed, 3, limits);
+        let leader = world.elect();
+        (world, leader)
+    }
+
     fn start(&mut self, n: u64) {
         let disk = self.disks.remove(&n).unwrap_or_default();
         let seed = self.rng.next_u64();
@@ -152,7 +159,7 @@ impl World {
         let Some(Some(rig)) = self.rigs.get_mut(&n) else { return };
         let notices: Vec<Notice> = rig.notices.drain(..).collect();
         let messages: Vec<RaftMessage> = rig.outbox.drain(..).collect();
-        let (root, digest_at) = (rig.root.clone(), rig.root.index().0);
+        let (state, digest_at) = (rig.state.clone(), rig.state.index().0);
         for notice in notices {
             match notice {
                 Notice::Resolved { id, resolution } if id.0 < 1_000_000 => {
@@ -174,8 +181,8 @@ impl World {
             self.enqueue(Packet::Message(message));
         }
         if digest_at > 0 && self.looked_at.insert(n, digest_at) != Some(digest_at) {
-            let digest = *self.agreed.entry(digest_at).or_insert_with(|| root.digest());
-            assert_eq!(digest, root.digest(), "replica {n} differs at {digest_at}");
+            let digest = *self.agreed.entry(digest_at).or_insert_with(|| state.digest());
+            assert_eq!(digest, state.digest(), "replica {n} differs at {digest_at}");
         }
     }
 
@@ -328,8 +335,8 @@ impl World {
         self.run(Duration::from_secs(8));
         let leader = self.elect();
         self.run(Duration::from_secs(2));
-        let root = self.rig(leader).root.clone();
-        let has = |call: u64| root.signing_keys().iter().any(|key| key.key_id == format!("key-{call}"));
+        let state = self.rig(leader).state.clone();
+        let has = |call: u64| state.signing_keys().iter().any(|key| key.key_id == format!("key-{call}"));
         for (call, ended) in &self.ended {
             match ended {
                 Resolution::Applied { .. } => assert!(has(*call), "{call} was acknowledged and is lost"),
@@ -338,15 +345,14 @@ impl World {
             }
         }
         for n in &self.rig(leader).replica.members.voters {
-            assert_eq!(self.rig(n.0).root.index(), root.index(), "replica {n} is behind");
+            assert_eq!(self.rig(n.0).state.index(), state.index(), "replica {n} is behind");
         }
     }
 }
 
 #[test]
 fn bootstrapped_cluster_elects_a_leader_that_holds_a_lease() {
-    let mut world = World::new(1, 3, cluster_limits());
-    let leader = world.elect();
+    let (mut world, leader) = World::led(1, cluster_limits());
     world.run(Duration::from_millis(300));
     assert!(world.leases[&leader] > world.now && world.leases[&leader] != LEASE_FOR_EVER);
     assert_eq!(world.members[&leader].voters, [id(1), id(2), id(3)]);
@@ -403,8 +409,7 @@ fn reported_outcomes_hold_under_random_faults() {
 #[test]
 fn members_are_added_promoted_and_removed() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3, Limits { snapshot_entries: 10, ..cluster_limits() });
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, Limits { snapshot_entries: 10, ..cluster_limits() });
         for call in 1..60 {
             world.propose(leader, call);
             world.step();
@@ -438,8 +443,7 @@ fn members_are_added_promoted_and_removed() {
 
 #[test]
 fn leadership_is_handed_over_and_given_up_before_the_end() {
-    let mut world = World::new(7, 3, cluster_limits());
-    let leader = world.elect();
+    let (mut world, leader) = World::led(7, cluster_limits());
     world.run(Duration::from_millis(500));
     let to = leader % 3 + 1;
     world.input(leader, Input::Transfer { id: CallId(1_000_001), to: Some(id(to)) });
@@ -461,8 +465,7 @@ fn leadership_is_handed_over_and_given_up_before_the_end() {
 /// A cluster whose leader was asked for a write that its disk does not finish.
 fn with_a_stalled_disk() -> (World, u64, Persist) {
     let limits = Limits { stalled_sync: Duration::from_secs(2), ..cluster_limits() };
-    let mut world = World::new(3, 3, limits);
-    let leader = world.elect();
+    let (mut world, leader) = World::led(3, limits);
     world.run(Duration::from_millis(200));
     world.propose(leader, 1);
     let pending = std::mem::take(&mut world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().pending);
@@ -476,7 +479,7 @@ fn finish_the_write(mut world: World, leader: u64, pending: &Persist) {
     world.input(leader, Input::Persisted { ticket: pending.ticket });
     world.settle_and_check();
     assert!(matches!(world.ended[&1], Resolution::Applied { .. } | Resolution::Unknown));
-    assert_eq!(world.rig(leader).root.signing_keys().len(), 1, "the write was committed");
+    assert_eq!(world.rig(leader).state.signing_keys().len(), 1, "the write was committed");
 }
 
 // R8.4
@@ -489,7 +492,7 @@ fn a_leader_on_a_stalled_disk_steps_down() {
     finish_the_write(world, leader, &pending);
 }
 
-// A machine that was suspended with a write on its way: all of the process stood still, not the disk alone.
+// A machine that was suspended with a write on its way: the whole process stalled, not the disk alone.
 #[test]
 fn process_pause_is_not_treated_as_a_disk_stall() {
     let (mut world, leader, pending) = with_a_stalled_disk();

@@ -2,13 +2,14 @@
 //! the entries that the server has applied. `consensus::lease::history` has the rules.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use log::{info, warn};
 
 use crate::base::id::{Index, Term};
 use crate::consensus::lease::history::{Fault, HEAD_BYTES, Position, floor_after_loss};
+use crate::edge::sys::panics::lock;
 use crate::wire::raft::Timeline;
 
 use super::LOG_TARGET;
@@ -52,10 +53,6 @@ pub(super) enum Survey {
     Replaced,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Guard {
     pub(super) fn new(cluster_id: String, files: &Arc<MemoryFiles>) -> Arc<Guard> {
         let (files, timeline) = (Arc::clone(files), Mutex::new(files.first_timeline));
@@ -64,12 +61,12 @@ impl Guard {
 
     /// Returns the reason why the last check refused the database, if it did.
     pub(super) fn fault(&self) -> Option<Fault> {
-        *locked(&self.fault)
+        *lock(&self.fault)
     }
 
     /// Makes `timeline` the newest known, unless a newer one is. Returns the newest.
     pub(super) fn learn(&self, timeline: Timeline) -> Timeline {
-        let mut known = locked(&self.timeline);
+        let mut known = lock(&self.timeline);
         match *known {
             Some(known) if known == timeline || timeline.is_before(known) => known,
             _ => {
@@ -81,8 +78,8 @@ impl Guard {
         }
     }
 
-    /// Judges a database by its cluster ID, its timeline, and whether its log has any entry.
-    fn judge(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
+    /// Checks a database by its cluster ID, its timeline, and whether its log has any entry.
+    fn check(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
         // The last entry is never pruned, so an empty log is a table that a restore has not reached yet.
         let refusal = if cluster_id == self.cluster_id && !has_log && self.files.has_index() {
             Some((Fault::OtherCluster, "log=empty".to_owned()))
@@ -94,7 +91,7 @@ impl Guard {
             let found = if cluster_id.is_empty() { "none" } else { cluster_id };
             Some((Fault::OtherCluster, format!("cluster_id={found} expected={}", self.cluster_id)))
         };
-        *locked(&self.fault) = refusal.as_ref().map(|(fault, _)| *fault);
+        *lock(&self.fault) = refusal.as_ref().map(|(fault, _)| *fault);
         // Nothing has been written, and the next connection may lead elsewhere.
         refusal.map_or(Ok(()), |(fault, detail)| Err(Error::Unreached(format!("{}: {detail}", fault.cause()))))
     }
@@ -104,16 +101,16 @@ impl Guard {
         &self,
         connection: &mut Connection,
         is_new: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Timeline>, Error> {
-        let asked = (is_new || !self.is_blind.load(Ordering::Relaxed)).then(|| connection.run(TIMELINE, &[], patience));
-        let rows = match asked {
+        let result = (is_new || !self.is_blind.load(Ordering::Relaxed)).then(|| connection.run(TIMELINE, &[], timeout));
+        let rows = match result {
             Some(Err(Error::Refused { code, text })) if WITHHELD.contains(&code.as_str()) => {
                 if !self.is_blind.swap(true, Ordering::Relaxed) {
                     let what = "the database withholds its timeline, so a former primary will not be recognized";
                     warn!(target: LOG_TARGET, "{what}: error={text:?}");
                 }
-                connection.run("SELECT pg_is_in_recovery()", &[], patience)?
+                connection.run("SELECT pg_is_in_recovery()", &[], timeout)?
             }
             Some(rows) => rows.inspect(|_| self.is_blind.store(false, Ordering::Relaxed))?,
             None => return Ok(None),
@@ -133,10 +130,10 @@ impl Guard {
         connection: &mut Connection,
         last: Position,
         lost: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Survey, Error> {
         let s = quoted(&statements.schema);
-        let timeline = self.timeline_of(connection, false, patience)?;
+        let timeline = self.timeline_of(connection, false, timeout)?;
         let sql = format!(
             "SELECT c.cluster_id, c.tableoid::int8, (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
                h.system_id, h.timeline, h.table_oid, h.index_floor, l.\"index\", l.epoch, l.head, \
@@ -145,8 +142,8 @@ impl Guard {
                SELECT \"index\", epoch, substring(entry FOR {HEAD_BYTES}) AS head FROM {s}.log \
                WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT 1) l ON true"
         );
-        let rows = connection.run(&sql, &[last.index.0.into()], patience)?;
-        self.judge(&rows.text(0, 0), timeline, rows.flag(0, 10))?;
+        let rows = connection.run(&sql, &[last.index.0.into()], timeout)?;
+        self.check(&rows.text(0, 0), timeline, rows.flag(0, 10))?;
         let [table, micros, system, number, used_table, mut floor, index, epoch] =
             [1, 2, 3, 4, 5, 6, 7, 8].map(|column| rows.number(0, column));
         let next = (index > 0).then(|| Position::of(Index(index), Term(epoch), rows.bytes(0, 9)));
@@ -163,7 +160,7 @@ impl Guard {
                    system_id = excluded.system_id, timeline = excluded.timeline, table_oid = excluded.table_oid, \
                    index_floor = greatest(h.index_floor, excluded.index_floor)"
             );
-            connection.run(&sql, &[system, number, table, floor].map(Param::from), patience)?;
+            connection.run(&sql, &[system, number, table, floor].map(Param::from), timeout)?;
         }
         Ok(if last.is_lost(next) { Survey::Replaced } else { Survey::Intact { timeline, floor } })
     }
@@ -172,7 +169,7 @@ impl Guard {
 impl Statements {
     /// Returns the newest timeline known, as the text of [`TIMELINE_SETTING`].
     pub(super) fn timeline_tag(&self) -> String {
-        tag(self.guard.as_ref().and_then(|guard| *locked(&guard.timeline)))
+        tag(self.guard.as_ref().and_then(|guard| *lock(&guard.timeline)))
     }
 
     /// Checks a server's new connection. The tables are migrated only if they pass.
@@ -187,16 +184,16 @@ impl Statements {
 
     fn check(&self, connection: &mut Connection, checks_log: bool) -> Result<(), Error> {
         let Some(guard) = &self.guard else { return Ok(()) };
-        let timeline = guard.timeline_of(connection, true, self.patience())?;
+        let timeline = guard.timeline_of(connection, true, self.timeout())?;
         let catalog = self.catalog(connection)?;
         let cluster_id = if catalog.is_complete { self.stored_cluster_id(connection)? } else { String::new() };
         let sql = format!("SELECT EXISTS (SELECT 1 FROM {}.log)", quoted(&self.schema));
-        let has_log = !checks_log || !catalog.is_complete || connection.run(&sql, &[], self.patience())?.flag(0, 0);
-        guard.judge(&cluster_id, timeline, has_log)?;
+        let has_log = !checks_log || !catalog.is_complete || connection.run(&sql, &[], self.timeout())?.flag(0, 0);
+        guard.check(&cluster_id, timeline, has_log)?;
         self.migrate(connection, catalog)?;
         let tag = if timeline.is_some() { tag(timeline) } else { self.timeline_tag() };
         let sql = format!("SELECT set_config('{TIMELINE_SETTING}', $1::text, false)");
-        connection.run(&sql, &[Param::Text(tag)], self.patience()).map(drop)
+        connection.run(&sql, &[Param::Text(tag)], self.timeout()).map(drop)
     }
 }
 

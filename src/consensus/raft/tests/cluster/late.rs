@@ -14,8 +14,7 @@ const TIMEOUT_NOW: u8 = 14;
 #[test]
 fn late_timeout_now_message_does_not_break_the_lease() {
     for seed in 0..20 {
-        let mut world = World::new(seed, 3, cluster_limits());
-        let leader = world.elect();
+        let (mut world, leader) = World::led(seed, cluster_limits());
         world.run(Duration::from_millis(500));
         let term = world.rig(leader).replica.leadership().term;
         let to = leader % 3 + 1;
@@ -24,13 +23,11 @@ fn late_timeout_now_message_does_not_break_the_lease() {
         for _ in 0..4 {
             let is_timeout_now =
                 |packet: &Packet| matches!(packet, Packet::Message(message) if message.kind == TIMEOUT_NOW);
-            let keys: Vec<_> =
-                world.queue.iter().filter(|(_, packet)| is_timeout_now(packet)).map(|(key, _)| *key).collect();
-            late.extend(keys.into_iter().filter_map(|key| world.queue.remove(&key)));
+            late.extend(world.queue.extract_if(.., |_, packet| is_timeout_now(packet)).map(|(_, packet)| packet));
             world.step();
         }
         assert_eq!(late.len(), 1, "it was told once");
-        // It hears nothing else either; the others elect one of them.
+        // The target receives nothing else either; the others elect one of them.
         world.cut = vec![to];
         world.run(Duration::from_secs(4));
         assert!(matches!(world.other_ends[&1_000_001], Resolution::Rejected(_)), "{:?}", world.other_ends);
@@ -44,7 +41,7 @@ fn late_timeout_now_message_does_not_break_the_lease() {
             let Packet::Message(message) = packet else { continue };
             world.input(to, Input::Raft(io::Input::Messages(vec![message])));
         }
-        // That no two hold a lease is looked at whenever one is told.
+        // `World` checks each reported lease for an overlap with another.
         for _ in 0..200 {
             world.step();
             assert!(world.leases[&next] > world.now, "seed {seed}: the lease of {next} is over at {}", world.now);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use log::info;
@@ -14,6 +14,7 @@ use log::info;
 use super::super::LOG_TARGET;
 use super::super::libpq::{Connection, Error, Instance};
 use super::url::{Host, Url};
+use crate::edge::sys::panics::lock;
 
 /// Time limit for connecting to one of several addresses, unless the URL sets `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +33,7 @@ struct Primary {
 /// Returns the primary of each URL. A server has one URL.
 fn primaries() -> MutexGuard<'static, BTreeMap<String, Primary>> {
     static PRIMARIES: Mutex<BTreeMap<String, Primary>> = Mutex::new(BTreeMap::new());
-    PRIMARIES.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&PRIMARIES)
 }
 
 /// One address to connect to.
@@ -52,14 +53,14 @@ impl Target {
 
 /// Returns the first connection that `open` makes and accepts, starting at the last known primary.
 ///
-/// `patience` is the time limit for connecting if there is only one address, and `silence_max` that of TCP afterwards.
+/// `single_timeout` limits connecting if there is only one address, and `silence_max` is TCP's limit afterwards.
 /// The URL's own limits take precedence.
 ///
 /// # Errors
 /// No host was accepted. The message has the reason for each.
 pub(super) fn search(
     text: &str,
-    patience: Duration,
+    single_timeout: Duration,
     silence_max: Duration,
     mut open: impl FnMut(&Target) -> Result<Connection, Error>,
 ) -> Result<Connection, Error> {
@@ -76,8 +77,11 @@ pub(super) fn search(
             addresses.sort_by_key(|address| (*address == last.address) == last.instance.is_suspect());
         }
         let is_only = url.hosts.len() == 1 && addresses.len() == 1;
-        let timeout =
-            url.connect_timeout().unwrap_or(if is_only { patience.max(CONNECT_TIMEOUT) } else { CONNECT_TIMEOUT });
+        let timeout = url.connect_timeout().unwrap_or(if is_only {
+            single_timeout.max(CONNECT_TIMEOUT)
+        } else {
+            CONNECT_TIMEOUT
+        });
         for address in addresses {
             let target = Target { conninfo: url.conninfo(host, address, silence_max), timeout };
             let opened = open(&target).and_then(|mut connection| {

@@ -4,15 +4,14 @@
 use std::slice::from_ref;
 
 use crate::state::table::EntryPosition;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::entry::object::ObjectWrite;
 
 impl State {
     /// Applies `write` if its object has the ModifyIndex `check_index`, or is absent and `check_index` is 0.
     pub(super) fn check_and_set(&mut self, at: EntryPosition, check_index: u64, write: &ObjectWrite) -> Applied {
         if let Some(why) = self.conflict(check_index, write) {
-            let text = format!("RPC Error:: 409,check-and-set conflict: {why}; nothing was changed");
-            return Applied { result: ApplyResult::Refused(text), ..Applied::default() };
+            return refused(format!("RPC Error:: 409,check-and-set conflict: {why}; nothing was changed"));
         }
         match write {
             ObjectWrite::PutPolicy(policy) => self.acl.upsert_policies(at, from_ref(&**policy)),

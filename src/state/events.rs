@@ -145,25 +145,11 @@ impl State {
 impl Event {
     /// Creates a node event. `node` is the node after the change, or before it for a removal.
     pub fn of_node(kind: &'static str, node: &Arc<Node>) -> Event {
-        Event {
-            topic: TOPIC_NODE,
-            kind,
-            key: Arc::clone(&node.id),
-            filter_keys: Vec::new(),
-            namespace: Arc::default(),
-            payload: Payload::Node(Arc::clone(node)),
-        }
+        Event::global(TOPIC_NODE, kind, Arc::clone(&node.id), Payload::Node(Arc::clone(node)))
     }
     /// Creates a token event. `token` is the token after the change, or before it for a removal.
     pub fn of_token(kind: &'static str, token: &Arc<Token>) -> Event {
-        Event {
-            topic: TOPIC_ACL_TOKEN,
-            kind,
-            key: token.body.accessor_id.as_str().into(),
-            filter_keys: Vec::new(),
-            namespace: Arc::default(),
-            payload: Payload::Token(Arc::clone(token)),
-        }
+        Event::global(TOPIC_ACL_TOKEN, kind, token.body.accessor_id.as_str().into(), Payload::Token(Arc::clone(token)))
     }
 
     /// Creates a service event. As in Nomad, its filter keys are the job's ID, which is empty, and the service's name.
@@ -181,13 +167,11 @@ impl Event {
 
     /// Creates a policy event. `policy` is the policy after the change, or before it for a removal.
     pub fn of_policy(kind: &'static str, policy: &Arc<Policy>) -> Event {
-        Event {
-            topic: TOPIC_ACL_POLICY,
-            kind,
-            key: policy.body.name.as_str().into(),
-            filter_keys: Vec::new(),
-            namespace: Arc::default(),
-            payload: Payload::Policy(Arc::clone(policy)),
-        }
+        Event::global(TOPIC_ACL_POLICY, kind, policy.body.name.as_str().into(), Payload::Policy(Arc::clone(policy)))
+    }
+
+    /// Creates an event for an object that has no namespace.
+    fn global(topic: &'static str, kind: &'static str, key: Arc<str>, payload: Payload) -> Event {
+        Event { topic, kind, key, filter_keys: Vec::new(), namespace: Arc::default(), payload }
     }
 }

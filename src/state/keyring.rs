@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::secret::copies::UNENCRYPTED;
-use crate::state::section::{NomadRows, Section, encode, tag};
+use crate::state::section::{NomadRows, Section, tag};
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::body::keyring::RootKeyMeta;
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Bytes of a raw Ed25519 public key.
 const PUBLIC_KEY_BYTES: usize = 32;
@@ -70,8 +70,7 @@ impl SigningKeys {
     /// Adds a key. Adding a known key changes nothing: it is a retry after a lost reply.
     pub(super) fn add(&mut self, index: Index, key: SigningKey) -> Applied {
         if key.key_id.is_empty() || key.public_key.len() != PUBLIC_KEY_BYTES {
-            let why = format!("a signing key has an id and {PUBLIC_KEY_BYTES} bytes");
-            return Applied { result: ApplyResult::Refused(why), ..Applied::default() };
+            return refused(format!("a signing key has an id and {PUBLIC_KEY_BYTES} bytes"));
         }
         if self.keys.iter().any(|known| known.key_id == key.key_id) {
             return Applied::default();
@@ -86,7 +85,6 @@ impl SigningKeys {
 
     /// Removes a key, unless it is the newest or in use. Removing an unknown key succeeds.
     pub(super) fn delete(&mut self, index: Index, key_id: &str, is_used: bool) -> Applied {
-        let refused = |why: &str| Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() };
         let Some(at) = self.keys.iter().position(|key| key.key_id == key_id) else { return Applied::default() };
         if at + 1 == self.keys.len() {
             return refused(ACTIVE_KEY);
@@ -102,7 +100,7 @@ impl SigningKeys {
     fn changed(&mut self, index: Index, keys: Vec<Arc<SigningKey>>) -> Applied {
         self.keys = keys.into();
         self.index = index;
-        Applied { touched: [WatchKey::signing_keys()].into(), ..Applied::default() }
+        Applied::touching(WatchKey::signing_keys())
     }
 
     /// Appends the current keys, `here`, to those of a restored snapshot. No key is lost, and the active key stays
@@ -136,7 +134,7 @@ impl State {
 
     /// Like [`State::key_uses`], but also counts the copies of secrets that are [`UNENCRYPTED`].
     fn rows_by_key(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.vars.key_uses().chain(self.kv.key_uses.all()).chain(self.secret_copies.key_uses.all())
+        self.vars.key_uses.all().chain(self.kv.key_uses.all()).chain(self.secret_copies.key_uses.all())
     }
 
     /// Returns whether any row is encrypted under this key.
@@ -170,7 +168,7 @@ pub(super) const SECTION: Section = Section {
     name: "signing keys",
     introduced_with: None,
     index: State::signing_keys_index,
-    rows: |state| Box::new(state.signing_keys().iter().map(|key| encode(|e| encode_key(key, e)))),
+    rows: |state| Box::new(state.signing_keys().iter().map(|key| owned(|e| encode_key(key, e)))),
     restore_row: |state, d| {
         Arc::make_mut(&mut state.signing_keys.keys).push(Arc::new(decode_key(d)?));
         Ok(())
@@ -185,7 +183,7 @@ pub(super) const SECTION: Section = Section {
         kind: 24,
         rows: |state| {
             let newest = state.signing_keys.newest_id();
-            Box::new(state.signing_keys().iter().map(move |key| encode(|e| encode_for_nomad(key, newest, e))))
+            Box::new(state.signing_keys().iter().map(move |key| owned(|e| encode_for_nomad(key, newest, e))))
         },
     }),
 };

@@ -61,7 +61,7 @@ use self::session::{SequenceStatus, Sessions};
 use self::table::EntryPosition;
 use self::var::VarOutcome;
 use self::var::table::Vars;
-use self::watch::Touched;
+use self::watch::{Touched, WatchKey};
 
 #[doc(hidden)]
 pub use self::compat::*;
@@ -97,6 +97,18 @@ pub struct Applied {
     pub touched: Touched,
     /// Events for event streams. All carry the entry's API index.
     pub events: Events,
+}
+
+impl Applied {
+    /// Returns the effects of an entry that changes only the data that `key` watches.
+    fn touching(key: WatchKey) -> Applied {
+        Applied { touched: [key].into(), ..Applied::default() }
+    }
+}
+
+/// Returns the effects of a refused entry.
+fn refused(why: impl Into<String>) -> Applied {
+    Applied { result: ApplyResult::Refused(why.into()), ..Applied::default() }
 }
 
 /// Result of an entry, for its proposer. A refused entry uses up an index and changes nothing.

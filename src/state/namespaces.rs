@@ -8,9 +8,9 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::acl::{hashes, normalize_nil};
 use crate::state::section::{NomadRows, Section, tag};
-use crate::state::table::{EntryPosition, Table, lowered};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::body::namespace::Namespace;
 use crate::wire::msgpack::Msg;
 
@@ -49,14 +49,6 @@ impl Namespaces {
         self.table.put(index, namespace.name.as_str().into(), Arc::new(namespace));
     }
 
-    /// Caps every row's indexes at `most` and sets the table's index to it.
-    fn lower_indexes(&mut self, most: Index) {
-        self.table.lower(most, |namespace| {
-            let mut namespace = namespace.clone();
-            lowered(most, &mut namespace.create_index, &mut namespace.modify_index).then_some(namespace)
-        });
-    }
-
     pub(super) fn upsert(&mut self, at: EntryPosition, asked: &[Namespace]) -> Applied {
         for one in asked {
             let mut namespace = one.clone();
@@ -65,7 +57,7 @@ impl Namespaces {
             namespace.hash = hashes::of_namespace(&namespace);
             self.put(at.index, namespace);
         }
-        if asked.is_empty() { Applied::default() } else { changed() }
+        if asked.is_empty() { Applied::default() } else { Applied::touching(WatchKey::namespaces()) }
     }
 }
 
@@ -98,7 +90,9 @@ pub(super) const SECTION: Section = Section {
         table.mark_restored(live, restore, |namespace| &mut namespace.modify_index);
     },
     on_restore: |_, _, _| {},
-    lower_indexes: |state, most| state.namespaces.lower_indexes(most),
+    lower_indexes: |state, most| {
+        state.namespaces.table.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
+    },
     listed_rows: |state| state.namespaces.table.len(),
     nomad_rows: Some(NomadRows {
         position: 0,
@@ -106,10 +100,6 @@ pub(super) const SECTION: Section = Section {
         rows: |state| Box::new(state.namespaces.table.rows().map(|namespace| namespace.to_bytes())),
     }),
 };
-
-fn changed() -> Applied {
-    Applied { touched: [WatchKey::namespaces()].into(), ..Applied::default() }
-}
 
 impl State {
     /// Deletes all of the namespaces, or none.
@@ -127,12 +117,12 @@ impl State {
             } else {
                 continue;
             };
-            return Applied { result: ApplyResult::Refused(why), ..Applied::default() };
+            return refused(why);
         }
         for name in &names {
             self.namespaces.table.remove(at.index, name);
         }
-        if names.is_empty() { Applied::default() } else { changed() }
+        if names.is_empty() { Applied::default() } else { Applied::touching(WatchKey::namespaces()) }
     }
 
     /// Returns the namespace with this name.

@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::section::{Rows, Section, encode, fields, tag};
+use crate::state::section::{Rows, Section, fields, tag};
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State};
 use crate::wire::entry::CommandTag;
-use crate::wire::msgpack::Result as Decoded;
+use crate::wire::msgpack::{Result as Decoded, owned};
 
 const HOUR: i64 = 3_600_000_000_000;
 
@@ -140,7 +140,7 @@ pub(super) const SECTION: Section = Section {
 fn rows(state: &State) -> Rows<'_> {
     let Offsets { index, calendar, trusted, stepped_at, .. } = state.offsets;
     let row = state.calendar_offset().map(|_| {
-        encode(|e| {
+        owned(|e| {
             e.array(FIELDS + 2 * state.offsets.skipped.len());
             e.u64(index);
             [calendar, trusted, stepped_at].into_iter().for_each(|nanos| e.i64(nanos));

@@ -8,7 +8,7 @@ use crate::state::table::EntryPosition;
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Msg, Result as Decoded, owned};
 
 /// Indexes of a configuration that was never set. Not 0, which check-and-set callers take for "none".
 const DEFAULT_INDEX: u64 = 1;
@@ -47,7 +47,7 @@ impl State {
 
     fn configured(&mut self, at: EntryPosition) -> Applied {
         self.operator.index = at.index;
-        Applied { touched: [WatchKey::operator()].into(), ..Applied::default() }
+        Applied::touching(WatchKey::operator())
     }
 
     /// Returns the autopilot configuration, or the defaults if it was never set.
@@ -110,11 +110,11 @@ const ROW_SCHEDULER: u64 = 2;
 
 /// Encodes a row as its tag and a value.
 pub(super) fn row(kind: u64, body: &impl Msg) -> Vec<u8> {
-    let mut e = Encoder::new();
-    e.array(2);
-    e.u64(kind);
-    body.encode(&mut e);
-    e.out
+    owned(|e| {
+        e.array(2);
+        e.u64(kind);
+        body.encode(e);
+    })
 }
 
 /// Snapshot section of the configurations that were set.

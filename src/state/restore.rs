@@ -12,14 +12,14 @@ use ring::digest::{Context, SHA256};
 
 use crate::base::id::Index;
 use crate::state::operator::row;
-use crate::state::section::{Rows, Section, encode, fields, tag};
+use crate::state::section::{Rows, Section, fields, tag};
 use crate::state::snapshot::StateReader;
 use crate::state::table::EntryPosition;
 use crate::state::watch::Touched;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, ApplyResult, State, refused};
 use crate::wire::archive::MAX_STATE_BYTES;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
-use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Msg, Result as Decoded, owned};
 
 /// Highest API index to which a restore may lead. The writes that follow stay below 2^53, up to which JSON numbers are
 /// exact.
@@ -81,7 +81,7 @@ impl State {
     pub(super) fn end_restore(&mut self, end: &RestoreEnd) -> Applied {
         match self.restore.take(end) {
             Ok(restored) => self.replace_with(restored),
-            Err(why) => return refused(&why),
+            Err(why) => return refused(why),
         }
         replaced()
     }
@@ -90,12 +90,12 @@ impl State {
     pub(super) fn finish_restore(&mut self, at: EntryPosition, end: &RestoreEnd, min_index: u64) -> Applied {
         let mut restored = match self.restore.take(end) {
             Ok(restored) => restored,
-            Err(why) => return refused(&why),
+            Err(why) => return refused(why),
         };
         let saved = restored.api_index();
         let index = at.index.max(Index(min_index.max(saved.0.saturating_add(1))));
         if index.0 > MAX_RESTORED_INDEX {
-            return refused(&format!("the index would rise to {index}, and the limit is {MAX_RESTORED_INDEX}"));
+            return refused(format!("the index would rise to {index}, and the limit is {MAX_RESTORED_INDEX}"));
         }
         self.offsets.raise_index(at.index, index);
         restored.reconcile(self, Restoring { at: EntryPosition { index, ..at }, is_ahead: saved >= at.index });
@@ -106,7 +106,7 @@ impl State {
     /// Applies `IndexRaise`.
     pub(super) fn raise_index(&mut self, at: EntryPosition, min_index: u64) -> Applied {
         if min_index > MAX_RESTORED_INDEX {
-            return refused(&format!("the index would rise to {min_index}, and the limit is {MAX_RESTORED_INDEX}"));
+            return refused(format!("the index would rise to {min_index}, and the limit is {MAX_RESTORED_INDEX}"));
         }
         if min_index > at.index.0 {
             self.offsets.raise_index(at.index, Index(min_index));
@@ -123,7 +123,7 @@ impl Restore {
 
     pub(super) fn begin(&mut self, begin: &RestoreBegin) -> Applied {
         if begin.total_bytes > MAX_STATE_BYTES {
-            return refused(&format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));
+            return refused(format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));
         }
         self.0 =
             Some(Staged { id: begin.id, total_bytes: begin.total_bytes, received_bytes: 0, chunks: Vector::new() });
@@ -160,10 +160,6 @@ impl Restore {
     }
 }
 
-fn refused(why: &str) -> Applied {
-    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
-}
-
 fn replaced() -> Applied {
     Applied { touched: Touched { everything: true, ..Touched::default() }, ..Applied::default() }
 }
@@ -193,7 +189,7 @@ fn rows(state: &State) -> Rows<'_> {
     let begin =
         staged().map(|staged| row(ROW_RESTORE, &RestoreBegin { id: staged.id, total_bytes: staged.total_bytes }));
     let chunks = staged().flat_map(|staged| &staged.chunks).map(|chunk| {
-        encode(|e| {
+        owned(|e| {
             e.array(2);
             e.u64(ROW_CHUNK);
             e.bytes(chunk);

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::section::{Section, encode, fields, tag};
+use crate::state::section::{Section, fields, tag};
 use crate::state::{Applied, State};
 use crate::wire::entry::CommandTag;
-use crate::wire::msgpack::Msg;
+use crate::wire::msgpack::{Msg, owned};
 
 /// Maximum number of IDs. The oldest are dropped first.
 pub(crate) const MAX_RETIRED_KEYS: usize = 1024;
@@ -55,7 +55,7 @@ pub(super) const SECTION: Section = Section {
     index: State::retired_keys_index,
     rows: |state| {
         Box::new(state.retired_keys.ids.iter().map(|key_id| {
-            encode(|e| {
+            owned(|e| {
                 e.array(1);
                 e.str(key_id);
             })

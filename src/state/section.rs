@@ -5,7 +5,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::restore::Restoring;
 use crate::wire::entry::CommandTag;
-use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Result as Decoded};
 
 /// Encoded rows, each one msgpack value.
 pub(super) type Rows<'a> = Box<dyn Iterator<Item = Vec<u8>> + 'a>;
@@ -94,13 +94,6 @@ pub(super) mod tag {
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;
     pub(in crate::state) const SIGNING_KEYS: u64 = 255;
-}
-
-/// Returns the bytes that `write` encodes.
-pub(super) fn encode(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
-    let mut e = Encoder::new();
-    write(&mut e);
-    e.out
 }
 
 /// Reads an array whose first `known` values `read` consumes. Skips the rest, which a later build has appended.

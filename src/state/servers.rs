@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::section::{Section, tag};
-use crate::state::table::{EntryPosition, Table, lowered};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
 use crate::wire::entry::server::ServerRecord;
@@ -23,19 +23,15 @@ impl Servers {
         record.create_index = self.table.row(&record.id).map_or(at.index.0, |known| known.create_index);
         record.modify_index = at.index.0;
         self.table.put(at.index, record.id.as_str().into(), Arc::new(record));
-        changed()
+        Applied::touching(WatchKey::servers())
     }
 
     pub(super) fn remove(&mut self, at: EntryPosition, id: &str) -> Applied {
-        if self.table.remove(at.index, id).is_some() { changed() } else { Applied::default() }
-    }
-
-    /// Caps every row's indexes at `most` and sets the table's index to it.
-    fn lower_indexes(&mut self, most: Index) {
-        self.table.lower(most, |record| {
-            let mut record = record.clone();
-            lowered(most, &mut record.create_index, &mut record.modify_index).then_some(record)
-        });
+        if self.table.remove(at.index, id).is_some() {
+            Applied::touching(WatchKey::servers())
+        } else {
+            Applied::default()
+        }
     }
 }
 
@@ -60,14 +56,12 @@ pub(super) const SECTION: Section = Section {
     reconcile: |_, _, _| {},
     // Membership belongs to this cluster, not to the one that was saved.
     on_restore: |restored, current, _| restored.servers = current.servers.clone(),
-    lower_indexes: |state, most| state.servers.lower_indexes(most),
+    lower_indexes: |state, most| {
+        state.servers.table.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
+    },
     listed_rows: |_| 0,
     nomad_rows: None,
 };
-
-fn changed() -> Applied {
-    Applied { touched: [WatchKey::servers()].into(), ..Applied::default() }
-}
 
 impl State {
     /// Returns the servers in ID order. A server that has always run alone is not listed.

@@ -87,6 +87,20 @@ impl<T> Table<T> {
         self.index = most;
     }
 
+    /// Caps each row's create and modify index, which `indexes` selects, at `most`, and sets the table's index to it.
+    pub(super) fn lower_indexes(&mut self, most: Index, indexes: fn(&mut T) -> [&mut u64; 2])
+    where
+        T: Clone,
+    {
+        self.lower(most, |row| {
+            let mut row = row.clone();
+            let [create, modify] = indexes(&mut row);
+            let was_above = *create > most.0 || *modify > most.0;
+            (*create, *modify) = ((*create).min(most.0), (*modify).min(most.0));
+            was_above.then_some(row)
+        });
+    }
+
     /// Replaces each row for which `changed`, given its key, returns a new one.
     pub(super) fn rewrite(&mut self, mut changed: impl FnMut(&str, &T) -> Option<T>) {
         for (key, row) in self.rows.clone().range("") {
@@ -134,13 +148,6 @@ impl<T> Table<T> {
     pub(super) fn has_more_under(&self, prefix: &str, most: usize) -> bool {
         self.rows.range(prefix).nth(most).is_some_and(|(key, _)| key.starts_with(prefix))
     }
-}
-
-/// Caps a row's indexes at `most`. Returns whether either was above it.
-pub(super) fn lowered(most: Index, create: &mut u64, modify: &mut u64) -> bool {
-    let was_above = *create > most.0 || *modify > most.0;
-    (*create, *modify) = ((*create).min(most.0), (*modify).min(most.0));
-    was_above
 }
 
 #[cfg(test)]

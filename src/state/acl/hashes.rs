@@ -7,16 +7,12 @@ use ring::digest;
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node_pool::NodePool;
-use crate::wire::msgpack::{Encoder, Msg, Raw};
+use crate::wire::msgpack::{Encoder, Msg, Raw, owned, shared};
 
 /// Hashes what `write` writes.
 fn of(write: impl FnOnce(&mut Encoder)) -> Raw {
-    let mut e = Encoder::new();
-    write(&mut e);
-    let hash = digest::digest(&digest::SHA256, &e.out);
-    let mut e = Encoder::new();
-    e.bytes(hash.as_ref());
-    Raw(e.out.into())
+    let hash = digest::digest(&digest::SHA256, &owned(write));
+    Raw(shared(|e| e.bytes(hash.as_ref())))
 }
 
 /// Hashes a token. Roles are included by ID, because their names may change.

@@ -9,7 +9,7 @@ use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
 use crate::state::secret::{Presented, SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::OneTimeToken;
 use crate::wire::body::node::go_time_unix_nanos;
 
@@ -71,9 +71,7 @@ impl OneTimeTokens {
 
     pub(in crate::state) fn take(&mut self, at: EntryPosition, secret_id: &str) -> Applied {
         let good = self.by_secret(secret_id).filter(|token| !is_expired(token, at.date_unix_nanos)).cloned();
-        let Some(token) = good else {
-            return Applied { result: ApplyResult::Refused(DENIED.to_owned()), ..Applied::default() };
-        };
+        let Some(token) = good else { return refused(DENIED) };
         self.remove(at.index, &token.accessor_id);
         Applied::default()
     }

@@ -6,7 +6,6 @@ use crate::state::State;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token};
 use crate::state::section::{NomadRows, Section, tag};
-use crate::state::table::lowered;
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken, OneTimeToken};
 use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
@@ -25,10 +24,7 @@ pub(in crate::state) const TOKENS: Section = Section {
     },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
-        state.acl.tokens.lower(most, |token| {
-            let mut token = token.clone();
-            lowered(most, &mut token.body.create_index, &mut token.body.modify_index).then_some(token)
-        });
+        state.acl.tokens.lower_indexes(most, |row| [&mut row.body.create_index, &mut row.body.modify_index]);
     },
     listed_rows: |state| state.acl.tokens.len(),
     nomad_rows: Some(NomadRows {
@@ -52,10 +48,7 @@ pub(in crate::state) const POLICIES: Section = Section {
     },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
-        state.acl.policies.lower(most, |policy| {
-            let mut policy = policy.clone();
-            lowered(most, &mut policy.body.create_index, &mut policy.body.modify_index).then_some(policy)
-        });
+        state.acl.policies.lower_indexes(most, |row| [&mut row.body.create_index, &mut row.body.modify_index]);
     },
     listed_rows: |state| state.acl.policies.len(),
     nomad_rows: Some(NomadRows {
@@ -79,10 +72,7 @@ pub(in crate::state) const ROLES: Section = Section {
     },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
-        state.acl.roles.lower(most, |role| {
-            let mut role = role.clone();
-            lowered(most, &mut role.create_index, &mut role.modify_index).then_some(role)
-        });
+        state.acl.roles.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
     },
     listed_rows: |state| state.acl.roles.len(),
     nomad_rows: Some(NomadRows {

@@ -17,7 +17,7 @@ use crate::state::secret::copies::Holder;
 use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
 
 /// Tokens, policies, roles, and the index of the last bootstrap.
@@ -217,10 +217,6 @@ impl AclTables {
         let names = self.roles.rows_from("").map(|role| (Arc::from(&*role.name), Arc::from(&*role.id)));
         assert_eq!(names.collect::<OrdMap<Arc<str>, Arc<str>>>(), self.role_names);
     }
-}
-
-fn refused(why: impl Into<String>) -> Applied {
-    Applied { result: ApplyResult::Refused(why.into()), ..Applied::default() }
 }
 
 fn changed(events: Vec<Event>) -> Applied {

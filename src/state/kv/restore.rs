@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
-use crate::state::table::{EntryPosition, lowered};
+use crate::state::table::EntryPosition;
 
 use super::{Kv, KvRow, KvSession};
 
@@ -54,10 +54,7 @@ impl Kv {
     /// Caps every key's indexes at `most` and sets the tables' indexes to it. Any key may be gone after a restore, so
     /// that counts as a deletion.
     pub(super) fn lower_indexes(&mut self, most: Index) {
-        self.keys.lower(most, |row| {
-            let mut row = row.clone();
-            lowered(most, &mut row.create_index, &mut row.modify_index).then_some(row)
-        });
+        self.keys.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
         self.sessions.lower(most, |_| None);
         self.deleted = most;
     }

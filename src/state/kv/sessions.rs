@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::table::EntryPosition;
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, refused};
 use crate::wire::entry::kv::KvSessionSpec;
 
 use super::{Kv, KvRow, KvSession, record_change};
@@ -24,10 +24,6 @@ const DELAYS_AN_ENTRY: usize = 4_096;
 /// Returns the error for the renewal of a session that has ended.
 pub(crate) fn session_not_found(id: &str) -> String {
     format!("RPC Error:: 404,Session id '{id}' not found")
-}
-
-fn refused(why: String) -> Applied {
-    Applied { result: ApplyResult::Refused(why), ..Applied::default() }
 }
 
 impl Kv {
@@ -55,7 +51,7 @@ impl Kv {
             history: Arc::clone(&self.history),
         };
         self.add_session(at.index, session);
-        Applied { touched: [WatchKey::kv_sessions()].into(), ..Applied::default() }
+        Applied::touching(WatchKey::kv_sessions())
     }
 
     /// Adds a session that does not exist yet.

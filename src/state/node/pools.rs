@@ -9,9 +9,9 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::acl::hashes;
 use crate::state::section::{NomadRows, Section, tag};
-use crate::state::table::{EntryPosition, Table, lowered};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::body::node_pool::NodePool;
 use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::Msg;
@@ -27,14 +27,6 @@ impl NodePools {
         self.table.put(index, pool.name.as_str().into(), Arc::new(pool));
     }
 
-    /// Caps every row's indexes at `most` and sets the table's index to it.
-    fn lower_indexes(&mut self, most: Index) {
-        self.table.lower(most, |pool| {
-            let mut pool = pool.clone();
-            lowered(most, &mut pool.create_index, &mut pool.modify_index).then_some(pool)
-        });
-    }
-
     pub(in crate::state) fn upsert(&mut self, at: EntryPosition, asked: &[NodePool]) -> Applied {
         for one in asked {
             let mut pool = one.clone();
@@ -43,20 +35,19 @@ impl NodePools {
             pool.hash = hashes::of_node_pool(&pool);
             self.put(at.index, pool);
         }
-        if asked.is_empty() { Applied::default() } else { changed() }
+        if asked.is_empty() { Applied::default() } else { Applied::touching(WatchKey::node_pools()) }
     }
 
     /// Deletes all of the pools, or none.
     pub(in crate::state) fn delete(&mut self, at: EntryPosition, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         if let Some(missing) = names.iter().find(|name| self.table.row(name).is_none()) {
-            let why = format!("node pool {missing} not found");
-            return Applied { result: ApplyResult::Refused(why), ..Applied::default() };
+            return refused(format!("node pool {missing} not found"));
         }
         for name in &names {
             self.table.remove(at.index, name);
         }
-        if names.is_empty() { Applied::default() } else { changed() }
+        if names.is_empty() { Applied::default() } else { Applied::touching(WatchKey::node_pools()) }
     }
 }
 
@@ -83,7 +74,9 @@ pub(in crate::state) const SECTION: Section = Section {
         restored.node_pools.table.touch(restore.at.index);
     },
     on_restore: |_, _, _| {},
-    lower_indexes: |state, most| state.node_pools.lower_indexes(most),
+    lower_indexes: |state, most| {
+        state.node_pools.table.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
+    },
     listed_rows: |state| state.node_pools.table.len(),
     nomad_rows: Some(NomadRows {
         position: 1,
@@ -91,10 +84,6 @@ pub(in crate::state) const SECTION: Section = Section {
         rows: |state| Box::new(state.node_pools().map(|pool| pool.to_bytes())),
     }),
 };
-
-fn changed() -> Applied {
-    Applied { touched: [WatchKey::node_pools()].into(), ..Applied::default() }
-}
 
 impl State {
     /// Returns the pool with this name, if it was explicitly created.

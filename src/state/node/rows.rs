@@ -2,8 +2,8 @@
 
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::state::section::{NomadRows, Section, encode, fields, tag};
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::state::section::{NomadRows, Section, fields, tag};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Number of fields in a node's row.
 const FIELDS: usize = 23;
@@ -14,7 +14,7 @@ pub(in crate::state) const SECTION: Section = Section {
     name: "nodes",
     introduced_with: None,
     index: State::nodes_index,
-    rows: |state| Box::new(state.nodes.table().rows().map(|node| encode(|e| encode_node(node, e)))),
+    rows: |state| Box::new(state.nodes.table().rows().map(|node| owned(|e| encode_node(node, e)))),
     restore_row: |state, d| {
         let disorder = d.error("nodes are out of order");
         let node = fields(d, FIELDS, decode_node)?;
@@ -32,7 +32,7 @@ pub(in crate::state) const SECTION: Section = Section {
     nomad_rows: Some(NomadRows {
         position: 2,
         kind: 0,
-        rows: |state| Box::new(state.nodes_from("").map(|node| encode(|e| encode_for_nomad(node, e)))),
+        rows: |state| Box::new(state.nodes_from("").map(|node| owned(|e| encode_for_nomad(node, e)))),
     }),
 };
 

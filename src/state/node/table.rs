@@ -20,7 +20,7 @@ use crate::state::secret::{Presented, SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::tombstones::Tombstones;
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, ApplyResult, refused};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
 use crate::wire::msgpack::Bytes;
 
@@ -207,7 +207,7 @@ impl Nodes {
         if ids.iter().any(|id| self.table.row(id).is_none()) {
             return refused(NOT_FOUND);
         }
-        let mut applied = Applied { touched: [WatchKey::nodes()].into(), ..Applied::default() };
+        let mut applied = Applied::touching(WatchKey::nodes());
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
@@ -306,7 +306,7 @@ impl Nodes {
             }
             changed.push(Arc::new(node));
         }
-        let mut applied = Applied { touched: [WatchKey::nodes()].into(), ..Applied::default() };
+        let mut applied = Applied::touching(WatchKey::nodes());
         for node in changed {
             applied.events.push(Event::of_node(events::NODE_STREAM_EVENT, &node));
             self.store(at.index, node);
@@ -350,10 +350,6 @@ impl Nodes {
             assert!(!(node.eligible && node.drain.is_some()));
         }
     }
-}
-
-fn refused(why: impl Into<String>) -> Applied {
-    Applied { result: ApplyResult::Refused(why.into()), ..Applied::default() }
 }
 
 /// Returns the name of the first required field that is empty.

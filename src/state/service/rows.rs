@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::section::{Section, tag};
-use crate::state::table::lowered;
 use crate::state::tombstones::Tombstones;
 use crate::wire::entry::CommandTag;
 use crate::wire::entry::service::InstanceSpec;
@@ -106,10 +105,7 @@ impl Services {
     /// Caps every instance's indexes at `most`, the index of a restore. Every scope and every node's set counts as
     /// changed at that index.
     fn lower_indexes(&mut self, most: Index) {
-        self.instances.lower(most, |instance| {
-            let mut instance = instance.clone();
-            lowered(most, &mut instance.create_index, &mut instance.modify_index).then_some(instance)
-        });
+        self.instances.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
         self.publishers.lower(most, |publisher| Some(Publisher { revision: most.0, ..publisher.clone() }));
         self.changes = Tombstones::after(most);
     }

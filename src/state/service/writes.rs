@@ -7,7 +7,7 @@ use crate::state::events::{self, Event, Payload};
 use crate::state::node::Node;
 use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
 use crate::state::table::EntryPosition;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, State, refused};
 use crate::wire::entry::service::{InstanceName, ServicesUpdate};
 
 use super::{Instance, NodeView, Publisher, Scope, Services, instance_key};
@@ -102,10 +102,6 @@ impl<'a> Change<'a> {
         applied.events.extend(self.events);
         applied
     }
-}
-
-fn refused(why: &str) -> Applied {
-    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
 }
 
 impl State {

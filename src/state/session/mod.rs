@@ -19,7 +19,7 @@ use crate::state::secret::conversion::Conversion;
 use crate::state::secret::{is_key, is_key_digest, key_digest, was_key_stored};
 use crate::state::session::results::StoredResult;
 use crate::state::table::EntryPosition;
-use crate::state::{Applied, ApplyResult, State};
+use crate::state::{Applied, ApplyResult, State, refused};
 use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::{SessionOpen, SessionStamp};
@@ -209,7 +209,7 @@ impl Sessions {
     pub(super) fn open(&mut self, at: EntryPosition, open: &SessionOpen) -> Applied {
         if open.server_id.is_empty() {
             if self.of_clients >= MAX_SESSIONS {
-                return refused(&format!("there are {MAX_SESSIONS} sessions, more are not kept"));
+                return refused(format!("there are {MAX_SESSIONS} sessions, more are not kept"));
             }
         } else {
             let own: Vec<u64> = self.of_server(&open.server_id).map(|session| session.id).collect();
@@ -340,10 +340,6 @@ impl Sessions {
 /// Returns whether a session that stores `own` of `all` bytes may store another result.
 fn has_capacity(own: usize, all: usize) -> bool {
     own < MAX_ANSWER_BYTES && (all < MAX_ALL_ANSWER_BYTES || own < MIN_ANSWER_BYTES)
-}
-
-fn refused(why: &str) -> Applied {
-    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
 }
 
 impl State {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::state::State;
-use crate::state::section::{Section, encode, fields, tag};
+use crate::state::section::{Section, fields, tag};
 use crate::state::session::results::StoredResult;
 use crate::state::session::{MAX_ANSWERS, Session};
 use crate::wire::entry::session::SessionOpen;
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Number of fields in a row.
 const FIELDS: usize = 6;
@@ -20,7 +20,7 @@ pub(in crate::state) const SECTION: Section = Section {
     name: "sessions",
     introduced_with: None,
     index: State::sessions_index,
-    rows: |state| Box::new(state.sessions().map(|session| encode(|e| encode_session(session, e)))),
+    rows: |state| Box::new(state.sessions().map(|session| owned(|e| encode_session(session, e)))),
     restore_row: |state, d| {
         let disorder = d.error("sessions are out of order");
         let session = fields(d, FIELDS, decode_session)?;

@@ -13,9 +13,9 @@ mod sections;
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::section::{Section, encode};
+use crate::state::section::Section;
 use crate::state::snapshot::sections::SECTIONS;
-use crate::wire::msgpack::Encoder;
+use crate::wire::msgpack::{Encoder, owned};
 
 pub use self::read::{SnapshotError, StateReader, read};
 
@@ -38,7 +38,7 @@ pub(super) const FIRST_FIELDS: usize = 6;
 /// Writes the state as chunks. The same state gives the same bytes.
 pub fn write(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
     let sections = SECTIONS.iter().flat_map(|section| (section.rows)(state));
-    let records = std::iter::once(encode(|e| encode_head(state, e))).chain(sections);
+    let records = std::iter::once(owned(|e| encode_head(state, e))).chain(sections);
     Chunks { records, pending: Vec::new(), number: 0, payload_bytes: 0, ended: false }
 }
 
@@ -64,7 +64,7 @@ impl<I: Iterator<Item = Vec<u8>>> Iterator for Chunks<I> {
         }
         if self.pending.is_empty() {
             self.ended = true;
-            let end = encode(|e| {
+            let end = owned(|e| {
                 e.array(2);
                 e.u64(u64::from(self.number));
                 e.u64(self.payload_bytes);

@@ -149,10 +149,29 @@ impl StateReader {
         SnapshotError::Damaged { chunk: usize::try_from(chunk).unwrap_or(usize::MAX), offset, what: what.to_owned() }
     }
 
-    /// Parses the chunk header at the start of `bytes`. Returns `None` if it is incomplete.
+    /// Parses the header of the next chunk at the start of `bytes`. Returns `None` if it is incomplete. Every later
+    /// version keeps this layout.
     fn head(&self, bytes: &[u8]) -> Result<Option<ChunkHeader>, SnapshotError> {
-        let head = bytes.first_chunk().map(|head| ChunkHeader::read(head, self.number)).transpose();
-        head.map_err(|fault| fault.at(&|what| self.damaged(what)))
+        let Some(head) = bytes.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
+        let [m0, m1, m2, m3, v0, v1, k0, k1, n0, n1, n2, n3, l0, l1, l2, l3, sum @ ..] = *head;
+        if [m0, m1, m2, m3] != MAGIC {
+            return Err(self.damaged("no chunk begins here"));
+        }
+        if sum != crc32c(&head[..HEAD_BYTES - SUM_BYTES]).to_be_bytes() {
+            return Err(self.damaged("checksum of the head is wrong"));
+        }
+        let version = u16::from_be_bytes([v0, v1]);
+        if version != SNAPSHOT_VERSION {
+            return Err(SnapshotError::Version(version.into()));
+        }
+        if u32::from_be_bytes([n0, n1, n2, n3]) != self.number {
+            return Err(self.damaged("chunk is out of order"));
+        }
+        let len = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
+        if len > CHUNK_BYTES {
+            return Err(self.damaged("chunk is too long"));
+        }
+        Ok(Some(ChunkHeader { kind: u16::from_be_bytes([k0, k1]), len }))
     }
 
     /// Reads the chunk at the start of `bytes` and returns its length, or `None` if it is incomplete.
@@ -257,21 +276,6 @@ impl StateReader {
     }
 }
 
-/// A defect in a chunk header.
-enum ChunkHeaderError {
-    Version(u16),
-    Other(&'static str),
-}
-
-impl ChunkHeaderError {
-    fn at(self, damaged: &dyn Fn(&str) -> SnapshotError) -> SnapshotError {
-        match self {
-            ChunkHeaderError::Version(version) => SnapshotError::Version(u64::from(version)),
-            ChunkHeaderError::Other(what) => damaged(what),
-        }
-    }
-}
-
 /// A validated chunk header.
 struct ChunkHeader {
     kind: u16,
@@ -279,29 +283,6 @@ struct ChunkHeader {
 }
 
 impl ChunkHeader {
-    /// Parses the header of the chunk with this number. Every later version keeps this layout.
-    fn read(head: &[u8; HEAD_BYTES], number: u32) -> Result<ChunkHeader, ChunkHeaderError> {
-        let [m0, m1, m2, m3, v0, v1, k0, k1, n0, n1, n2, n3, l0, l1, l2, l3, sum @ ..] = head;
-        if [*m0, *m1, *m2, *m3] != MAGIC {
-            return Err(ChunkHeaderError::Other("no chunk begins here"));
-        }
-        if *sum != crc32c(&head[..HEAD_BYTES - SUM_BYTES]).to_be_bytes() {
-            return Err(ChunkHeaderError::Other("checksum of the head is wrong"));
-        }
-        let version = u16::from_be_bytes([*v0, *v1]);
-        if version != SNAPSHOT_VERSION {
-            return Err(ChunkHeaderError::Version(version));
-        }
-        if u32::from_be_bytes([*n0, *n1, *n2, *n3]) != number {
-            return Err(ChunkHeaderError::Other("chunk is out of order"));
-        }
-        let len = u32::from_be_bytes([*l0, *l1, *l2, *l3]) as usize;
-        if len > CHUNK_BYTES {
-            return Err(ChunkHeaderError::Other("chunk is too long"));
-        }
-        Ok(ChunkHeader { kind: u16::from_be_bytes([*k0, *k1]), len })
-    }
-
     /// Returns the size of the whole chunk in bytes.
     fn chunk_len(&self) -> usize {
         HEAD_BYTES + self.len + SUM_BYTES

@@ -3,10 +3,10 @@
 use super::vars::*;
 use super::*;
 use crate::base::crc32c;
-use crate::state::section::encode;
 use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, read, write};
 use crate::state::var::fences::MAX_FENCES;
 use crate::wire::entry::var::VarOp;
+use crate::wire::msgpack::owned;
 
 fn bytes(state: &State) -> Vec<u8> {
     write(state).flatten().collect()
@@ -30,7 +30,7 @@ fn snapshot_of(payload: &[u8]) -> Vec<u8> {
         bytes.extend(chunk(1, number, part));
         number += 1;
     }
-    let end = encode(|e| {
+    let end = owned(|e| {
         e.array(2);
         e.u64(u64::from(number));
         e.u64(payload.len() as u64);
@@ -41,7 +41,7 @@ fn snapshot_of(payload: &[u8]) -> Vec<u8> {
 
 /// A head without nodes and keys, that names these sections by tag, index and rows; then their rows.
 pub(super) fn with_sections(sections: &[(u64, u64, u64)], rows: &[Vec<u8>]) -> Result<State, SnapshotError> {
-    let head = encode(|e| {
+    let head = owned(|e| {
         e.array(7);
         [9, 9, 0, 0, 0, 0].into_iter().for_each(|value| e.u64(value));
         e.array(sections.len());
@@ -61,7 +61,7 @@ pub(super) fn what(result: Result<State, SnapshotError>) -> String {
 }
 
 fn var_row(namespace: &str, path: &str) -> Vec<u8> {
-    encode(|e| {
+    owned(|e| {
         e.array(9);
         e.str(namespace);
         e.str(path);
@@ -72,7 +72,7 @@ fn var_row(namespace: &str, path: &str) -> Vec<u8> {
 }
 
 fn fence_row(key: &str, fence: u64) -> Vec<u8> {
-    encode(|e| {
+    owned(|e| {
         e.array(2);
         e.str(key);
         e.u64(fence);

@@ -12,7 +12,7 @@ use crate::state::secret::same_secret;
 use crate::state::table::EntryPosition;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, refused};
 use crate::wire::entry::var::{LockName, ReencryptedVar};
 
 /// Error text for releasing the lock of a variable that does not exist.
@@ -204,7 +204,7 @@ impl Vars {
             let key = key_of(&item.namespace, &item.path);
             let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };
             let var = Arc::clone(var);
-            let sealed = self.replace_items(var.sealed.as_ref(), Some(&item.sealed));
+            let sealed = self.key_uses.replace(var.sealed.as_ref(), Some(&item.sealed));
             self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
         }
         Applied::default()
@@ -228,10 +228,6 @@ impl Vars {
             Arc::make_mut(row).lock = lock;
         }
     }
-}
-
-fn refused(why: &str) -> Applied {
-    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
 }
 
 /// Clones a variable without its items, which may be large.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::section::{NomadRows, Section, encode, fields, tag};
+use crate::state::section::{NomadRows, Section, fields, tag};
 use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::MAX_FENCES;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
 use crate::wire::entry::var::EncryptedItems;
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Number of fields in a variable's row.
 pub(in crate::state) const VAR_FIELDS: usize = 9;
@@ -23,7 +23,7 @@ pub(in crate::state) const VARS: Section = Section {
     name: "variables",
     introduced_with: None,
     index: State::vars_index,
-    rows: |state| Box::new(state.vars.table.rows().map(|var| encode(|e| encode_var(var, e)))),
+    rows: |state| Box::new(state.vars.table.rows().map(|var| owned(|e| encode_var(var, e)))),
     restore_row: |state, d| {
         let at = d.error("variables are out of order");
         let var = fields(d, VAR_FIELDS, decode_var)?;
@@ -42,7 +42,7 @@ pub(in crate::state) const VARS: Section = Section {
         kind: 22,
         rows: |state| {
             let newest = state.signing_keys.newest_id();
-            Box::new(state.vars.table.rows().map(move |var| encode(|e| encode_for_nomad(var, newest, e))))
+            Box::new(state.vars.table.rows().map(move |var| owned(|e| encode_for_nomad(var, newest, e))))
         },
     }),
 };
@@ -56,8 +56,8 @@ pub(in crate::state) const FENCES: Section = Section {
     index: |_| Index(0),
     rows: |state| {
         let fences = &state.vars.fences;
-        let floor = (fences.floor() > 0).then(|| encode(|e| encode_fence("", fences.floor(), e)));
-        Box::new(floor.into_iter().chain(fences.all().map(|(key, fence)| encode(|e| encode_fence(&key, fence, e)))))
+        let floor = (fences.floor() > 0).then(|| owned(|e| encode_fence("", fences.floor(), e)));
+        Box::new(floor.into_iter().chain(fences.all().map(|(key, fence)| owned(|e| encode_fence(&key, fence, e)))))
     },
     restore_row: |state, d| {
         let at = d.error("a fence is not one of a removed variable, or out of order");

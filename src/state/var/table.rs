@@ -28,7 +28,7 @@ pub(in crate::state) struct Vars {
     pub(in crate::state) table: Table<Var>,
     pub(in crate::state) locks: Locks,
     pub(in crate::state) fences: Fences,
-    pub(super) key_uses: KeyUseCounts,
+    pub(in crate::state) key_uses: KeyUseCounts,
     pub(in crate::state) usage: UsageByNamespace,
     pub(super) deleted: Tombstones,
 }
@@ -120,11 +120,6 @@ pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -
 }
 
 impl Vars {
-    /// Returns each key that encrypts variables, with their number.
-    pub(in crate::state) fn key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.key_uses.all()
-    }
-
     pub(in crate::state) fn row(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         with_key(namespace, path, |key| self.table.row(key))
     }
@@ -133,15 +128,6 @@ impl Vars {
     pub(super) fn any_in(&self, namespace: &str) -> Option<&Arc<Var>> {
         let first = with_key(namespace, "", |key| self.table.rows_from(key).next());
         first.filter(|var| *var.namespace == *namespace)
-    }
-
-    /// Returns the items to store when `new` replaces `old`, and updates the counts per key.
-    pub(in crate::state) fn replace_items(
-        &mut self,
-        old: Option<&EncryptedItems>,
-        new: Option<&EncryptedItems>,
-    ) -> Option<EncryptedItems> {
-        self.key_uses.replace(old, new)
     }
 
     /// Replaces an existing row without recording a change to the table.
@@ -324,7 +310,8 @@ impl State {
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
     pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
-        let others: Vec<&str> = self.vars.key_uses().map(|(other, _)| other).filter(|other| *other != key_id).collect();
+        let others: Vec<&str> =
+            self.vars.key_uses.all().map(|(other, _)| other).filter(|other| *other != key_id).collect();
         self.vars_under_keys(&others, most)
     }
 }

@@ -163,7 +163,7 @@ impl Vars {
                 modify_index: index,
                 modify_time: now,
             };
-            let sealed = self.replace_items(None, write.op.sealed.as_ref());
+            let sealed = self.key_uses.replace(None, write.op.sealed.as_ref());
             let row = Arc::new(Var { sealed, ..row });
             self.insert(write.at, write.key, Arc::clone(&row), applied);
             return row;
@@ -172,7 +172,7 @@ impl Vars {
         let sealed = if keeps {
             stored.sealed.clone()
         } else {
-            self.replace_items(stored.sealed.as_ref(), write.op.sealed.as_ref())
+            self.key_uses.replace(stored.sealed.as_ref(), write.op.sealed.as_ref())
         };
         let row = Var { sealed, lock, fence, modify_index: index, modify_time: now, ..without_items(stored) };
         let row = Arc::new(row);

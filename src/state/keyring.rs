@@ -15,6 +15,8 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Bytes of a raw Ed25519 public key.
 const PUBLIC_KEY_BYTES: usize = 32;
+/// The cipher that encrypts variables.
+pub(crate) const ALGORITHM: &str = "aes256-gcm";
 
 /// Error text for an attempt to delete the newest key.
 pub const ACTIVE_KEY: &str = "active root key cannot be deleted - call rotate first";
@@ -43,6 +45,19 @@ impl SigningKey {
     pub(super) fn new(key_id: &str, public_key: &[u8], create_time: i64, rekey: bool) -> SigningKey {
         let (key_id, public_key) = (key_id.to_owned(), public_key.to_vec());
         SigningKey { key_id, public_key, create_time, rekey, ..SigningKey::default() }
+    }
+
+    /// Returns the key's metadata as Nomad shows it, with a `state` such as `active`.
+    pub(crate) fn meta(&self, state: &str) -> RootKeyMeta {
+        RootKeyMeta {
+            key_id: self.key_id.clone(),
+            algorithm: ALGORITHM.to_owned(),
+            create_time: self.create_time,
+            create_index: self.create_index,
+            modify_index: self.modify_index,
+            state: state.to_owned(),
+            publish_time: 0,
+        }
     }
 }
 
@@ -183,7 +198,8 @@ pub(super) const SECTION: Section = Section {
         kind: 24,
         rows: |state| {
             let newest = state.signing_keys.newest_id();
-            Box::new(state.signing_keys().iter().map(move |key| owned(|e| encode_for_nomad(key, newest, e))))
+            let status = move |key: &SigningKey| if key.key_id == newest { "active" } else { "inactive" };
+            Box::new(state.signing_keys().iter().map(move |key| key.meta(status(key)).to_bytes()))
         },
     }),
 };
@@ -213,19 +229,4 @@ fn decode_key(d: &mut Decoder<'_>) -> Decoded<SigningKey> {
     key.rekey = later > 1 && d.bool()?;
     (2..later).try_for_each(|_| d.skip())?;
     Ok(key)
-}
-
-/// Encodes a key's metadata for Nomad's tools.
-fn encode_for_nomad(key: &SigningKey, newest: &str, e: &mut Encoder) {
-    let state = if key.key_id == newest { "active" } else { "inactive" };
-    RootKeyMeta {
-        key_id: key.key_id.clone(),
-        algorithm: "aes256-gcm".to_owned(),
-        create_time: key.create_time,
-        create_index: key.create_index,
-        modify_index: key.modify_index,
-        state: state.to_owned(),
-        publish_time: 0,
-    }
-    .encode(e);
 }

@@ -12,6 +12,7 @@ mod check_and_set;
 mod compat;
 pub mod events;
 pub(crate) mod first_index;
+pub(crate) mod fnv;
 pub mod keyring;
 pub(crate) mod kv;
 mod namespaces;

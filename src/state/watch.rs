@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::state::fnv;
+
 /// The namespace under which Consul's keys are watched like variables. No variable can be in it.
 pub(crate) const KV_NAMESPACE: &str = "\u{1}kv";
 /// Length of the longest prefix that a key can describe, in bytes.
@@ -132,9 +134,8 @@ impl WatchKey {
     }
 
     fn of_parts(kind: u8, first: &str, second: &str) -> WatchKey {
-        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        let hash = first.bytes().fold(0xcbf2_9ce4_8422_2325 ^ u64::from(kind), step);
-        WatchKey(second.bytes().fold(step(hash, 0), step))
+        let hash = fnv::extend(fnv::OFFSET_BASIS ^ u64::from(kind), first.as_bytes());
+        WatchKey(fnv::extend(fnv::extend(hash, &[0]), second.as_bytes()))
     }
 
     /// Sets the lowest byte to `length`: the prefix length plus one, or 0 for a key that is not a prefix.
@@ -144,7 +145,6 @@ impl WatchKey {
 
     /// Hashes the kind and the name with FNV-1a, which gives the same key in every process.
     fn of(kind: u8, name: &str) -> WatchKey {
-        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        WatchKey(name.bytes().fold(step(0xcbf2_9ce4_8422_2325, kind), step)).with_length(0)
+        WatchKey(fnv::extend(fnv::extend(fnv::OFFSET_BASIS, &[kind]), name.as_bytes())).with_length(0)
     }
 }

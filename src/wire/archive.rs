@@ -17,7 +17,7 @@ use std::sync::Arc;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use self::tar::{BLOCK, checksum, header, header_at, octal, padding};
@@ -189,23 +189,18 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     }
     let meta = Meta { version: VERSION, format: FORMAT.to_owned(), size, ..meta };
     let meta = serde_json::to_vec(&meta).map_err(|error| ArchiveError::Metadata(error.to_string()))?;
-    let mut meta_sum = Context::new(&SHA256);
-    meta_sum.update(&meta);
-    let sums = format!("{}  {META}\n{}  {STATE}\n", hex::encode(meta_sum.finish()), hex::encode(state_sum.finish()));
+    let meta_sum = digest(&SHA256, &meta);
+    let sums = format!("{}  {META}\n{}  {STATE}\n", hex::encode(meta_sum), hex::encode(state_sum.finish()));
 
     let mut out = GzEncoder::new(PieceWriter::default(), Compression::fast());
     let mut put = |bytes: &[u8]| out.write_all(bytes).expect("memory takes every byte");
-    put(&header(META, meta.len() as u64));
-    put(&meta);
-    put(padding(meta.len() as u64));
+    put_file(&mut put, META, &meta, 0);
     put(&header(STATE, size));
     for piece in content() {
         put(&piece);
     }
     put(padding(size));
-    put(&header(SUMS, sums.len() as u64));
-    put(sums.as_bytes());
-    put(padding(sums.len() as u64));
+    put_file(&mut put, SUMS, sums.as_bytes(), 0);
     put(&[0; 2 * BLOCK]);
     let archive = out.finish().expect("memory takes every byte").end();
     // An archive that no server would accept must not pass for a backup.
@@ -226,12 +221,17 @@ pub fn pack(files: &[(String, Vec<u8>)], unix_seconds: u64) -> Result<Vec<u8>, A
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(ArchiveError::Metadata(format!("{name:?} is no name for a file in an archive")));
         }
-        put(&header_at(name, content.len() as u64, unix_seconds));
-        put(content);
-        put(padding(content.len() as u64));
+        put_file(&mut put, name, content, unix_seconds);
     }
     put(&[0; 2 * BLOCK]);
     Ok(out.finish().expect("memory takes every byte"))
+}
+
+/// Passes a file's tar header, content and padding to `put`.
+fn put_file(mut put: impl FnMut(&[u8]), name: &str, content: &[u8], unix_seconds: u64) {
+    put(&header_at(name, content.len() as u64, unix_seconds));
+    put(content);
+    put(padding(content.len() as u64));
 }
 
 /// A writer that collects its output in pieces and hashes it.
@@ -426,9 +426,8 @@ impl Tar<'_> {
         if rest.iter().any(|byte| *byte != 0) {
             return Err(ArchiveError::Read("archive/tar: bytes between files".to_owned()));
         }
-        let mut sum = Context::new(&SHA256);
-        sum.update(&bytes);
-        Ok((bytes, hex::encode(sum.finish())))
+        let sum = hex::encode(digest(&SHA256, &bytes));
+        Ok((bytes, sum))
     }
 
     /// Checks that only zeros follow, and that the gzip checksum is correct.

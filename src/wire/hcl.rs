@@ -54,9 +54,7 @@ pub(crate) fn read(text: &str) -> Result<Vec<Item>, String> {
     if is_json(text) {
         return read_json(text);
     }
-    let mut parser = Parser { text, pos: 0 };
-    let items = parser.items(None, 0)?;
-    Ok(items)
+    Parser { text, pos: 0 }.items(None, 0)
 }
 
 fn is_json(text: &str) -> bool {

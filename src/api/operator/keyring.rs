@@ -5,11 +5,11 @@
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::OperatorCapability;
-use crate::state::keyring::{ACTIVE_KEY, KEY_IN_USE, SigningKey};
+use crate::state::keyring::{ACTIVE_KEY, ALGORITHM, KEY_IN_USE};
 use crate::state::watch::WatchKey;
 use crate::wire::body::keyring::{
     KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, ListPublicResponse,
-    PublicKey, RootKeyMeta,
+    PublicKey,
 };
 use crate::wire::body::query::{GenericRequest, GenericResponse, WriteMeta};
 use crate::wire::entry::Command;
@@ -22,9 +22,6 @@ use crate::api::{Ctx, Request};
 
 /// The rotation threshold to report, in nanoseconds (Nomad's default, 30 days). Keys are never rotated automatically.
 const ROTATION_THRESHOLD_NANOS: i64 = 720 * 3600 * 1_000_000_000;
-
-/// The cipher that encrypts variables.
-const ALGORITHM: &str = "aes256-gcm";
 
 /// Keyring.ListPublic, which everybody may read.
 pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -71,23 +68,11 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
                     _ if state.keys_to_reencrypt().any(|(key_id, _)| key_id == key.key_id) => "rekeying",
                     _ => "inactive",
                 };
-                key_meta(key, word)
+                key.meta(word)
             });
             Ok(body(&KeyringListResponse { keys: keys.collect(), meta }))
         },
     )
-}
-
-fn key_meta(key: &SigningKey, state: &str) -> RootKeyMeta {
-    RootKeyMeta {
-        key_id: key.key_id.clone(),
-        algorithm: ALGORITHM.to_owned(),
-        create_time: key.create_time,
-        create_index: key.create_index,
-        modify_index: key.modify_index,
-        state: state.to_owned(),
-        publish_time: 0,
-    }
 }
 
 /// Keyring.Rotate.
@@ -110,7 +95,7 @@ pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 /// The reply: the key that was added at this index.
 pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> HandlerResult {
     let word = if full { "rekeying" } else { "active" };
-    let key = state.signing_keys().iter().find(|key| key.create_index == index.0).map(|key| key_meta(key, word));
+    let key = state.signing_keys().iter().find(|key| key.create_index == index.0).map(|key| key.meta(word));
     let reply = KeyringRotateResponse { key, meta: WriteMeta { index: index.0 } };
     Ok(body(&reply))
 }

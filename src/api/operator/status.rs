@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::base::time::format_duration;
-use crate::state::State;
+use crate::state::{State, fnv};
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
@@ -162,10 +162,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Ha
             })
             .collect(),
     };
-    let bytes = reply.to_bytes();
-    reply.mark = bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |mark: u64, byte| (mark ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3));
+    reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
     if reply.mark == args.known && !request.last_run {
         let max_query_time = Duration::from_nanos(u64::try_from(args.query.max_query_time).unwrap_or(0));
         return Ok(Outcome::Park(Park { keys: Vec::new(), max_query_time, effects: Vec::new() }));

@@ -59,29 +59,39 @@ impl Token {
 
     /// Appends the token as JSON, as the HTTP API shows it but with an empty secret.
     pub fn write_json(&self, out: &mut String) {
-        let token = &self.body;
-        let mut object = JsonObjectWriter::begin(out);
-        let ttl = token.expiration_ttl;
-        object.text("ExpirationTTL", &if ttl == 0 { String::new() } else { go_duration_text(ttl) });
-        object.text("AccessorID", &token.accessor_id);
-        object.text("SecretID", "");
-        object.text("Name", &token.name);
-        object.text("Type", &token.kind);
-        object.list("Policies", token.policies.as_deref(), |name, out| push_json_string(name, out));
-        object.list("Roles", token.roles.as_deref(), |role, out| {
-            let mut link = JsonObjectWriter::begin(out);
-            link.text("ID", &role.id);
-            link.text("Name", &role.name);
-            link.end();
-        });
-        object.plain("Global", if token.global { "true" } else { "false" });
-        object.bytes("Hash", &token.hash);
-        object.time("CreateTime", Some(&token.create_time.0));
-        object.time("ExpirationTime", token.expiration_time.as_ref().map(|time| &*time.0));
-        object.plain("CreateIndex", &token.create_index.to_string());
-        object.plain("ModifyIndex", &token.modify_index.to_string());
-        object.end();
+        write_token_json(&self.body, "", &base64_json(&self.body.hash), "null", out);
     }
+}
+
+/// Appends a token as JSON, with `ExpirationTTL` first, as Nomad's custom encoder does. `hash` is the JSON of the
+/// token's hash, and `invalid_time` the JSON that stands for a malformed time.
+pub(crate) fn write_token_json(token: &AclToken, secret_id: &str, hash: &str, invalid_time: &str, out: &mut String) {
+    let mut object = JsonObjectWriter::begin(out);
+    let ttl = token.expiration_ttl;
+    object.text("ExpirationTTL", &if ttl == 0 { String::new() } else { go_duration_text(ttl) });
+    object.text("AccessorID", &token.accessor_id);
+    object.text("SecretID", secret_id);
+    object.text("Name", &token.name);
+    object.text("Type", &token.kind);
+    object.list("Policies", token.policies.as_deref(), |name, out| push_json_string(name, out));
+    object.list("Roles", token.roles.as_deref(), |role, out| {
+        let mut link = JsonObjectWriter::begin(out);
+        link.text("ID", &role.id);
+        link.text("Name", &role.name);
+        link.end();
+    });
+    object.plain("Global", if token.global { "true" } else { "false" });
+    object.plain("Hash", hash);
+    for (name, time) in [("CreateTime", Some(&token.create_time)), ("ExpirationTime", token.expiration_time.as_ref())] {
+        match time.map(|time| go_time_text(&time.0)) {
+            Some(Some(text)) => object.text(name, &text),
+            Some(None) => object.plain(name, invalid_time),
+            None => object.plain(name, "null"),
+        }
+    }
+    object.plain("CreateIndex", &token.create_index.to_string());
+    object.plain("ModifyIndex", &token.modify_index.to_string());
+    object.end();
 }
 
 /// A policy, with its rules parsed once.
@@ -112,7 +122,7 @@ impl Policy {
         object.text("Rules", &policy.rules);
         object.plain("RulesJSON", "null");
         object.value("JobACL", &policy.job_acl);
-        object.bytes("Hash", &policy.hash);
+        object.plain("Hash", &base64_json(&policy.hash));
         object.plain("CreateIndex", &policy.create_index.to_string());
         object.plain("ModifyIndex", &policy.modify_index.to_string());
         object.end();
@@ -123,6 +133,18 @@ impl Policy {
 pub(super) fn normalize_nil(value: &mut Raw) {
     if value.is_nil() {
         *value = Raw::default();
+    }
+}
+
+/// Returns a msgpack byte string as a JSON string in base64, and any other value as `null`.
+fn base64_json(value: &Raw) -> String {
+    match Decoder::new(&value.0).bytes() {
+        Ok(bytes) if !value.is_nil() => {
+            let mut json = String::from('"');
+            push_base64(bytes, &mut json);
+            json + "\""
+        }
+        _ => "null".to_owned(),
     }
 }
 
@@ -168,26 +190,6 @@ impl JsonObjectWriter<'_> {
             write(value, self.out);
         }
         self.out.push(']');
-    }
-
-    /// Writes a msgpack byte string as base64.
-    fn bytes(&mut self, name: &str, value: &Raw) {
-        match Decoder::new(&value.0).bytes() {
-            Ok(bytes) if !value.is_nil() => {
-                self.plain(name, "\"");
-                push_base64(bytes, self.out);
-                self.out.push('"');
-            }
-            _ => self.plain(name, "null"),
-        }
-    }
-
-    /// Writes a time given in Go's binary format.
-    fn time(&mut self, name: &str, time: Option<&[u8]>) {
-        match time.and_then(go_time_text) {
-            Some(text) => self.text(name, &text),
-            None => self.plain(name, "null"),
-        }
     }
 
     /// Writes any msgpack value.

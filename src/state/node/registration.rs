@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::state::node;
+use crate::state::{fnv, node};
 use crate::wire::msgpack::{Decoder, Kind, Result, shared};
 
 /// Maximum nesting depth of maps and lists in one field of a node. Agents send eight levels at most.
@@ -116,18 +116,15 @@ impl<'a> Registration<'a> {
 
     /// Hashes the fields that schedulers compare. Nodes that differ only in `unique.` keys get the same hash.
     pub(in crate::state) fn computed_class(&self) -> Arc<str> {
-        let mut hash = Fnv::default();
-        hash.text(self.datacenter.as_bytes());
-        hash.text(self.node_class.as_bytes());
+        let mut hash = hash_texts(fnv::OFFSET_BASIS, [self.datacenter.as_bytes(), self.node_class.as_bytes()]);
         for map in [&self.attributes, &self.meta] {
             for (key, value) in map.iter().filter(|(key, _)| !key.starts_with(b"unique.")) {
-                hash.text(key);
-                hash.text(value);
+                hash = hash_texts(hash, [key, value]);
             }
             // No text has this length, so the end of one map is never taken for a pair of it.
-            hash.number(u64::MAX);
+            hash = fnv::extend(hash, &u64::MAX.to_le_bytes());
         }
-        format!("v1:{}", hash.0).into()
+        format!("v1:{hash}").into()
     }
 }
 
@@ -199,29 +196,7 @@ fn check_value(d: &mut Decoder<'_>) -> Result<()> {
     Ok(())
 }
 
-/// FNV-1a, 64 bits.
-struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Fnv {
-        Fnv(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl Fnv {
-    fn number(&mut self, number: u64) {
-        for byte in number.to_le_bytes() {
-            self.byte(byte);
-        }
-    }
-
-    /// Hashes a string with a length prefix, so that adjacent strings cannot run together.
-    fn text(&mut self, text: &[u8]) {
-        self.number(text.len() as u64);
-        text.iter().for_each(|byte| self.byte(*byte));
-    }
-
-    fn byte(&mut self, byte: u8) {
-        self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    }
+/// Continues a hash over strings, each with a length prefix, so that adjacent strings cannot run together.
+fn hash_texts(hash: u64, texts: [&[u8]; 2]) -> u64 {
+    texts.iter().fold(hash, |hash, text| fnv::extend(fnv::extend(hash, &(text.len() as u64).to_le_bytes()), text))
 }

@@ -2,12 +2,13 @@
 //!
 //! Source: Nomad `command/agent/acl_endpoint.go`.
 
+use crate::state::acl::write_token_json;
 use crate::wire::body::acl::{AclToken, AclTokenUpsertResponse, SingleAclTokenResponse, WhoAmIResponse};
 use crate::wire::http::HttpReply;
-use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string, to_json_in_style};
-use crate::wire::msgpack::{Decoder, Msg, Raw, Result};
+use crate::wire::json::JsonStyle;
+use crate::wire::msgpack::{Decoder, Msg, Result};
 
-use super::{NIL, split};
+use super::{NIL, json_of, split};
 use crate::api::auth::access::DISABLED_ACCESSOR;
 use crate::api::http::reply::{empty_reply, json_reply, read_headers, text_reply, write_headers};
 
@@ -55,87 +56,13 @@ pub(super) fn exchanged(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(reply)
 }
 
-/// Encodes a token with `ExpirationTTL` first, as Nomad's custom encoder does.
+/// Encodes a token with its secret.
 fn json(token: &AclToken) -> Result<String> {
-    let mut out = String::from("{\"ExpirationTTL\":\"");
-    if token.expiration_ttl != 0 {
-        push_go_duration(token.expiration_ttl, &mut out);
-    }
-    out.push('"');
-    for (name, value) in [
-        ("AccessorID", &token.accessor_id),
-        ("SecretID", &token.secret_id),
-        ("Name", &token.name),
-        ("Type", &token.kind),
-    ] {
-        key(name, &mut out);
-        push_json_string(value, &mut out);
-    }
-    key("Policies", &mut out);
-    match &token.policies {
-        None => out.push_str("null"),
-        Some(policies) => list(policies, &mut out, |name, out| push_json_string(name, out)),
-    }
-    key("Roles", &mut out);
-    match &token.roles {
-        None => out.push_str("null"),
-        Some(roles) => list(roles, &mut out, |role, out| {
-            out.push_str("{\"ID\":");
-            push_json_string(&role.id, out);
-            key("Name", out);
-            push_json_string(&role.name, out);
-            out.push('}');
-        }),
-    }
-    key("Global", &mut out);
-    out.push_str(if token.global { "true" } else { "false" });
-    push_hash(&token.hash, &mut out)?;
-    key("CreateTime", &mut out);
-    push_time(Some(&token.create_time.0), &mut out);
-    key("ExpirationTime", &mut out);
-    push_time(token.expiration_time.as_ref().map(|time| &*time.0), &mut out);
-    key("CreateIndex", &mut out);
-    out.push_str(&token.create_index.to_string());
-    key("ModifyIndex", &mut out);
-    out.push_str(&token.modify_index.to_string());
-    out.push('}');
+    // The hash is converted as a field of its name, so that it is taken for bytes.
+    let value = if token.hash.is_nil() { NIL } else { &token.hash.0 };
+    let object = json_of(&[&b"\x81\xa4Hash"[..], value].concat(), JsonStyle::PUBLIC)?;
+    let hash = object.strip_prefix("{\"Hash\":").unwrap_or_default().trim_end_matches('}');
+    let mut out = String::new();
+    write_token_json(token, &token.secret_id, hash, "\"0001-01-01T00:00:00Z\"", &mut out);
     Ok(out)
-}
-
-fn key(name: &str, out: &mut String) {
-    out.push_str(",\"");
-    out.push_str(name);
-    out.push_str("\":");
-}
-
-fn list<T>(values: &[T], out: &mut String, push: impl Fn(&T, &mut String)) {
-    out.push('[');
-    for (nth, value) in values.iter().enumerate() {
-        if nth > 0 {
-            out.push(',');
-        }
-        push(value, out);
-    }
-    out.push(']');
-}
-
-fn push_hash(hash: &Raw, out: &mut String) -> Result<()> {
-    // As a field of its name, so that it is taken for bytes.
-    let value = if hash.is_nil() { NIL } else { &hash.0 };
-    let field = [&b"\x81\xa4Hash"[..], value].concat();
-    let mut object = String::new();
-    to_json_in_style(&field, JsonStyle::PUBLIC, &mut object)?;
-    out.push(',');
-    out.push_str(object.trim_start_matches('{').trim_end_matches('}'));
-    Ok(())
-}
-
-fn push_time(bytes: Option<&[u8]>, out: &mut String) {
-    match bytes {
-        None => out.push_str("null"),
-        Some(bytes) => {
-            let text = go_time_text(bytes).unwrap_or_else(|| "0001-01-01T00:00:00Z".to_owned());
-            push_json_string(&text, out);
-        }
-    }
 }

@@ -10,7 +10,7 @@ use crate::wire::body::keyring::{ListPublicResponse, PublicKey};
 use crate::wire::body::operator::{AgentSelfResponse, AutopilotConfig, OperatorHealthReply, ServerHealth};
 use crate::wire::body::status::{Member, ServerMembersResponse};
 use crate::wire::http::HttpReply;
-use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string};
+use crate::wire::json::{JsonStyle, go_duration_text, go_time_text, push_json_string};
 use crate::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Result};
 use crate::wire::pem::rsa_numbers;
 
@@ -22,12 +22,6 @@ use crate::api::http::reply::{json_reply, read_headers, text_reply};
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     push_json_string(text, &mut out);
-    out
-}
-
-fn duration(nanos: i64) -> String {
-    let mut out = String::new();
-    push_go_duration(nanos, &mut out);
     out
 }
 
@@ -200,8 +194,8 @@ pub(in crate::api::http) fn autopilot(body: &[u8], pretty: bool) -> Result<HttpR
         "{{\"LastContactThreshold\":\"{}\",\"ServerStabilizationTime\":\"{}\",\"CleanupDeadServers\":{},\
          \"MaxTrailingLogs\":{},\"MinQuorum\":{},\"EnableRedundancyZones\":{},\"DisableUpgradeMigration\":{},\
          \"EnableCustomUpgrades\":{},\"CreateIndex\":{},\"ModifyIndex\":{}}}",
-        duration(config.last_contact_threshold),
-        duration(config.server_stabilization_time),
+        go_duration_text(config.last_contact_threshold),
+        go_duration_text(config.server_stabilization_time),
         config.cleanup_dead_servers,
         config.max_trailing_logs,
         config.min_quorum,
@@ -243,7 +237,7 @@ fn one_server(server: &ServerHealth) -> String {
         "{{\"LastContact\":\"{}\",\"ID\":{},\"Name\":{},\"Address\":{},\"SerfStatus\":\"{status}\",\"Version\":{},\
          \"Leader\":{},\"LastTerm\":{},\"LastIndex\":{},\"Healthy\":{},\"Voter\":{},\"StableSince\":\"{since}\",\
          \"RefusesWrites\":{},\"FreeBytes\":{},\"MinFreeBytes\":{}}}",
-        duration(server.last_contact),
+        go_duration_text(server.last_contact),
         quoted(&server.id),
         quoted(&server.name),
         quoted(&server.address),

@@ -12,7 +12,6 @@ use crate::wire::body::namespace::{
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::server::{HAS_VARIABLES, says_namespace_is_in_use};
 use crate::wire::entry::Command;
-use crate::wire::msgpack::Msg;
 
 use super::acl::policies::{description_error, is_name};
 use super::answer::{HandlerResult, arguments, blocking, body};
@@ -30,27 +29,14 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let filter = page::filter(&args.query)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.namespaces_index().max(access.changed_at(state)),
-        || vec![WatchKey::namespaces()],
-        |mut meta| {
-            let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
-            let rows = state
-                .namespaces_from(if args.query.reverse { prefix } else { prefix.max(token) })
-                .take_while(|namespace| namespace.name.starts_with(prefix))
-                .filter(|namespace| access.acl.sees_namespace(&namespace.name));
-            let rows = page::in_order(&args.query, rows, |namespace| *namespace.name > *token);
-            let (namespaces, next) = page::page(&args.query, rows, |row| {
-                filter.as_ref().map_or(Ok(true), |filter| filter.matches_row(&row.to_bytes()).map_err(page::unreadable))
-            })?;
-            meta.next_token = next.map_or_else(String::new, |namespace| namespace.name.clone());
-            let namespaces = namespaces.into_iter().map(|namespace| Namespace::clone(namespace)).collect();
-            Ok(body(&NamespaceListResponse { namespaces, meta }))
-        },
-    )
+    let index = state.namespaces_index().max(access.changed_at(state));
+    blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
+        let rows = state.namespaces_from(page::first_key(&args.query)).map(|namespace| &**namespace);
+        let is_visible = |name: &str| access.acl.sees_namespace(name);
+        let (namespaces, next) = page::by_key(&args.query, filter.as_ref(), rows, |row| &row.name, is_visible)?;
+        meta.next_token = next;
+        Ok(body(&NamespaceListResponse { namespaces: namespaces.into_iter().cloned().collect(), meta }))
+    })
 }
 
 /// Namespace.GetNamespace.
@@ -60,35 +46,21 @@ pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRes
     access.require(access.acl.sees_namespace(&args.name))?;
     let namespace = state.namespace(&args.name);
     let index = namespace.map_or(state.namespaces_index(), |namespace| Index(namespace.modify_index));
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        index,
-        || vec![WatchKey::namespaces()],
-        |meta| {
-            let namespace = namespace.map(|namespace| Namespace::clone(namespace));
-            Ok(body(&SingleNamespaceResponse { namespace, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, index, watch_keys, |meta| {
+        let namespace = namespace.map(|namespace| Namespace::clone(namespace));
+        Ok(body(&SingleNamespaceResponse { namespace, meta }))
+    })
 }
 
 /// Namespace.GetNamespaces.
 pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceSetRequest = arguments(request)?;
     access(&args.query.auth_token, request, state, ctx)?.require_management()?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.namespaces_index(),
-        || vec![WatchKey::namespaces()],
-        |meta| {
-            let namespaces = args.namespaces.iter().filter_map(|name| state.namespace(name));
-            let namespaces = namespaces.map(|one| (one.name.clone(), Namespace::clone(one))).collect();
-            Ok(body(&NamespaceSetResponse { namespaces, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.namespaces_index(), watch_keys, |meta| {
+        let namespaces = args.namespaces.iter().filter_map(|name| state.namespace(name));
+        let namespaces = namespaces.map(|one| (one.name.clone(), Namespace::clone(one))).collect();
+        Ok(body(&NamespaceSetResponse { namespaces, meta }))
+    })
 }
 
 /// Namespace.UpsertNamespaces.
@@ -142,4 +114,8 @@ pub(super) fn refused(text: &str, ctx: &Ctx) -> String {
 
 fn with_region(text: &str, ctx: &Ctx) -> String {
     format!("{text} in regions: [{}]", ctx.server.region)
+}
+
+fn watch_keys() -> Vec<WatchKey> {
+    vec![WatchKey::namespaces()]
 }

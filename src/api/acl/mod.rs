@@ -53,6 +53,11 @@ pub(super) fn begin<T: Msg>(
     Ok((args, access))
 }
 
+/// Returns the keys that blocking queries on tokens, policies and roles watch.
+fn watch_keys() -> Vec<WatchKey> {
+    vec![WatchKey::acl()]
+}
+
 /// ACL.Bootstrap. Succeeds once; a repeat needs the previous bootstrap's index in the data directory's reset file.
 pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
@@ -158,28 +163,18 @@ pub(super) fn not_served(request: &Request<'_>, _: &State, ctx: &Ctx) -> Handler
 /// ACL.ListAuthMethods, which callers use before they log in. The list is always empty.
 pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, _) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        Index(1),
-        || vec![WatchKey::acl()],
-        |meta| Ok(body(&NoAuthMethods { auth_methods: nothing(), meta })),
-    )
+    blocking(request, ctx, &args.query, Index(1), watch_keys, |meta| {
+        Ok(body(&NoAuthMethods { auth_methods: nothing(), meta }))
+    })
 }
 
 /// ACL.ListBindingRules: there are none.
 pub(super) fn list_binding_rules(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        Index(1),
-        || vec![WatchKey::acl()],
-        |meta| Ok(body(&NoBindingRules { binding_rules: nothing(), meta })),
-    )
+    blocking(request, ctx, &args.query, Index(1), watch_keys, |meta| {
+        Ok(body(&NoBindingRules { binding_rules: nothing(), meta }))
+    })
 }
 
 /// An empty list.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::Rules;
-use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
     AclPolicy, AclPolicyDeleteRequest, AclPolicyListResponse, AclPolicyListStub, AclPolicySetRequest,
     AclPolicySetResponse, AclPolicySpecificRequest, AclPolicyUpsertRequest, SingleAclPolicyResponse,
@@ -17,7 +16,7 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Msg, Raw};
 
-use super::begin;
+use super::{begin, watch_keys};
 use crate::api::answer::{HandlerResult, blocking, body, coded};
 use crate::api::auth::access::{ANONYMOUS, Authorization, Identity};
 use crate::api::list::page;
@@ -127,29 +126,13 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     access.require(!matches!(access.identity, Identity::Node(_)))?;
     let held = ReadablePolicies::by(&access, state);
     let filter = page::filter(&args.query)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.policies_index().max(access.changed_at(state)),
-        || vec![WatchKey::acl()],
-        |mut meta| {
-            let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
-            let rows = state
-                .policies_from(if args.query.reverse { prefix } else { prefix.max(token) })
-                .map(|policy| &policy.body)
-                .take_while(|policy| policy.name.starts_with(prefix))
-                .filter(|policy| held.has(&policy.name));
-            let rows = page::in_order(&args.query, rows, |policy| *policy.name > *token);
-            let (policies, next) = page::page(&args.query, rows, |policy| {
-                filter
-                    .as_ref()
-                    .map_or(Ok(true), |filter| filter.matches_row(&policy.to_bytes()).map_err(page::unreadable))
-            })?;
-            meta.next_token = next.map_or_else(String::new, |policy| policy.name.clone());
-            Ok(body(&AclPolicyListResponse { policies: policies.into_iter().map(stub).collect(), meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.policies_index().max(access.changed_at(state)), watch_keys, |mut meta| {
+        let rows = state.policies_from(page::first_key(&args.query)).map(|policy| &policy.body);
+        let is_visible = |name: &str| held.has(name);
+        let (policies, next) = page::by_key(&args.query, filter.as_ref(), rows, |policy| &policy.name, is_visible)?;
+        meta.next_token = next;
+        Ok(body(&AclPolicyListResponse { policies: policies.into_iter().map(stub).collect(), meta }))
+    })
 }
 
 fn stub(policy: &AclPolicy) -> AclPolicyListStub {
@@ -169,18 +152,11 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     access.require(args.name == ANONYMOUS || ReadablePolicies::by(&access, state).has(&args.name))?;
     let policy = state.policy(&args.name);
     let index = policy.map_or(state.policies_index(), |policy| Index(policy.body.modify_index));
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        index,
-        || vec![WatchKey::acl()],
-        |meta| {
-            let policy = policy
-                .map(|policy| AclPolicy { rules_json: policy.rules.to_rules_json(), ..AclPolicy::clone(&policy.body) });
-            Ok(body(&SingleAclPolicyResponse { policy, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, index, watch_keys, |meta| {
+        let policy = policy
+            .map(|policy| AclPolicy { rules_json: policy.rules.to_rules_json(), ..AclPolicy::clone(&policy.body) });
+        Ok(body(&SingleAclPolicyResponse { policy, meta }))
+    })
 }
 
 /// ACL.GetPolicies, which agents resolve their callers' tokens with.
@@ -189,16 +165,9 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     access.require(!matches!(access.identity, Identity::Node(_)))?;
     let held = ReadablePolicies::by(&access, state);
     access.require(args.names.iter().all(|name| held.has(name)))?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.policies_index(),
-        || vec![WatchKey::acl()],
-        |meta| {
-            let policies = args.names.iter().filter_map(|name| state.policy(name));
-            let policies = policies.map(|policy| (policy.body.name.clone(), policy.body.clone())).collect();
-            Ok(body(&AclPolicySetResponse { policies, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.policies_index(), watch_keys, |meta| {
+        let policies = args.names.iter().filter_map(|name| state.policy(name));
+        let policies = policies.map(|policy| (policy.body.name.clone(), policy.body.clone())).collect();
+        Ok(body(&AclPolicySetResponse { policies, meta }))
+    })
 }

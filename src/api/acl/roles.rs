@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
     AclPolicyLink, AclRole, AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleListResponse,
     AclRoleListStub, AclRoleUpsertRequest, AclRoleUpsertResponse, AclRolesByIdRequest, AclRolesByIdResponse,
@@ -15,10 +14,9 @@ use crate::wire::body::acl::{
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
-use crate::wire::msgpack::Msg;
 
-use super::begin;
 use super::policies::{description_error, is_name};
+use super::{begin, watch_keys};
 use crate::api::answer::{HandlerError, HandlerResult, blocking, body, coded};
 use crate::api::auth::access::Authorization;
 use crate::api::auth::secrets::secret_uuid;
@@ -122,28 +120,13 @@ fn may_read(access: &Authorization, role_id: &str) -> bool {
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     let filter = page::filter(&args.query)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.roles_index().max(access.changed_at(state)),
-        || vec![WatchKey::acl()],
-        |mut meta| {
-            let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
-            let rows = state
-                .roles_from(if args.query.reverse { prefix } else { prefix.max(token) })
-                .take_while(|role| role.id.starts_with(prefix))
-                .filter(|role| may_read(&access, &role.id));
-            let rows = page::in_order(&args.query, rows, |role| *role.id > *token);
-            let (roles, next) = page::page(&args.query, rows, |role| {
-                filter
-                    .as_ref()
-                    .map_or(Ok(true), |filter| filter.matches_row(&role.to_bytes()).map_err(page::unreadable))
-            })?;
-            meta.next_token = next.map_or_else(String::new, |role| role.id.clone());
-            Ok(body(&AclRoleListResponse { roles: roles.into_iter().map(|role| stub(role)).collect(), meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.roles_index().max(access.changed_at(state)), watch_keys, |mut meta| {
+        let rows = state.roles_from(page::first_key(&args.query)).map(|role| &**role);
+        let is_visible = |id: &str| may_read(&access, id);
+        let (roles, next) = page::by_key(&args.query, filter.as_ref(), rows, |role| &role.id, is_visible)?;
+        meta.next_token = next;
+        Ok(body(&AclRoleListResponse { roles: roles.into_iter().map(stub).collect(), meta }))
+    })
 }
 
 fn stub(role: &AclRole) -> AclRoleListStub {
@@ -180,30 +163,18 @@ fn get(
 ) -> HandlerResult {
     access.require(may_read(access, role.map_or("", |role| &role.id)))?;
     let index = role.map_or(state.roles_index(), |role| Index(role.modify_index));
-    blocking(
-        request,
-        ctx,
-        query,
-        index,
-        || vec![WatchKey::acl()],
-        |meta| Ok(body(&SingleAclRoleResponse { role: role.map(|role| AclRole::clone(role)), meta })),
-    )
+    blocking(request, ctx, query, index, watch_keys, |meta| {
+        Ok(body(&SingleAclRoleResponse { role: role.map(|role| AclRole::clone(role)), meta }))
+    })
 }
 
 /// ACL.GetRolesByID, which agents resolve their callers' tokens with.
 pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRolesByIdRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(args.ids.iter().all(|id| may_read(&access, id)))?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.roles_index(),
-        || vec![WatchKey::acl()],
-        |meta| {
-            let roles = args.ids.iter().filter_map(|id| state.role(id));
-            let roles = roles.map(|role| (role.id.clone(), AclRole::clone(role))).collect();
-            Ok(body(&AclRolesByIdResponse { roles, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.roles_index(), watch_keys, |meta| {
+        let roles = args.ids.iter().filter_map(|id| state.role(id));
+        let roles = roles.map(|role| (role.id.clone(), AclRole::clone(role))).collect();
+        Ok(body(&AclRolesByIdResponse { roles, meta }))
+    })
 }

@@ -10,7 +10,6 @@ use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::acl::Token;
 use crate::state::secret::copies::Holder;
-use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
     AclRoleLink, AclToken, AclTokenDeleteRequest, AclTokenListRequest, AclTokenListResponse, AclTokenListStub,
     AclTokenSetRequest, AclTokenSetResponse, AclTokenSpecificRequest, AclTokenUpsertResponse, ResolveAclTokenRequest,
@@ -20,7 +19,7 @@ use crate::wire::body::query::{QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-use super::{begin, enabled};
+use super::{begin, enabled, watch_keys};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, malformed, query_meta};
 use crate::api::auth::access::{Identity, access_with_reason};
 use crate::api::auth::node::same_secret;
@@ -99,21 +98,11 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     access.require_management()?;
     check_prefix(&args.query.prefix)?;
     let filter = page::filter(&args.query)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.tokens_index(),
-        || vec![WatchKey::acl()],
-        |mut meta| {
-            let (tokens, next) = page(state, &args, filter.as_ref())?;
-            meta.next_token = next;
-            Ok(body(&AclTokenListResponse {
-                tokens: tokens.into_iter().map(|token| stub(token, state)).collect(),
-                meta,
-            }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |mut meta| {
+        let (tokens, next) = page(state, &args, filter.as_ref())?;
+        meta.next_token = next;
+        Ok(body(&AclTokenListResponse { tokens: tokens.into_iter().map(|token| stub(token, state)).collect(), meta }))
+    })
 }
 
 /// Returns one page of tokens and the next page's token.
@@ -137,9 +126,7 @@ fn page<'a>(
     let rows = rows.into_iter().filter(move |token| query.reverse || place(token) >= from);
     let rows = page::in_order(query, rows, move |token| place(token) > begin);
     let (tokens, next) = page::page(query, rows, |token| {
-        let Some(filter) = filter else { return Ok(true) };
-        let row = AclToken { secret_id: String::new(), ..AclToken::clone(&token.body) };
-        filter.matches_row(&row.to_bytes()).map_err(page::unreadable)
+        page::passes(filter, || AclToken { secret_id: String::new(), ..token.body.clone() }.to_bytes())
     })?;
     let token_of = |token: &Arc<Token>| match place(token) {
         (_, accessor_id) if by_accessor => accessor_id,
@@ -188,17 +175,10 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     check_prefix(&args.accessor_id)?;
     let token = state.token(&args.accessor_id);
     let index = token.map_or(state.tokens_index(), |token| Index(token.body.modify_index));
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        index,
-        || vec![WatchKey::acl()],
-        |meta| {
-            let token = token.map(|token| with_secret(token, &args.query.auth_token, state, ctx)).transpose()?;
-            Ok(body(&SingleAclTokenResponse { token, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, index, watch_keys, |meta| {
+        let token = token.map(|token| with_secret(token, &args.query.auth_token, state, ctx)).transpose()?;
+        Ok(body(&SingleAclTokenResponse { token, meta }))
+    })
 }
 
 /// ACL.GetTokens: the named tokens with their secrets, as replication needs them.
@@ -206,20 +186,12 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     enabled(ctx)?;
     let args: AclTokenSetRequest = arguments(request)?;
     access_with_reason(&args.query.auth_token, state, ctx)?.require_management()?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.tokens_index(),
-        || vec![WatchKey::acl()],
-        |meta| {
-            let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
-            let tokens =
-                tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
-            let tokens = tokens.collect::<Result<_, _>>()?;
-            Ok(body(&AclTokenSetResponse { tokens, meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |meta| {
+        let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
+        let tokens = tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
+        let tokens = tokens.collect::<Result<_, _>>()?;
+        Ok(body(&AclTokenSetResponse { tokens, meta }))
+    })
 }
 
 /// ACL.ResolveToken, which Nomad 1.1 agents call for their own callers. The secret itself is the credential. An expired

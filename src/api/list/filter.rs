@@ -105,21 +105,10 @@ pub(in crate::api) enum Expr {
     Match {
         /// Path of the field to compare.
         selector: Vec<String>,
-        /// The comparison operator.
+        /// The operator and its other operand.
         op: Op,
         /// Whether the result is negated.
         negated: bool,
-        /// The literal to compare with.
-        value: String,
-    },
-    /// A regular expression match.
-    Matches {
-        /// Path of the field to search.
-        selector: Vec<String>,
-        /// Whether the result is negated.
-        negated: bool,
-        /// The regular expression to search for.
-        pattern: Pattern,
     },
 }
 
@@ -149,15 +138,17 @@ impl PartialEq for Pattern {
 
 impl Eq for Pattern {}
 
-/// A comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A comparison of a field, with the literal or pattern that it is compared with.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::api) enum Op {
     /// `==`
-    Equal,
+    Equal(String),
     /// `value in selector`, `selector contains value`
-    In,
+    In(String),
     /// `is empty`
     Empty,
+    /// `matches`
+    Matches(Pattern),
 }
 
 impl Filter {
@@ -206,17 +197,15 @@ fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema) -> Result<bool, String>
             Ok(true)
         }
         Expr::Not(part) => evaluate(part, node, shape).map(|is| !is),
-        Expr::Match { selector, op, negated, value } => {
+        Expr::Match { selector, op, negated } => {
             let found = find(selector, node, shape)?;
             let is = match op {
-                Op::Equal => equal(found, value),
-                Op::In => holds(found, value),
+                Op::Equal(value) => equal(found, value),
+                Op::In(value) => holds(found, value),
                 Op::Empty => empty(found),
+                Op::Matches(pattern) => matched(found, pattern),
             };
             is.map(|is| is != *negated)
-        }
-        Expr::Matches { selector, negated, pattern } => {
-            matched(find(selector, node, shape)?, pattern).map(|is| is != *negated)
         }
     }
 }

@@ -117,34 +117,33 @@ impl<'a> Parser<'a> {
             if !self.word("empty") {
                 return Err(self.wrong("\"empty\""));
             }
-            return self.make(left.selector, Op::Empty, negated, String::new());
+            return self.make(left.selector, Op::Empty, negated);
         }
         for (sign, negated) in [("==", false), ("!=", true)] {
             if self.sign(sign) {
                 let right = self.operand()?;
-                return self.make(left.selector, Op::Equal, negated, right.text);
+                return self.make(left.selector, Op::Equal(right.text), negated);
             }
         }
         let negated = self.word("not");
         if self.word("in") {
             let right = self.operand()?;
-            return self.make(right.selector, Op::In, negated, left.text);
+            return self.make(right.selector, Op::In(left.text), negated);
         }
         if self.word("contains") {
             let right = self.operand()?;
-            return self.make(left.selector, Op::In, negated, right.text);
+            return self.make(left.selector, Op::In(right.text), negated);
         }
         if self.word("matches") {
             let pattern = Pattern::parse(&self.operand()?.text)?;
-            let selector = left.selector.ok_or_else(|| self.wrong("a selector"))?;
-            return Ok(Expr::Matches { selector, negated, pattern });
+            return self.make(left.selector, Op::Matches(pattern), negated);
         }
         Err(self.wrong("\"==\", \"!=\", \"in\", \"not in\", \"contains\", \"not contains\", \"matches\" or \"is\""))
     }
 
-    fn make(&self, selector: Option<Vec<String>>, op: Op, negated: bool, value: String) -> Result<Expr, String> {
+    fn make(&self, selector: Option<Vec<String>>, op: Op, negated: bool) -> Result<Expr, String> {
         let selector = selector.ok_or_else(|| self.wrong("a selector"))?;
-        Ok(Expr::Match { selector, op, negated, value })
+        Ok(Expr::Match { selector, op, negated })
     }
 
     fn operand(&mut self) -> Result<Operand, String> {

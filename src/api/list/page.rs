@@ -4,6 +4,7 @@
 //! `nomad/state/paginator`.
 
 use crate::wire::body::query::QueryOptions;
+use crate::wire::msgpack::Msg;
 
 use super::filter::Filter;
 use crate::api::answer::{HandlerError, coded};
@@ -24,6 +25,31 @@ pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, Han
 /// The error when a filter cannot be evaluated.
 pub(in crate::api) fn unreadable(error: String) -> HandlerError {
     coded(400, format_args!("failed to read result page: {error}"))
+}
+
+/// Returns whether a row passes the filter. The row is encoded only if there is one.
+pub(in crate::api) fn passes(filter: Option<&Filter>, encode: impl FnOnce() -> Vec<u8>) -> Result<bool, HandlerError> {
+    filter.map_or(Ok(true), |filter| filter.matches_row(&encode()).map_err(unreadable))
+}
+
+/// Returns the key from which a table is read for [`in_order`], if its keys are the page tokens.
+pub(in crate::api) fn first_key(query: &QueryOptions) -> &str {
+    if query.reverse { &query.prefix } else { query.prefix.as_str().max(&query.next_token) }
+}
+
+/// Returns one page of the visible rows whose keys have the query's prefix, and the next page's token. `rows` must
+/// ascend by `key` from [`first_key`].
+pub(in crate::api) fn by_key<'a, T: Msg>(
+    query: &QueryOptions,
+    filter: Option<&Filter>,
+    rows: impl Iterator<Item = &'a T>,
+    key: fn(&T) -> &str,
+    is_visible: impl Fn(&str) -> bool,
+) -> Result<(Vec<&'a T>, String), HandlerError> {
+    let rows = rows.take_while(|row| key(row).starts_with(&query.prefix)).filter(|row| is_visible(key(row)));
+    let rows = in_order(query, rows, |row| *key(row) > *query.next_token);
+    let (rows, next) = page(query, rows, |row| passes(filter, || row.to_bytes()))?;
+    Ok((rows, next.map_or("", key).to_owned()))
 }
 
 /// Returns rows in the requested order. `rows` must be ascending, and start at the page's first row. For a reversed

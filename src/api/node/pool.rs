@@ -57,9 +57,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         };
         let rows = pools.into_values().filter(|pool| shown(pool) && (args.query.reverse || *pool.name >= *token));
         let rows = page::in_order(&args.query, rows, |pool| *pool.name > *token);
-        let (node_pools, next) = page::page(&args.query, rows, |row| {
-            filter.as_ref().map_or(Ok(true), |filter| filter.matches_row(&row.to_bytes()).map_err(page::unreadable))
-        })?;
+        let (node_pools, next) = page::page(&args.query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |pool| pool.name);
         Ok(body(&NodePoolListResponse { node_pools, meta }))
     })

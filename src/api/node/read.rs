@@ -17,7 +17,7 @@ use crate::wire::body::node_call::{
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
-use crate::wire::msgpack::{Decoder, Encoder, Raw, shared};
+use crate::wire::msgpack::{Decoder, Raw, owned, shared};
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, query_meta};
 use crate::api::auth::access::access;
@@ -103,22 +103,14 @@ fn page<'a>(
     pool: Option<&'a str>,
     filter: Option<&Filter>,
 ) -> Result<(Vec<&'a Arc<Node>>, String), HandlerError> {
-    let (prefix, token) = (query.prefix.as_str(), query.next_token.as_str());
-    let rows = matching(state, prefix, if query.reverse { prefix } else { prefix.max(token) });
+    let rows = state.nodes_from(page::first_key(query)).take_while(|node| node.id.starts_with(&query.prefix));
     let rows = rows.filter(move |node| pool.is_none_or(|pool| *node.node_pool == *pool));
-    let rows = page::in_order(query, rows, move |node| &*node.id > token);
+    let rows = page::in_order(query, rows, move |node| *node.id > *query.next_token);
     let (nodes, next) = page::page(query, rows, |node| {
         let Some(filter) = filter else { return Ok(true) };
-        let mut e = Encoder::new();
-        node.encode(&mut e);
-        filter.matches(&e.out).map_err(page::unreadable)
+        filter.matches(&owned(|e| node.encode(e))).map_err(page::unreadable)
     })?;
     Ok((nodes, next.map_or_else(String::new, |node| node.id.to_string())))
-}
-
-/// Nodes whose ids begin with a prefix, from an id on.
-fn matching<'a>(state: &'a State, prefix: &'a str, from: &'a str) -> impl Iterator<Item = &'a Arc<Node>> + 'a {
-    state.nodes_from(from).take_while(move |node| node.id.starts_with(prefix))
 }
 
 /// Builds a node's list entry.

@@ -26,27 +26,20 @@ const ROTATION_THRESHOLD_NANOS: i64 = 720 * 3600 * 1_000_000_000;
 /// Keyring.ListPublic, which everybody may read.
 pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.signing_keys_index(),
-        || vec![WatchKey::signing_keys()],
-        |meta| {
-            let public_keys = state.signing_keys().iter().map(|key| PublicKey {
-                key_id: key.key_id.clone(),
-                public_key: Bytes(key.public_key.clone()),
-                algorithm: "EdDSA".to_owned(),
-                usage: "sig".to_owned(),
-                create_time: key.create_time,
-            });
-            Ok(body(&ListPublicResponse {
-                public_keys: public_keys.collect(),
-                rotation_threshold: ROTATION_THRESHOLD_NANOS,
-                meta,
-            }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.signing_keys_index(), watch_keys, |meta| {
+        let public_keys = state.signing_keys().iter().map(|key| PublicKey {
+            key_id: key.key_id.clone(),
+            public_key: Bytes(key.public_key.clone()),
+            algorithm: "EdDSA".to_owned(),
+            usage: "sig".to_owned(),
+            create_time: key.create_time,
+        });
+        Ok(body(&ListPublicResponse {
+            public_keys: public_keys.collect(),
+            rotation_threshold: ROTATION_THRESHOLD_NANOS,
+            meta,
+        }))
+    })
 }
 
 /// Keyring.List, newest first. The newest key is active. Older keys whose variables still await re-encryption are
@@ -55,24 +48,21 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRead))?;
-    blocking(
-        request,
-        ctx,
-        &args.query,
-        state.signing_keys_index(),
-        || vec![WatchKey::signing_keys()],
-        |meta| {
-            let keys = state.signing_keys().iter().rev().enumerate().map(|(nth, key)| {
-                let word = match nth {
-                    0 => "active",
-                    _ if state.keys_to_reencrypt().any(|(key_id, _)| key_id == key.key_id) => "rekeying",
-                    _ => "inactive",
-                };
-                key.meta(word)
-            });
-            Ok(body(&KeyringListResponse { keys: keys.collect(), meta }))
-        },
-    )
+    blocking(request, ctx, &args.query, state.signing_keys_index(), watch_keys, |meta| {
+        let keys = state.signing_keys().iter().rev().enumerate().map(|(nth, key)| {
+            let word = match nth {
+                0 => "active",
+                _ if state.keys_to_reencrypt().any(|(key_id, _)| key_id == key.key_id) => "rekeying",
+                _ => "inactive",
+            };
+            key.meta(word)
+        });
+        Ok(body(&KeyringListResponse { keys: keys.collect(), meta }))
+    })
+}
+
+fn watch_keys() -> Vec<WatchKey> {
+    vec![WatchKey::signing_keys()]
 }
 
 /// Keyring.Rotate.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
-use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
@@ -131,7 +130,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         let from = [first_namespace, name, first_id].join("\0");
         let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, Some(name), &from));
         let (mut rows, next) = page::page(&args.query, rows.filter(|instance| instance.is_listed()), |instance| {
-            passes(filter.as_ref(), || owned(|e| instance.encode_registration(e)))
+            page::passes(filter.as_ref(), || owned(|e| instance.encode_registration(e)))
         })?;
         if let Some(next) = next {
             meta.next_token = format!("{}.{}", next.spec.name.namespace, next.spec.name.id);
@@ -165,7 +164,7 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
         let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
         let (rows, next) =
-            page::page(&query, rows, |row| passes(filter.as_ref(), || owned(|e| row.encode_with_health(e))))?;
+            page::page(&query, rows, |row| page::passes(filter.as_ref(), || owned(|e| row.encode_with_health(e))))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&instance_key(&next.spec.name)));
         Ok(instances_reply("Instances", &rows, Instance::encode_with_health, &meta))
     })
@@ -181,7 +180,7 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
         let (first, from) = reader.page_keys();
         let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, &from));
         let rows = page::in_order(&query, rows, |service| key_of(service) > first);
-        let (rows, next) = page::page(&query, rows, |row| passes(filter.as_ref(), || summary(row).to_bytes()))?;
+        let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
         Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
     })
@@ -195,11 +194,6 @@ fn summary(service: &Service) -> ServiceSummary {
         unlisted: service.counts.unlisted as u64,
         tags: service.tags.keys().map(|tag| tag.to_string()).collect(),
     }
-}
-
-/// Returns whether a row passes the filter. The row is encoded only if there is one.
-fn passes(filter: Option<&Filter>, encode: impl FnOnce() -> Vec<u8>) -> Result<bool, HandlerError> {
-    filter.map_or(Ok(true), |filter| filter.matches_row(&encode()).map_err(page::unreadable))
 }
 
 /// Builds a reply with a list of instances in `field`, without copying them first.

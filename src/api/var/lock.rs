@@ -133,9 +133,7 @@ fn page_of(
         if !acl.allows_variable(&var.namespace, &var.path, VarCapability::LockRead) {
             return Ok(false);
         }
-        let Some(filter) = filter else { return Ok(true) };
-        let shown = listed(var).unwrap_or_default().to_bytes();
-        filter.matches_row(&shown).map_err(page::unreadable)
+        page::passes(filter, || listed(var).unwrap_or_default().to_bytes())
     })?;
     let locks = vars.into_iter().filter_map(|var| listed(var)).collect();
     Ok((locks, next.map_or_else(String::new, |var| token_of(var))))

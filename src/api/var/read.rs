@@ -218,7 +218,7 @@ fn page_of<'a>(
             return Ok(false);
         }
         lock.check(var)?;
-        filter.map_or(Ok(true), |filter| filter.matches_row(&filtered(var, lock)).map_err(page::unreadable))
+        page::passes(filter, || filtered(var, lock))
     })?;
     Ok((vars, next.map_or_else(String::new, |var| token_of(var))))
 }

@@ -25,7 +25,7 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
         Ok(args) => args,
         Err(error) => return no(500, &error.to_string()),
     };
-    if let Err(text) = may_listen(&args, request, state, ctx) {
+    if let Err(text) = may_listen(&args, state, ctx) {
         return no(403, text);
     }
     let Some(level) = level(&args.log_level) else { return no(400, "Unknown log level") };
@@ -66,12 +66,12 @@ fn own_log(args: &MonitorRequest, level: log::Level) -> StreamOutcome {
 
 /// Whether the caller of an open monitor stream is still authorized.
 pub(super) fn monitor_still_allowed(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
-    arguments::<MonitorRequest>(request).is_ok_and(|args| may_listen(&args, request, state, ctx).is_ok())
+    arguments::<MonitorRequest>(request).is_ok_and(|args| may_listen(&args, state, ctx).is_ok())
 }
 
 /// Requires `agent:read`, for the log of a server and of a node alike. The error is the refusal's text.
-fn may_listen(args: &MonitorRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), &'static str> {
-    match access(&args.query.auth_token, request, state, ctx) {
+fn may_listen(args: &MonitorRequest, state: &State, ctx: &Ctx) -> Result<(), &'static str> {
+    match access(&args.query.auth_token, state, ctx) {
         Ok(access) if access.acl.agent_read() => Ok(()),
         _ => Err(PERMISSION_DENIED),
     }
@@ -80,7 +80,7 @@ fn may_listen(args: &MonitorRequest, request: &Request<'_>, state: &State, ctx: 
 /// Holdfast.AgentSelf: the effective configuration, without secrets, and statistics.
 pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.agent_read())?;
     Ok(body(&AgentSelfResponse {
         config_json: ctx.server.config_json.to_string(),
@@ -109,7 +109,7 @@ pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
 /// Requires `agent:write`.
 fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.agent_write())
 }
 
@@ -134,9 +134,7 @@ pub(super) fn no_relay(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResu
 /// Refuses a stream about an allocation, since there are no allocations.
 pub(super) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     match arguments::<AllocTarget>(request) {
-        Ok(args) if may_ask_about(&args, request, state, ctx).is_err() => {
-            refuse(request.method, 403, PERMISSION_DENIED)
-        }
+        Ok(args) if may_ask_about(&args, state, ctx).is_err() => refuse(request.method, 403, PERMISSION_DENIED),
         Ok(args) if args.alloc_id.is_empty() => refuse(request.method, 400, &unknown_alloc("")),
         Ok(args) => refuse(request.method, 404, &unknown_alloc(&args.alloc_id)),
         Err(error) => refuse(request.method, 500, &error.to_string()),

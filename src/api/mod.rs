@@ -199,7 +199,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::NodeDeregister { node_ids } => node::admin::finish_deregister(node_ids, index),
         Finish::NodeUpdateDrain { .. } => node::admin::finish_drain(index),
         Finish::NodeUpdateEligibility => node::admin::finish_eligibility(index),
-        Finish::WriteMeta | Finish::NamespaceDelete => {
+        Finish::WriteMeta | Finish::NamespaceDelete | Finish::KeyringDelete { .. } => {
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
         }
         Finish::VarApply(of) => var::write::finish_apply(of, resolved, state, ctx),
@@ -210,7 +210,6 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state, ctx),
         Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state, ctx),
         Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),
-        Finish::KeyringDelete { .. } => operator::keyring::finish_delete(index),
         Finish::AutopilotSet => operator::autopilot::finish_set(&resolved.result),
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),

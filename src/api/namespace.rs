@@ -27,7 +27,7 @@ const DEFAULT: &str = "default";
 /// Namespace.ListNamespaces: those that the caller may see.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query)?;
     let index = state.namespaces_index().max(access.changed_at(state));
     blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
@@ -42,7 +42,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
 /// Namespace.GetNamespace.
 pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceSpecificRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.sees_namespace(&args.name))?;
     let namespace = state.namespace(&args.name);
     let index = namespace.map_or(state.namespaces_index(), |namespace| Index(namespace.modify_index));
@@ -55,7 +55,7 @@ pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRes
 /// Namespace.GetNamespaces.
 pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceSetRequest = arguments(request)?;
-    access(&args.query.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.query.auth_token, state, ctx)?.require_management()?;
     blocking(request, ctx, &args.query, state.namespaces_index(), watch_keys, |meta| {
         let namespaces = args.namespaces.iter().filter_map(|name| state.namespace(name));
         let namespaces = namespaces.map(|one| (one.name.clone(), Namespace::clone(one))).collect();
@@ -66,7 +66,7 @@ pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handle
 /// Namespace.UpsertNamespaces.
 pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceUpsertRequest = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {
         return Err("must specify at least one namespace".into());
     }
@@ -88,7 +88,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
 /// Namespace.DeleteNamespaces: all or none. One that does not exist uses up an entry, as in Nomad.
 pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceDeleteRequest = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {
         return Err("must specify at least one namespace to delete".into());
     }

@@ -11,7 +11,7 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 
-use super::answer::{DENIED, HandlerResult, arguments, blocking_on_part, body};
+use super::answer::{DENIED, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
 use super::auth::access::{Authorization, access};
 use super::{Ctx, Request};
 
@@ -33,11 +33,8 @@ const CONTEXTS: [(&str, Context); 3] =
 /// Search.PrefixSearch. Only the contexts that the caller may see are searched.
 pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SearchRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
-    let namespace = match args.query.namespace.as_str() {
-        "" => "default",
-        other => other,
-    };
+    let access = access(&args.query.auth_token, state, ctx)?;
+    let namespace = namespace_or_default(&args.query.namespace);
     let all = matches!(args.context.as_str(), "" | "all");
     let wanted: Vec<_> = CONTEXTS.into_iter().filter(|(name, _)| all || *name == args.context).collect();
     let may: Vec<_> = wanted.iter().copied().filter(|&(_, context)| may_search(&access, context, namespace)).collect();

@@ -39,7 +39,7 @@ pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOpenRequest = arguments(request)?;
     let accessor_id = if args.server_id.is_empty() {
-        let access = access(&args.write.auth_token, request, state, ctx)?;
+        let access = access(&args.write.auth_token, state, ctx)?;
         access.require(!matches!(access.identity, Identity::Anonymous))?;
         let owner = if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) };
         if state.sessions_of(&owner) >= MAX_SESSIONS_OF_ONE {
@@ -112,7 +112,7 @@ pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> HandlerResul
 pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionRequest = arguments(request)?;
     if args.key.0.is_empty() {
-        let access = access(&args.write.auth_token, request, state, ctx)?;
+        let access = access(&args.write.auth_token, state, ctx)?;
         access.require(access.acl.operator_write())?;
         state.session(args.id).ok_or(SESSION_EXPIRED)?;
     } else {
@@ -164,7 +164,7 @@ fn refusal(result: &ApplyResult) -> Option<String> {
 /// Session.List.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let meta = query_meta(ctx, state.sessions_index().0.max(1));
     Ok(body(&SessionListReply { sessions: state.sessions().map(|session| stub(session, state)).collect(), meta }))

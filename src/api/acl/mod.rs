@@ -49,7 +49,7 @@ pub(super) fn begin<T: Msg>(
 ) -> Result<(T, Authorization), HandlerError> {
     enabled(ctx)?;
     let args: T = arguments(request)?;
-    let access = access(auth_token(&args), request, state, ctx)?;
+    let access = access(auth_token(&args), state, ctx)?;
     Ok((args, access))
 }
 
@@ -141,7 +141,7 @@ const INTRODUCTION_SECONDS_MAX: i64 = 30 * 60;
 /// ACL.CreateClientIntroductionToken. Also works without ACLs, for agents that are configured to present one.
 pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: IntroductionTokenRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.node_write())?;
     let seconds = if args.ttl == 0 { INTRODUCTION_SECONDS } else { args.ttl / 1_000_000_000 };
     if !(1..=INTRODUCTION_SECONDS_MAX).contains(&seconds) {

@@ -17,8 +17,8 @@ use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 
 use super::identity::{Identity as SignedIdentity, Verification};
 use super::owner::Owner;
+use crate::api::Ctx;
 use crate::api::answer::{DENIED, HandlerError};
-use crate::api::{Ctx, Request};
 
 /// Accessor of every caller while ACLs are off; also recorded in LastDrain.
 pub(in crate::api) const DISABLED_ACCESSOR: &str = "acls-disabled";
@@ -177,12 +177,7 @@ impl From<AuthError> for HandlerError {
 ///
 /// # Errors
 /// `Permission denied` for an unknown or expired token.
-pub(in crate::api) fn access(
-    auth_token: &str,
-    _: &Request<'_>,
-    state: &State,
-    ctx: &Ctx,
-) -> Result<Authorization, HandlerError> {
+pub(in crate::api) fn access(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
     identify(auth_token, state, ctx).map_err(|_| DENIED)
 }
 

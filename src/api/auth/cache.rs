@@ -37,13 +37,11 @@ struct GenerationCache<T> {
     older: UnorderedMap<TokenDigest, T>,
 }
 
-impl<T> GenerationCache<T> {
+impl<T: Clone> GenerationCache<T> {
     fn new() -> GenerationCache<T> {
         GenerationCache { newer: UnorderedMap::default(), older: UnorderedMap::default() }
     }
-}
 
-impl<T: Clone> GenerationCache<T> {
     fn get(&mut self, mark: &TokenDigest) -> Option<T> {
         if let Some(found) = self.newer.get(mark) {
             return Some(found.clone());

@@ -58,9 +58,7 @@ impl Signer {
     pub fn new(key_id: &str, pkcs8: &[u8]) -> Result<Signer, String> {
         let key = Ed25519KeyPair::from_pkcs8(pkcs8).map_err(|e| format!("not an Ed25519 key in PKCS#8 v2: {e}"))?;
         let header = Header { alg: "EdDSA".to_owned(), kid: key_id.to_owned(), typ: "JWT".to_owned() };
-        let mut text = String::new();
-        push_base64url(&mut text, &json(&header));
-        Ok(Signer { key_id: key_id.to_owned(), key, header: text })
+        Ok(Signer { key_id: key_id.to_owned(), key, header: base64url(&json(&header)) })
     }
 
     /// The key's id.
@@ -143,10 +141,10 @@ impl Signer {
         let mut token = String::with_capacity(self.header.len() + claims.len() * 4 / 3 + SIGNATURE_CHARS + 4);
         token.push_str(&self.header);
         token.push('.');
-        push_base64url(&mut token, &claims);
+        URL_SAFE_NO_PAD.encode_string(&claims, &mut token);
         let signature = self.key.sign(token.as_bytes());
         token.push('.');
-        push_base64url(&mut token, signature.as_ref());
+        URL_SAFE_NO_PAD.encode_string(signature.as_ref(), &mut token);
         token
     }
 }
@@ -254,9 +252,7 @@ impl<'a, C: DeserializeOwned> Token<'a, C> {
         let claims: C = serde_json::from_slice(&from_base64url(claims)?).ok()?;
         Some(Token { header, claims, signed, signature: from_base64url(signature)? })
     }
-}
 
-impl<C> Token<'_, C> {
     /// Returns the ID of the key that the header names, or `None` for an algorithm other than EdDSA.
     fn key_id(&self) -> Option<&str> {
         (self.header.alg == "EdDSA").then_some(self.header.kid.as_str())
@@ -477,10 +473,6 @@ impl<'a> Identity<'a> {
 /// Base64 with the URL alphabet, without padding (RFC 4648, section 5).
 pub(crate) fn base64url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
-}
-
-fn push_base64url(text: &mut String, bytes: &[u8]) {
-    URL_SAFE_NO_PAD.encode_string(bytes, text);
 }
 
 /// Decodes unpadded URL-safe Base64. Returns `None` for any other text.

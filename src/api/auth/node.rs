@@ -144,11 +144,8 @@ pub(in crate::api) fn could_belong_to_node(node_id: &str, token: &str, state: &S
 /// # Errors
 /// `Permission denied` otherwise.
 pub(in crate::api) fn require_tls_name(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
-    if tls_name_allows(request.caller, ctx) { Ok(()) } else { Err(DENIED) }
-}
-
-fn tls_name_allows(caller: &Caller, ctx: &Ctx) -> bool {
-    !ctx.server.verify_tls_names || Role::of(caller, &ctx.server.region) >= Role::Node
+    let is_allowed = !ctx.server.verify_tls_names || Role::of(request.caller, &ctx.server.region) >= Role::Node;
+    if is_allowed { Ok(()) } else { Err(DENIED) }
 }
 
 /// Whether `shown` is the secret for which a row has `stored`. An empty secret matches nothing.

@@ -12,11 +12,11 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::kv::{KvRow, KvSession};
 use crate::wire::body::kv::MAX_KEY_BYTES;
 
+use super::Ctx;
 use super::answer::HandlerError;
 use super::auth::access::{Authorization, access};
 use super::auth::owner::Owner;
 use super::var::read::NO_KEY_RING;
-use super::{Ctx, Request};
 
 /// A caller's permissions on keys and sessions.
 struct Rights<'a> {
@@ -26,8 +26,8 @@ struct Rights<'a> {
 
 impl<'a> Rights<'a> {
     /// Resolves a token.
-    fn of(token: &str, request: &Request<'_>, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
-        Ok(Rights { access: access(token, request, state, ctx)?, namespace: &ctx.server.consul_namespace })
+    fn of(token: &str, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
+        Ok(Rights { access: access(token, state, ctx)?, namespace: &ctx.server.consul_namespace })
     }
 
     fn allow(&self, key: &str, capability: VarCapability) -> bool {

@@ -26,7 +26,7 @@ const ENTRY_BYTES: usize = 80;
 /// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvReadRequest = arguments(request)?;
-    let rights = Rights::of(&args.query.auth_token, request, state, ctx)?;
+    let rights = Rights::of(&args.query.auth_token, state, ctx)?;
     rights.access.require(rights.allow(&args.key, VarCapability::Read))?;
     check_key(&args.key, false).map_err(|text| coded(400, text))?;
     let row = state.kv(&args.key);
@@ -45,7 +45,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvListRequest = arguments(request)?;
     let query = &args.query;
-    let rights = Rights::of(&query.auth_token, request, state, ctx)?;
+    let rights = Rights::of(&query.auth_token, state, ctx)?;
     check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());

@@ -49,7 +49,7 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
 /// Holdfast.KVSessionCreate. Requires the permission to write some key.
 pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionCreateRequest = arguments(request)?;
-    let Rights { access, namespace } = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    let Rights { access, namespace } = Rights::of(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_some_variable(namespace, VarCapability::Write))?;
     if args.name.len().max(args.node.len()) > MAX_NAME_BYTES {
         return Err(coded(400, format_args!("Name and Node are limited to {MAX_NAME_BYTES} bytes")));
@@ -95,7 +95,7 @@ pub(in crate::api) fn finish_create(id: &Arc<str>, index: Index) -> HandlerResul
 /// Holdfast.KVSessionRenew.
 pub(in crate::api) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionRequest = arguments(request)?;
-    let rights = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let session = state.kv_session(&args.id).ok_or_else(|| session_not_found(&args.id))?;
     rights.access.require(rights.may_use(session, state))?;
@@ -112,7 +112,7 @@ pub(in crate::api) fn finish_renew(id: &str, index: Index, state: &State, ctx: &
 /// Holdfast.KVSessionDestroy. Succeeds also if the session is gone.
 pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionRequest = arguments(request)?;
-    let rights = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let Some(session) = state.kv_session(&args.id) else {
         return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
@@ -141,7 +141,7 @@ fn show<'a>(
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
-    let rights = Rights::of(&query.auth_token, request, state, ctx)?;
+    let rights = Rights::of(&query.auth_token, state, ctx)?;
     let keys = || vec![WatchKey::kv_sessions()];
     blocking(request, ctx, query, state.kv_sessions_index(), keys, |meta| {
         let sees_all = rights.access.acl.operator_read();

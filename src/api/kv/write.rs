@@ -24,7 +24,7 @@ use super::{Rights, check_key, open};
 /// Holdfast.KVApply.
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let rights = rights_of(&args, request, state, ctx)?;
+    let rights = rights_of(&args, state, ctx)?;
     let [asked] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
     let verb = check(asked).map_err(|(status, text)| coded(status, text))?;
     let op = prepare(verb, asked, &rights, state, ctx)?;
@@ -35,7 +35,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 /// Holdfast.KVTxn.
 pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let rights = rights_of(&args, request, state, ctx)?;
+    let rights = rights_of(&args, state, ctx)?;
     if args.ops.len() > MAX_TXN_OPS {
         return Err(coded(413, too_many_operations(args.ops.len())));
     }
@@ -75,13 +75,8 @@ pub(in crate::api) fn value_too_large(bytes: usize) -> String {
 }
 
 /// Returns the permissions of a caller that has any rule for keys.
-fn rights_of<'a>(
-    args: &KvWriteRequest,
-    request: &Request<'_>,
-    state: &State,
-    ctx: &'a Ctx,
-) -> Result<Rights<'a>, HandlerError> {
-    let rights = Rights::of(&args.write.auth_token, request, state, ctx)?;
+fn rights_of<'a>(args: &KvWriteRequest, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
+    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
     rights.access.require(rights.access.acl.has_variable_rules(rights.namespace))?;
     Ok(rights)
 }

@@ -23,7 +23,7 @@ use crate::api::{Ctx, Request};
 /// Node.Deregister.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeDeregisterRequest = arguments(request)?;
-    may_write(&args.write, request, state, ctx)?;
+    may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client deregistration".into());
     }
@@ -33,7 +33,7 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
 /// Node.BatchDeregister.
 pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeBatchDeregisterRequest = arguments(request)?;
-    may_write(&args.write, request, state, ctx)?;
+    may_write(&args.write, state, ctx)?;
     if args.node_ids.is_empty() {
         return Err("missing node IDs for client deregistration".into());
     }
@@ -42,8 +42,8 @@ pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx
 }
 
 /// Requires `node:write`.
-fn may_write(write: &WriteRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let access = access(&write.auth_token, request, state, ctx)?;
+fn may_write(write: &WriteRequest, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let access = access(&write.auth_token, state, ctx)?;
     access.require(access.acl.node_write())
 }
 
@@ -70,7 +70,7 @@ pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> 
 /// Node.UpdateDrain.
 pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateDrainRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     // An agent that leaves drains its own node.
     let own = access.node(state).is_some_and(|node| *node.id == *args.node_id);
     access.require(access.acl.node_write() || own)?;
@@ -99,7 +99,7 @@ pub(in crate::api) fn finish_drain(index: Index) -> HandlerResult {
 /// Node.UpdateEligibility.
 pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateEligibilityRequest = arguments(request)?;
-    may_write(&args.write, request, state, ctx)?;
+    may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for setting scheduling eligibility".into());
     }
@@ -132,7 +132,7 @@ fn changed(node_modify_index: u64, index: Index) -> NodeChangeResponse {
 /// Node.Evaluate: there is nothing to place, so nothing is written.
 pub(in crate::api) fn evaluate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeEvaluateRequest = arguments(request)?;
-    may_write(&args.write, request, state, ctx)?;
+    may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for evaluation".into());
     }

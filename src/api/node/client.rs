@@ -67,7 +67,7 @@ fn check_reader(
 /// Node.GetAllocs.
 pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     if args.node_id.is_empty() {
         return Err("missing node ID".into());

@@ -43,13 +43,7 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         return Err(if gone { NODE_NOT_FOUND } else { DENIED });
     };
     let shown = PresentedToken::new(token);
-    match prove(node, &shown, request.caller, state, ctx) {
-        Proof::Proven => {}
-        // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
-        // registering again.
-        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND),
-        Proof::Wrong => return Err(DENIED),
-    }
+    require_proof(prove(node, &shown, request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     if agent.leaving {
         return Ok(body_with(&servers_reply(node, state, ctx), vec![Effect::ShortenHeartbeat(node.id.clone())]));
@@ -75,6 +69,17 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateStatus { node_id: node.id.clone(), direct, sign } })
 }
 
+/// Succeeds if an agent has authenticated as its node.
+pub(in crate::api) fn require_proof(proof: Proof) -> Result<(), HandlerError> {
+    match proof {
+        Proof::Proven => Ok(()),
+        // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
+        // registering again.
+        Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND),
+        Proof::Wrong => Err(DENIED),
+    }
+}
+
 /// Builds the reply after the status change is applied.
 pub(in crate::api) fn finish(
     node_id: &str,
@@ -90,7 +95,30 @@ pub(in crate::api) fn finish(
 
 /// Builds the heartbeat reply. The caller must already be authenticated as `node`.
 fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
-    let mut effects = Vec::new();
+    let (reply, mut effects) = agent_reply(node, direct, sign, index, state, ctx)?;
+    if node.status == NodeStatus::Down {
+        effects.push(Effect::ClearHeartbeat(node.id.clone()));
+    }
+    Ok(match state.services_revision(&node.id) {
+        0 => body_with(&reply, effects),
+        services_revision => body_with(&AgentHeartbeatReply { services_revision, reply }, effects),
+    })
+}
+
+/// Builds the reply to a registration or a heartbeat, and its effects. Unless the node is down, it gets a TTL and its
+/// heartbeat timer restarts.
+///
+/// # Errors
+/// Nomad's text if leadership was lost meanwhile, since only the leader runs the timers.
+pub(super) fn agent_reply(
+    node: &Node,
+    direct: bool,
+    sign: bool,
+    index: Index,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(NodeUpdateResponse, Vec<Effect>), HandlerError> {
+    let mut effects = Vec::with_capacity(3);
     if direct {
         effects.push(Effect::ProveNode(ProvenNode::of(node)));
         effects.push(Effect::BindNode(node.id.clone()));
@@ -98,28 +126,19 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
     let mut reply = servers_reply(node, state, ctx);
     reply.node_modify_index = index.0;
     reply.meta.index = index.0;
-    if node.status == NodeStatus::Down {
-        effects.push(Effect::ClearHeartbeat(node.id.clone()));
-    } else {
-        reply.heartbeat_ttl = reset_heartbeat(node, &mut effects, ctx)?;
+    if node.status != NodeStatus::Down {
+        if !ctx.is_leader {
+            return Err(HEARTBEAT_NOT_RESET.into());
+        }
+        effects.push(Effect::ResetHeartbeat(node.id.clone()));
+        reply.heartbeat_ttl = nanos(ctx.heartbeat_ttl);
     }
-    reply.signed_identity = identity_for(node, sign, state, ctx);
-    Ok(match state.services_revision(&node.id) {
-        0 => body_with(&reply, effects),
-        services_revision => body_with(&AgentHeartbeatReply { services_revision, reply }, effects),
-    })
-}
-
-/// Restarts the node's heartbeat timer, and returns the TTL to send to it in nanoseconds.
-///
-/// # Errors
-/// Nomad's text if leadership was lost meanwhile, since only the leader runs the timers.
-pub(in crate::api) fn reset_heartbeat(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result<i64, HandlerError> {
-    if !ctx.is_leader {
-        return Err(HEARTBEAT_NOT_RESET.into());
+    if sign && let Some(signer) = active_signer(state, ctx) {
+        let seconds = pool::identity_seconds(&node.node_pool, state);
+        // Cache the identity, since the node will present it.
+        reply.signed_identity = Some(signer.sign_and_remember(node, seconds, state, ctx));
     }
-    effects.push(Effect::ResetHeartbeat(node.id.clone()));
-    Ok(nanos(ctx.heartbeat_ttl))
+    Ok((reply, effects))
 }
 
 /// Builds the common part of replies to agents: the leader and the list of servers.
@@ -177,12 +196,4 @@ pub(super) fn registers_for_identity(head: &NodeSummary, token: &str, state: &St
 /// Returns the pool that a registering node joins.
 pub(super) fn pool_of(head: &NodeSummary) -> &str {
     if head.node_pool.is_empty() { "default" } else { &head.node_pool }
-}
-
-/// Signs a new identity if `wanted` is set and a signing key is available.
-pub(super) fn identity_for(node: &Node, wanted: bool, state: &State, ctx: &Ctx) -> Option<String> {
-    let signer = wanted.then(|| active_signer(state, ctx)).flatten()?;
-    let seconds = pool::identity_seconds(&node.node_pool, state);
-    // Cache the identity, since the node will present it.
-    Some(signer.sign_and_remember(node, seconds, state, ctx))
 }

@@ -11,10 +11,10 @@ use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
-use super::heartbeat::NODE_NOT_FOUND;
+use super::heartbeat::{NODE_NOT_FOUND, require_proof};
 use super::to_node::{NO_PATH, call};
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments};
-use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
+use crate::api::answer::{HandlerError, HandlerResult, arguments};
+use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::outcome::Outcome;
 use crate::api::{Ctx, Request};
 
@@ -44,9 +44,6 @@ pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     let args: NodeHolderRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
-    match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
-        Proof::Proven => Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned()))),
-        Proof::Nothing | Proof::Stale => Err(NODE_NOT_FOUND),
-        Proof::Wrong => Err(DENIED),
-    }
+    require_proof(prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx))?;
+    Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned())))
 }

@@ -18,7 +18,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 use crate::api::acl::policies::description_error;
-use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, query_meta};
+use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, namespace_or_default, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::identity::IDENTITY_TTL_SECONDS;
 use crate::api::list::page;
@@ -42,7 +42,7 @@ const SECOND: i64 = 1_000_000_000;
 /// NodePool.List: those that the caller may read.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query)?;
     blocking(request, ctx, &args.query, index(state).max(access.changed_at(state)), keys, |mut meta| {
         let built_in = BUILT_IN.iter().map(|(name, what)| (*name, implicit_pool(name, what)));
@@ -66,7 +66,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 /// NodePool.GetNodePool.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.reads_node_pool(&args.name))?;
     blocking(request, ctx, &args.query, index(state), keys, |meta| {
         let written = state.node_pool(&args.name).map(|pool| NodePool::clone(pool));
@@ -80,8 +80,8 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
 /// NodePool.ListJobs: there are none.
 pub(in crate::api) fn jobs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
-    let namespace = if args.query.namespace.is_empty() { "default" } else { &args.query.namespace };
+    let access = access(&args.query.auth_token, state, ctx)?;
+    let namespace = namespace_or_default(&args.query.namespace);
     let lists = namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ListJobs);
     access.require(access.acl.reads_node_pool(&args.name) && lists)?;
     Ok(body(&EmptyListResponse { meta: query_meta(ctx, 0), ..EmptyListResponse::default() }))
@@ -90,7 +90,7 @@ pub(in crate::api) fn jobs(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 /// NodePool.UpsertNodePools.
 pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolUpsertRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(args.node_pools.iter().all(|pool| access.acl.writes_node_pool(&pool.name)))?;
     let mut pools = args.node_pools;
     if pools.is_empty() {
@@ -120,7 +120,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 /// NodePool.DeleteNodePools: all or none. A pool that has nodes cannot be deleted.
 pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolDeleteRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(args.names.iter().all(|name| access.acl.deletes_node_pool(name)))?;
     if args.names.is_empty() {
         return Err(coded(400, "must specify at least one node pool to delete"));

@@ -19,7 +19,9 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::msgpack::{Decoder, Raw, owned, shared};
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, query_meta};
+use crate::api::answer::{
+    HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, nanos, query_meta,
+};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -28,7 +30,7 @@ use crate::api::{Ctx, Request};
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
 pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     let node = state.node(&args.node_id);
     // A node may read the nodes of its own pool.
     let own_pool = || access.node(state).zip(node).is_some_and(|(caller, node)| caller.node_pool == node.node_pool);
@@ -52,12 +54,12 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
 /// blocks.
 pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     if state.node(&args.node_id).is_none() {
         return Err(HandlerError::new(ErrorKind::NodeNotFound, with_status(404, "node not found")));
     }
-    let at = ctx.node_heard.map_or(0, |ago| ctx.wall.unix_nanos() - i64::try_from(ago.as_nanos()).unwrap_or(i64::MAX));
+    let at = ctx.node_heard.map_or(0, |ago| ctx.wall.unix_nanos() - nanos(ago));
     Ok(body(&NodeHeardResponse { last_heartbeat: at, meta: query_meta(ctx, state.nodes_index().0) }))
 }
 
@@ -82,7 +84,7 @@ fn list_some(
     list: NodeListFields,
     pool: Option<&str>,
 ) -> HandlerResult {
-    let access = access(&query.auth_token, request, state, ctx)?;
+    let access = access(&query.auth_token, state, ctx)?;
     access.require(pool.is_none_or(|pool| access.acl.reads_node_pool(pool)) && access.acl.node_read())?;
     let filter = page::filter(query)?;
     let fields = list.fields.unwrap_or_default();

@@ -16,13 +16,13 @@ use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
-use super::heartbeat::{NODE_NOT_FOUND, identity_for, pool_of, registers_for_identity, reset_heartbeat, servers_reply};
+use super::heartbeat::{NODE_NOT_FOUND, agent_reply, pool_of, registers_for_identity};
 use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
 use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with};
 use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
-use crate::api::auth::node::{ProvenNode, could_belong_to_node, require_tls_name, same_secret};
+use crate::api::auth::node::{could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
 use crate::api::{Caller, Ctx, Request};
 
@@ -68,18 +68,7 @@ pub(in crate::api) fn finish(
     ctx: &Ctx,
 ) -> HandlerResult {
     let node = state.node(node_id).ok_or(NODE_NOT_FOUND)?;
-    let mut effects = Vec::with_capacity(3);
-    if direct {
-        effects.push(Effect::ProveNode(ProvenNode::of(node)));
-        effects.push(Effect::BindNode(node.id.clone()));
-    }
-    let mut reply = servers_reply(node, state, ctx);
-    reply.node_modify_index = index.0;
-    reply.meta.index = index.0;
-    if node.status != NodeStatus::Down {
-        reply.heartbeat_ttl = reset_heartbeat(node, &mut effects, ctx)?;
-    }
-    reply.signed_identity = identity_for(node, sign, state, ctx);
+    let (reply, effects) = agent_reply(node, direct, sign, index, state, ctx)?;
     Ok(body_with(&reply, effects))
 }
 
@@ -138,18 +127,14 @@ fn may_register(token: &str, head: Option<&NodeSummary>, state: &State, ctx: &Ct
 /// Validates the required fields, in the order in which Nomad checks them.
 fn check(head: &NodeSummary) -> Result<(), HandlerError> {
     for (missing, what) in [
-        (head.id.is_empty(), "ID"),
+        (head.id.is_empty(), "node ID"),
         (head.datacenter.is_empty(), "datacenter"),
-        (head.name.is_empty(), "name"),
+        (head.name.is_empty(), "node name"),
         (head.attributes.count == 0, "attributes"),
-        (head.secret_id.is_empty() || is_digest(&head.secret_id), "secret ID"),
+        (head.secret_id.is_empty() || is_digest(&head.secret_id), "node secret ID"),
     ] {
         if missing {
-            return Err(match what {
-                "datacenter" | "attributes" => format!("missing {what} for client registration"),
-                _ => format!("missing node {what} for client registration"),
-            }
-            .into());
+            return Err(format!("missing {what} for client registration").into());
         }
     }
     let pool = &head.node_pool;

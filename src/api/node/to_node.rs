@@ -11,7 +11,7 @@ use crate::wire::body::node_call::{AllocTarget, NodeTarget};
 use crate::wire::class::{ErrorKind, with_status};
 
 use super::version;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Outcome, ToNode};
 use crate::api::{Ctx, Request};
@@ -22,7 +22,7 @@ pub const NO_PATH: &str = "No path to node";
 /// Forwards a call to a node under the same name, or with `Allocations.` in place of `ClientAllocations.`.
 pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
-    let access = access(&args.auth_token, request, state, ctx)?;
+    let access = access(&args.auth_token, state, ctx)?;
     let reads = matches!(request.method, "ClientStats.Stats" | "NodeIdentity.Get" | "NodeMeta.Read");
     access.require(access.acl.node_write() || (reads && access.acl.node_read()))?;
     if args.node_id.is_empty() {
@@ -39,7 +39,7 @@ pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -
 /// so they are denied without ACLs (Nomad then requires `enable_debug`, which holdfast does not have).
 pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
-    let access = access(&args.auth_token, request, state, ctx)?;
+    let access = access(&args.auth_token, state, ctx)?;
     access.require(ctx.server.acl_enabled)?;
     access.require(access.acl.agent_write() || (request.method == "Agent.Host" && access.acl.agent_read()))?;
     if args.node_id.is_empty() {
@@ -61,19 +61,14 @@ pub(in crate::api) fn agent_node<'a>(node_id: &str, state: &'a State) -> Result<
 /// Handles calls about an allocation. Callers that may see the namespace learn that it does not exist.
 pub(in crate::api) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: AllocTarget = arguments(request)?;
-    may_ask_about(&args, request, state, ctx)?;
+    may_ask_about(&args, state, ctx)?;
     Err(unknown_alloc(&args.alloc_id).into())
 }
 
 /// Authorizes a call about allocations: the caller must be able to see the namespace.
-pub(in crate::api) fn may_ask_about(
-    args: &AllocTarget,
-    request: &Request<'_>,
-    state: &State,
-    ctx: &Ctx,
-) -> Result<(), HandlerError> {
-    let access = access(&args.auth_token, request, state, ctx)?;
-    let namespace = if args.namespace.is_empty() { "default" } else { &args.namespace };
+pub(in crate::api) fn may_ask_about(args: &AllocTarget, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let access = access(&args.auth_token, state, ctx)?;
+    let namespace = namespace_or_default(&args.namespace);
     access.require(access.acl.sees_namespace(namespace))
 }
 

@@ -28,7 +28,7 @@ const ALGORITHMS: [&str; 3] = ["binpack", "spread", ""];
 /// Operator.AutopilotGetConfiguration.
 pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     Ok(body(&*state.autopilot_config()))
 }
@@ -36,7 +36,7 @@ pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &
 /// Operator.AutopilotSetConfiguration.
 pub(in crate::api) fn set_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: AutopilotSetConfigRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     for (name, span) in [
         ("ServerStabilizationTime", args.config.server_stabilization_time),
@@ -58,7 +58,7 @@ pub(in crate::api) fn finish_set(result: &ApplyResult) -> HandlerResult {
 /// Operator.ServerHealth: the members' health as the leader sees it. With AllowStale, a follower reports its own view.
 pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let config = state.autopilot_config();
     let end = end_of_log(ctx);
@@ -156,7 +156,7 @@ fn number(status: ServerStatus) -> i64 {
 /// Operator.SchedulerGetConfiguration.
 pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let config = state.scheduler_config();
     let meta = query_meta(ctx, config.modify_index.max(1));
@@ -166,7 +166,7 @@ pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &Sta
 /// Operator.SchedulerSetConfiguration.
 pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SchedulerSetConfigurationRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     let algorithm = &args.config.scheduler_algorithm;
     if !ALGORITHMS.contains(&algorithm.as_str()) {

@@ -28,7 +28,7 @@ pub(in crate::api) fn own(request: &Request<'_>, _: &State, ctx: &Ctx) -> Handle
 /// Holdfast.ServerConditions: the conditions of all servers, from their heartbeats. It needs no leader.
 pub(in crate::api) fn of_servers(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let servers = ctx.servers.iter().map(|server| response(&server.name, conditions_of(server, ctx))).collect();
     Ok(body(&ServerConditionsResponse { servers }))

@@ -11,7 +11,7 @@ use crate::wire::body::keyring::{
     KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, ListPublicResponse,
     PublicKey,
 };
-use crate::wire::body::query::{GenericRequest, GenericResponse, WriteMeta};
+use crate::wire::body::query::{GenericRequest, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Bytes;
 
@@ -46,7 +46,7 @@ pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ct
 /// `rekeying`.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRead))?;
     blocking(request, ctx, &args.query, state.signing_keys_index(), watch_keys, |meta| {
         let keys = state.signing_keys().iter().rev().enumerate().map(|(nth, key)| {
@@ -68,7 +68,7 @@ fn watch_keys() -> Vec<WatchKey> {
 /// Keyring.Rotate.
 pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KeyringRotateRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRotate))?;
     if !args.algorithm.is_empty() && args.algorithm != ALGORITHM {
         return Err(coded(400, format!("unknown algorithm {:?}: {ALGORITHM} is the only one", args.algorithm)));
@@ -93,16 +93,15 @@ pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> 
 /// Keyring.Delete.
 pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KeyringDeleteRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringDelete))?;
     if args.key_id.is_empty() {
         return Err(coded(400, "must specify key ID"));
     }
-    let keys = state.signing_keys();
-    if keys.last().is_some_and(|key| key.key_id == args.key_id) {
+    if state.signing_keys().last().is_some_and(|key| key.key_id == args.key_id) {
         return Err(coded(400, ACTIVE_KEY));
     }
-    if keys.iter().all(|key| key.key_id != args.key_id) {
+    if !state.is_key_listed(&args.key_id) {
         return Err(coded(404, format_args!("there is no key {:?}", args.key_id)));
     }
     if state.is_key_used(&args.key_id) {
@@ -110,9 +109,4 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     }
     let finish = Finish::KeyringDelete { key_id: args.key_id.clone() };
     Ok(Outcome::Propose { command: Command::RootKeyDelete { key_id: args.key_id }, finish })
-}
-
-/// Builds the reply of Keyring.Delete.
-pub(in crate::api) fn finish_delete(index: Index) -> HandlerResult {
-    Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
 }

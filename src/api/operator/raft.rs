@@ -10,7 +10,6 @@ use crate::wire::body::operator::{
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
-use crate::wire::rpc::EMPTY_BODY;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
 use crate::api::auth::access::access;
@@ -23,7 +22,7 @@ const RAFT_PROTOCOL: &str = "3";
 /// Holdfast.Connections (R1.3). The list is the server's own; it comes with the context.
 pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     Ok(match &ctx.connections {
         Some(connections) => body(&**connections),
@@ -34,7 +33,7 @@ pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ct
 /// Operator.RaftGetConfiguration: who is a member, with a vote or without.
 pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    access(&args.query.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.query.auth_token, state, ctx)?.require_management()?;
     Ok(body(&RaftConfigurationResponse {
         servers: members(ctx).map(|server| raft_server(server, ctx)).collect(),
         index: 0,
@@ -62,21 +61,19 @@ pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
 /// Operator.RaftRemovePeerByID.
 pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: RaftPeerByIdRequest = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
     let Some(peer) = members(ctx).find(|server| server.id == args.id) else {
         return Err(not_found("id", &args.id).into());
     };
     check_removable(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
-    let reply = Reply::of(ReplyResult::Body(EMPTY_BODY.into()));
-    Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::new(reply) })
+    Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::default() })
 }
 
 /// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
 pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
-    let reply = Reply::of(ReplyResult::Body(EMPTY_BODY.into()));
-    Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::new(reply) })
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
+    Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::default() })
 }
 
 /// Checks that the remaining voters can continue without `peer`. A membership change needs both the old and the new
@@ -100,14 +97,14 @@ fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
 /// Operator.RaftRemovePeerByAddress. Always fails, since the method has been removed.
 pub(in crate::api) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
     Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
 }
 
 /// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
 pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: RaftPeerRequest = arguments(request)?;
-    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
     let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
         return Err(HandlerError::new(ErrorKind::NoLeader, with_status(503, NO_LEADER)));
     };

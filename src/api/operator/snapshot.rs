@@ -37,7 +37,7 @@ pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> S
 fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
     let args: GenericRequest = arguments(request)?;
     check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
-    may_save(&args.query.auth_token, request, state, ctx)?;
+    may_save(&args.query.auth_token, state, ctx)?;
     let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
     let packed = packed.map_err(|error| error.to_string())?;
     let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
@@ -47,15 +47,15 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
 }
 
 /// Requires the operator capability `snapshot-save`.
-fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let access = access(auth_token, request, state, ctx)?;
+fn may_save(auth_token: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let access = access(auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::SnapshotSave))
 }
 
 /// Whether the caller of a download in progress is still authorized.
 pub(in crate::api) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     let args = arguments::<GenericRequest>(request);
-    args.is_ok_and(|args| may_save(&args.query.auth_token, request, state, ctx).is_ok())
+    args.is_ok_and(|args| may_save(&args.query.auth_token, state, ctx).is_ok())
 }
 
 /// Returns the metadata for an archive of this state.
@@ -80,7 +80,7 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let allowed = || -> Result<(), HandlerError> {
         let args: SnapshotRestoreRequest = arguments(request)?;
         check_served_here(&args.write.region, false, ctx)?;
-        may_restore(&args, request, state, ctx)
+        may_restore(&args, state, ctx)
     };
     match allowed() {
         Ok(()) => StreamOutcome::Restore,
@@ -89,18 +89,13 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
 }
 
 /// Requires a management token.
-fn may_restore(
-    args: &SnapshotRestoreRequest,
-    request: &Request<'_>,
-    state: &State,
-    ctx: &Ctx,
-) -> Result<(), HandlerError> {
-    access(&args.write.auth_token, request, state, ctx)?.require_management()
+fn may_restore(args: &SnapshotRestoreRequest, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    access(&args.write.auth_token, state, ctx)?.require_management()
 }
 
 /// Whether the caller of an upload in progress is still authorized.
 pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
-    arguments::<SnapshotRestoreRequest>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
+    arguments::<SnapshotRestoreRequest>(request).is_ok_and(|args| may_restore(&args, state, ctx).is_ok())
 }
 
 /// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.

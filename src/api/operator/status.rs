@@ -15,12 +15,11 @@ use crate::wire::body::status::{
     Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
 use crate::wire::msgpack::{Bytes, Msg};
-use crate::wire::rpc::EMPTY_BODY;
 
-use super::raft::members as members_of;
+use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
 use crate::api::auth::access::access;
-use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
+use crate::api::outcome::{Outcome, Park, Reply};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
 /// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
@@ -29,7 +28,7 @@ pub const NOMAD_BUILD: &str = "2.0.5";
 /// Status.Ping.
 pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
-    Ok(Outcome::Reply(Reply::of(ReplyResult::Body(EMPTY_BODY.into()))))
+    Ok(Outcome::Reply(Reply::default()))
 }
 
 /// Status.Leader: `ip:port`, empty when nobody is known to lead.
@@ -47,7 +46,7 @@ pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Hand
 /// Status.Members.
 pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     Ok(body(&ServerMembersResponse {
         server_name: ctx.server.name.clone(),
@@ -88,7 +87,7 @@ fn member(server: &ServerEntry, ctx: &Ctx) -> Member {
         tags.insert("nonvoter".to_owned(), "1".to_owned());
     }
     Member {
-        name: format!("{}.{}", server.name, ctx.server.region),
+        name: full_name(server, ctx),
         addr: Bytes(match addr.map(|addr| addr.ip()) {
             Some(IpAddr::V4(ip)) => ip.octets().to_vec(),
             Some(IpAddr::V6(ip)) => ip.octets().to_vec(),

@@ -34,8 +34,8 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Requires `read-job` in the query's namespace. The namespace `*` needs no permission, since it is filtered.
-    fn new(query: &'a QueryOptions, request: &Request<'_>, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
-        let access = access(&query.auth_token, request, state, ctx)?;
+    fn new(query: &'a QueryOptions, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
+        let access = access(&query.auth_token, state, ctx)?;
         let namespace = namespace_or_default(&query.namespace);
         access.require(namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ReadJob))?;
         Ok(Reader { query, state, access, namespace })
@@ -104,7 +104,7 @@ fn token_of(key: &str) -> String {
 /// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let reader = Reader::new(&args.query, request, state, ctx)?;
+    let reader = Reader::new(&args.query, state, ctx)?;
     let stub = |service: &Service| ServiceStub {
         service_name: service.name.to_string(),
         tags: service.tags.iter().filter(|(_, counts)| counts.listed > 0).map(|(tag, _)| tag.to_string()).collect(),
@@ -121,7 +121,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 /// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
-    let reader = Reader::new(&args.query, request, state, ctx)?;
+    let reader = Reader::new(&args.query, state, ctx)?;
     let (filter, choice) = (page::filter(&args.query)?, Choice::parse(&args.choose)?);
     let name = args.service_name.as_str();
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
@@ -145,7 +145,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
 /// Holdfast.ServiceInstances.
 pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
-    let reader = Reader::new(&query, request, state, ctx)?;
+    let reader = Reader::new(&query, state, ctx)?;
     let filter = page::filter(&query)?;
     let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
     let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };
@@ -173,7 +173,7 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
 /// Holdfast.ServiceSummaries.
 pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let GenericRequest { query } = arguments(request)?;
-    let reader = Reader::new(&query, request, state, ctx)?;
+    let reader = Reader::new(&query, state, ctx)?;
     let filter = page::filter(&query)?;
     let key_of = |service: &Service| service_key(&service.namespace, &service.name);
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |mut meta| {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::api::answer::{DENIED, HandlerResult, arguments, body, namespace_or_default};
+use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
-use crate::api::auth::node::{PresentedToken, Proof, prove, require_tls_name};
-use crate::api::node::heartbeat::NODE_NOT_FOUND;
+use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
+use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
 use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
@@ -41,12 +41,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let AgentPublication { request: args, agent } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
-    match prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) {
-        Proof::Proven => {}
-        // As for a heartbeat, the agent proves itself by registering again.
-        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND),
-        Proof::Wrong => return Err(DENIED),
-    }
+    require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);
     let mut refused = Vec::new();
@@ -220,7 +215,7 @@ fn is_worth_writing(spec: &InstanceSpec, stored: &Instance, now_unix_nanos: i64)
 /// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.
 pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceDeleteRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     let namespace = namespace_or_default(&args.write.namespace);
     let service = args.id.rsplit_once('-').map_or("", |(service, _)| service);
     let name = InstanceName { namespace: namespace.into(), service: service.into(), id: args.id.as_str().into() };

@@ -38,7 +38,7 @@ const MISSING_LOCK_ID: &str = "missing lock ID";
 pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: VariablesRenewLockRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.write.namespace);
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::Write))?;
     let missing = [(args.path.is_empty(), MISSING_PATH), (args.lock_id.is_empty(), MISSING_LOCK_ID)];
     let missing: Vec<&str> = missing.into_iter().filter(|(is, _)| *is).map(|(_, text)| text).collect();
@@ -97,7 +97,7 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
-    let access = access(&query.auth_token, request, state, ctx)?;
+    let access = access(&query.auth_token, state, ctx)?;
     let filter = page::filter(query)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     let changes = changes_under(state, query, &access, VarCapability::LockRead);
@@ -143,7 +143,7 @@ fn page_of(
 pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: LockReadRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.query.namespace);
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::LockRead))?;
     if args.path.is_empty() {
         return Err(coded(400, MISSING_PATH));
@@ -161,7 +161,7 @@ pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx)
 pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: LockBreakRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(&namespace, &args.path, VarCapability::Destroy))?;
     if args.path.is_empty() {
         return Err(coded(400, MISSING_PATH));
@@ -173,7 +173,7 @@ pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx
 /// This is the remedy when a fence was written that no lock will ever reach.
 pub(in crate::api) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: FencesForgetRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();
     if namespace != ALL_NAMESPACES && state.namespace(&namespace).is_none() {

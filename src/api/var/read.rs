@@ -95,7 +95,7 @@ impl<'a> LockView<'a> {
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: VariablesReadRequest = arguments(request)?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
     let var = state.var(namespace, path);
     let keys = || vec![WatchKey::var(namespace, path)];
@@ -119,7 +119,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
-    let access = access(&query.auth_token, request, state, ctx)?;
+    let access = access(&query.auth_token, state, ctx)?;
     let acl = &access.acl;
     let filter = page::filter(query)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];

@@ -43,34 +43,15 @@ const REDACTED: &str = "conflict-redacted";
 /// Result of a valid write that was not applied because another write of the same call was refused.
 const SKIPPED: &str = "skipped";
 
-/// A variable write as the caller requested it.
-struct RequestedWrite {
-    /// The operation's name.
-    op: String,
-    var: Option<Variable>,
-    fence: u64,
-    /// Label of the lock's holder; empty selects the caller's accessor.
-    owner: String,
-    /// Maximum time for which a lock-acquire queues.
-    wait: Duration,
-    /// Whether a lock-acquire leaves the items as they are.
-    keep_items: bool,
-}
-
 /// Variables.Apply.
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: VariablesApplyRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
-    let wait = Duration::from_nanos(u64::try_from(args.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
-    let asked = RequestedWrite {
-        op: args.op,
-        var: args.var,
-        fence: args.fence,
-        owner: args.owner,
-        wait: if request.last_run { Duration::ZERO } else { wait },
-        keep_items: args.keep_items,
-    };
-    let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
+    let mut args: VariablesApplyRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
+    if request.last_run {
+        args.wait_time = 0;
+    }
+    let namespace = std::mem::take(&mut args.write.namespace);
+    let (op, finish) = prepare(args, &namespace, &access, ctx)?;
     ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
@@ -81,9 +62,10 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     })
 }
 
-/// Validates a write, and builds the operation to propose and the continuation for its reply.
+/// Validates a write, and builds the operation to propose and the continuation for its reply. `namespace` is that of
+/// the whole call; `asked.write` is not read.
 fn prepare(
-    asked: RequestedWrite,
+    asked: VariablesApplyRequest,
     namespace: &str,
     access: &Authorization,
     ctx: &Ctx,
@@ -114,6 +96,7 @@ fn prepare(
         (None, false) => return Err(NO_KEY_RING),
         (Some(sealer), false) => Some(sealer.seal(&namespace, &path, ctx.seed, &items)?),
     };
+    let wait = Duration::from_nanos(u64::try_from(asked.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
     let finish = VarFinish {
         kind,
         namespace: Arc::clone(&namespace),
@@ -126,7 +109,7 @@ fn prepare(
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
         generates_lock_id,
         fence: asked.fence,
-        wait: if kind == VarOpKind::LockAcquire { asked.wait } else { Duration::ZERO },
+        wait: if kind == VarOpKind::LockAcquire { wait } else { Duration::ZERO },
     };
     // A delete never carries a lock: whoever holds it gives it back first.
     let lock = var.lock.filter(|_| capability == VarCapability::Write).unwrap_or_default();
@@ -296,7 +279,7 @@ fn conflict(outcome: &VarOutcome, finish: &VarFinish, state: &State, ctx: &Ctx) 
 /// Holdfast.VariablesTxn (R8.29).
 pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: TxnRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     if args.ops.is_empty() {
         return Err(coded(400, "no writes were given"));
     }
@@ -306,15 +289,11 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     }
     let (mut ops, mut finishes, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (nth, op) in (0..).zip(args.ops) {
-        let asked = RequestedWrite {
-            op: op.op,
-            var: op.var,
-            fence: op.fence,
-            owner: String::new(),
-            wait: Duration::ZERO,
-            keep_items: false,
-        };
-        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, ctx);
+        if matches!(VarOpKind::from_word(&op.op), Some(VarOpKind::LockAcquire | VarOpKind::LockRelease)) {
+            return Err(numbered(nth, coded(400, format_args!("{} cannot be one write of several", op.op))));
+        }
+        let asked = VariablesApplyRequest { op: op.op, var: op.var, fence: op.fence, ..Default::default() };
+        let prepared = prepare(asked, &args.write.namespace, &access, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);
@@ -328,20 +307,6 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         command: Command::VarApply(VarApply { ops }),
         finish: Finish::VarTxn(finishes.into_boxed_slice()),
     })
-}
-
-fn prepare_of_txn(
-    asked: RequestedWrite,
-    namespace: &str,
-    access: &Authorization,
-    ctx: &Ctx,
-) -> Result<(VarOp, VarFinish), HandlerError> {
-    match VarOpKind::from_word(&asked.op) {
-        Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
-            Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
-        }
-        _ => prepare(asked, namespace, access, ctx),
-    }
 }
 
 /// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.

@@ -5,6 +5,7 @@
 //! `nomad/variables_endpoint.go`. Rules: R8.1, R8.10.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::id::Index;
@@ -52,42 +53,45 @@ pub(in crate::api) enum LockView<'a> {
     Hidden,
     /// The lock without its ID.
     WithoutId,
-    /// The lock with this ID, which its holder has presented.
+    /// The lock with this ID, which its holder has presented or a read has decrypted.
     Own(&'a str),
     /// The lock with its ID, which the reply to a write omits if this server cannot decrypt it.
     Whole(&'a State, &'a Ctx),
+    /// The lock with the ID that a list has decrypted. Any other lock is omitted.
+    Revealed(&'a LockIds<'a>),
 }
 
 impl<'a> LockView<'a> {
-    /// Returns the view for reads: only management tokens see locks.
-    pub(super) fn of_reads(acl: &Acl, state: &'a State, ctx: &'a Ctx) -> LockView<'a> {
-        if acl.management { LockView::Whole(state, ctx) } else { LockView::Hidden }
-    }
-
-    /// Fails if this view shows the ID of the variable's lock, and this server cannot decrypt that.
-    fn check(self, var: &Var) -> Result<(), HandlerError> {
-        let (LockView::Whole(state, ctx), Some(lock)) = (self, &var.lock) else { return Ok(()) };
-        match reveal(Holder::Lock(&var.namespace, &var.path), &lock.id, state, ctx) {
-            Err(HandlerError::Text(kind, why)) => {
-                let Var { namespace, path, .. } = var;
-                Err(HandlerError::new(kind, format_args!("the lock on {path} in namespace {namespace}: {why}")))
-            }
-            revealed => revealed.map(drop),
-        }
-    }
-
     /// Returns a variable's lock if it is visible, and the ID to show for it.
-    fn of(self, var: &Var) -> Option<(Cow<'a, str>, &VarLock)> {
+    fn of(self, var: &'a Var) -> Option<(Cow<'a, str>, &'a VarLock)> {
         let lock = var.lock.as_deref()?;
         let id = match self {
             LockView::Hidden => return None,
             LockView::WithoutId => "".into(),
             LockView::Own(id) => id.into(),
+            LockView::Revealed(ids) => ids.get(&sort_key(var))?.into(),
             LockView::Whole(state, ctx) => {
                 reveal(Holder::Lock(&var.namespace, &var.path), &lock.id, state, ctx).unwrap_or_default().into()
             }
         };
         Some((id, lock))
+    }
+}
+
+/// The decrypted IDs of the locks that a list shows, by [`sort_key`].
+type LockIds<'a> = BTreeMap<(&'a str, &'a str), String>;
+
+/// Returns the ID of a variable's lock if a read shows it: only management tokens see locks.
+///
+/// # Errors
+/// This server cannot decrypt the ID.
+fn visible_lock_id(var: &Var, acl: &Acl, state: &State, ctx: &Ctx) -> Result<Option<String>, HandlerError> {
+    let (true, Var { namespace, path, lock: Some(lock), .. }) = (acl.management, var) else { return Ok(None) };
+    match reveal(Holder::Lock(namespace, path), &lock.id, state, ctx) {
+        Err(HandlerError::Text(kind, why)) => {
+            Err(HandlerError::new(kind, format_args!("the lock on {path} in namespace {namespace}: {why}")))
+        }
+        revealed => revealed.map(Some),
     }
 }
 
@@ -100,9 +104,9 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let var = state.var(namespace, path);
     let keys = || vec![WatchKey::var(namespace, path)];
     blocking_on_part(request, ctx, &args.query, changes_of(state, (namespace, path), var), keys, |meta| {
-        let lock = LockView::of_reads(&access.acl, state, ctx);
         let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
-        var.map_or(Ok(()), |var| lock.check(var))?;
+        let lock_id = var.map_or(Ok(None), |var| visible_lock_id(var, &access.acl, state, ctx))?;
+        let lock = lock_id.as_deref().map_or(LockView::Hidden, LockView::Own);
         Ok(reply(|e| {
             e.raw(b"\x85\xa4Data");
             match var {
@@ -125,8 +129,9 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     let changes = changes_under(state, query, &access, VarCapability::List);
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
-        let lock = LockView::of_reads(acl, state, ctx);
-        let (vars, next) = page_of(state, query, namespace, (acl, lock), filter.as_ref())?;
+        let mut lock_ids = LockIds::new();
+        let (vars, next) = page_of(state, ctx, query, acl, filter.as_ref(), &mut lock_ids)?;
+        let lock = LockView::Revealed(&lock_ids);
         meta.next_token = next;
         Ok(reply(|e| {
             e.map(1 + QueryMeta::COUNT);
@@ -192,14 +197,17 @@ pub(in crate::api) fn changes_under<'a>(
     (state.vars_index().max(permissions), has_changed)
 }
 
-/// The variables of a page that the caller may list, and where the next page begins.
+/// The variables of a page that the caller may list, and where the next page begins. Adds the IDs of their visible
+/// locks to `lock_ids`.
 fn page_of<'a>(
     state: &'a State,
+    ctx: &Ctx,
     query: &'a QueryOptions,
-    namespace: &'a str,
-    (acl, lock): (&Acl, LockView<'_>),
+    acl: &Acl,
     filter: Option<&Filter>,
+    lock_ids: &mut LockIds<'a>,
 ) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {
+    let namespace = namespace_or_default(&query.namespace);
     let token = parse_page_token(&query.next_token);
     let from = if query.reverse { ("", "") } else { token };
     let beyond = move |var: &&Arc<Var>| sort_key(var) > token;
@@ -213,12 +221,14 @@ fn page_of<'a>(
         ALL_NAMESPACES => None,
         _ => acl.allows_variables_under(namespace, &query.prefix, VarCapability::List),
     };
-    let (vars, next) = page::page(query, rows, |var| {
+    let (vars, next) = page::page(query, rows, |&var| {
         if !for_all.unwrap_or_else(|| acl.allows_variable(&var.namespace, &var.path, VarCapability::List)) {
             return Ok(false);
         }
-        lock.check(var)?;
-        page::passes(filter, || filtered(var, lock))
+        if let Some(id) = visible_lock_id(var, acl, state, ctx)? {
+            lock_ids.insert(sort_key(var), id);
+        }
+        page::passes(filter, || filtered(var, LockView::Revealed(lock_ids)))
     })?;
     Ok((vars, next.map_or_else(String::new, |var| token_of(var))))
 }

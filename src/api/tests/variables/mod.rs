@@ -303,9 +303,11 @@ fn hand_written_encoding_matches_the_client_structs() {
         ..Var::default()
     };
     let empty = world();
-    for view in [LockView::Whole(&empty.state, &empty.ctx), LockView::WithoutId, LockView::Hidden, LockView::Own(ID)] {
+    let ids = [(("n", "a/b"), ID.to_owned())].into();
+    let whole = LockView::Whole(&empty.state, &empty.ctx);
+    for view in [whole, LockView::Revealed(&ids), LockView::WithoutId, LockView::Hidden, LockView::Own(ID)] {
         let shown = match view {
-            LockView::Whole(..) | LockView::Own(_) => lock(ID),
+            LockView::Whole(..) | LockView::Revealed(_) | LockView::Own(_) => lock(ID),
             LockView::WithoutId => lock(""),
             LockView::Hidden => None,
         };

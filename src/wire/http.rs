@@ -427,5 +427,13 @@ pub struct HttpReply {
     pub body: Vec<u8>,
 }
 
+impl HttpReply {
+    /// Appends header fields.
+    pub(crate) fn with_headers(mut self, headers: impl IntoIterator<Item = (&'static str, String)>) -> HttpReply {
+        self.headers.extend(headers);
+        self
+    }
+}
+
 #[cfg(test)]
 mod tests;

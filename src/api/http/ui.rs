@@ -3,7 +3,7 @@
 use crate::wire::http::HttpReply;
 
 use super::Plan;
-use super::reply::{INVALID_METHOD, refusal};
+use super::reply::refusal;
 use super::routes::{PlanResult, RouteRequest};
 
 /// The UI's Content-Security-Policy: it may load its own files and call its own server.
@@ -31,9 +31,7 @@ static FILES: &[File] = files! {
 
 /// Below `/ui/`.
 pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
-    if !matches!(ask.method(), "GET" | "HEAD") {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["GET", "HEAD"])?;
     let wanted = ask.request.path.strip_prefix("/ui/").unwrap_or_default();
     let file = FILES.iter().find(|file| file.name == wanted).or(FILES.first());
     let Some(File { name, content }) = file else { return Err(refusal(404, "no such file")) };

@@ -15,35 +15,32 @@ use crate::api::http::reply::{empty_reply, json_reply, read_headers, text_reply,
 /// ACL.GetToken.
 pub(in crate::api::http) fn token(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let response = SingleAclTokenResponse::from_bytes(body)?;
-    let mut reply = match &response.token {
+    let reply = match &response.token {
         Some(token) => json_reply(200, json(token)?, pretty),
         None => text_reply(404, "ACL token not found"),
     };
-    reply.headers.extend(read_headers(&response.meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&response.meta)))
 }
 
 /// ACL.UpsertTokens and ACL.Bootstrap: one token was asked for.
 pub(in crate::api::http) fn written(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let response = AclTokenUpsertResponse::from_bytes(body)?;
-    let mut reply = match response.tokens.first() {
+    let reply = match response.tokens.first() {
         Some(token) => json_reply(200, json(token)?, pretty),
         None => empty_reply(200),
     };
-    reply.headers.extend(write_headers(response.meta.index));
-    Ok(reply)
+    Ok(reply.with_headers(write_headers(response.meta.index)))
 }
 
 /// ACL.WhoAmI: the caller's token.
 pub(super) fn caller(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let response = WhoAmIResponse::from_bytes(body)?;
-    let mut reply = match response.identity.and_then(|identity| identity.acl_token) {
+    let reply = match response.identity.and_then(|identity| identity.acl_token) {
         Some(token) if token.accessor_id == DISABLED_ACCESSOR => text_reply(400, "ACL support disabled"),
         Some(token) => json_reply(200, json(&token)?, pretty),
         None => text_reply(404, "ACL token not found"),
     };
-    reply.headers.extend(read_headers(&response.meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&response.meta)))
 }
 
 /// ACL.ExchangeOneTimeToken.
@@ -51,9 +48,8 @@ pub(super) fn exchanged(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([token], meta) = split(body, ["Token"])?;
     let token = Option::<AclToken>::decode(&mut Decoder::new(token.unwrap_or(NIL)))?;
     let token = token.as_ref().map_or(Ok("null".to_owned()), json)?;
-    let mut reply = json_reply(200, format!("{{\"Index\":{},\"Token\":{token}}}", meta.index), pretty);
-    reply.headers.extend(write_headers(meta.index));
-    Ok(reply)
+    Ok(json_reply(200, format!("{{\"Index\":{},\"Token\":{token}}}", meta.index), pretty)
+        .with_headers(write_headers(meta.index)))
 }
 
 /// Encodes a token with its secret.

@@ -156,12 +156,11 @@ fn jwk(key: &PublicKey) -> String {
 /// Node.GetNode: without its secret, and with whether it is drained.
 pub(in crate::api::http) fn node(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([node], meta) = split(body, ["Node"])?;
-    let mut reply = match node.filter(|_| !is_nil(node)) {
+    let reply = match node.filter(|_| !is_nil(node)) {
         Some(node) => json_reply(200, json_of(&with_drain(&nomad::public_form(node)?)?, JsonStyle::PUBLIC)?, pretty),
         None => text_reply(404, "node not found"),
     };
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&meta)))
 }
 
 /// Adds the field `Drain` to an encoded node: true if it has a DrainStrategy.

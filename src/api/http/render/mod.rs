@@ -120,9 +120,7 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
     let pretty = view.pretty;
     match view.kind {
         Rendering::Whole(heads) => {
-            let mut reply = json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty);
-            reply.headers.extend(headers(heads, body)?);
-            Ok(reply)
+            Ok(json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty).with_headers(headers(heads, body)?))
         }
         Rendering::Empty(heads) => Ok(HttpReply { status: 200, headers: headers(heads, body)?, body: Vec::new() }),
         Rendering::True => Ok(json_reply(200, "true".to_owned(), pretty)),
@@ -278,30 +276,26 @@ fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
         Some(value) => json_of(value, style_of(field))?,
         None => "[]".to_owned(),
     };
-    let mut reply = json_reply(200, json, pretty);
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(json_reply(200, json, pretty).with_headers(read_headers(&meta)))
 }
 
 fn item(body: &[u8], field: &str, missing: &str, pretty: bool) -> Result<HttpReply> {
     let ([value], meta) = split(body, [field])?;
-    let mut reply = match value.filter(|value| *value != NIL) {
+    let reply = match value.filter(|value| *value != NIL) {
         Some(value) => json_reply(200, json_of(value, style_of(field))?, pretty),
         None => text_reply(404, missing),
     };
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&meta)))
 }
 
 fn first(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
     let ([value], meta) = split(body, [field])?;
     let mut d = Decoder::new(value.unwrap_or(NIL));
-    let mut reply = match d.array()? {
+    let reply = match d.array()? {
         Some(1..) => json_reply(200, json_of(d.raw()?, style_of(field))?, pretty),
         _ => empty_reply(200),
     };
-    reply.headers.extend(write_headers(meta.index));
-    Ok(reply)
+    Ok(reply.with_headers(write_headers(meta.index)))
 }
 
 fn only(body: &[u8], names: &[&str], pretty: bool) -> Result<HttpReply> {

@@ -23,9 +23,7 @@ pub(in crate::api::http) fn session(body: &[u8], pretty: bool) -> Result<HttpRep
         e.str("Key");
         e.str(&key);
     }
-    let mut reply = json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty);
-    reply.headers.extend(write_headers(session.meta.index));
-    Ok(reply)
+    Ok(json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty).with_headers(write_headers(session.meta.index)))
 }
 
 /// Session.Outcome.
@@ -39,7 +37,5 @@ pub(in crate::api::http) fn outcome(body: &[u8], pretty: bool) -> Result<HttpRep
     }
     e.str("WriteIndex");
     e.u64(told.write_index);
-    let mut reply = json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty);
-    reply.headers.extend(read_headers(&told.meta));
-    Ok(reply)
+    Ok(json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty).with_headers(read_headers(&told.meta)))
 }

@@ -29,9 +29,7 @@ pub(in crate::api::http) fn list(body: &[u8], pretty: bool) -> Result<HttpReply>
         }
         Ok(true)
     })?;
-    let mut reply = json_bytes_reply(200, json.unwrap_or_else(|| b"[]".to_vec()), pretty);
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(json_bytes_reply(200, json.unwrap_or_else(|| b"[]".to_vec()), pretty).with_headers(read_headers(&meta)))
 }
 
 fn convert_list(d: &mut Decoder<'_>, mut out: JsonBuffer) -> Result<Vec<u8>> {
@@ -52,7 +50,7 @@ pub(in crate::api::http) fn read(body: &[u8], pretty: bool) -> Result<HttpReply>
         }
         Ok(key == b"Data")
     })?;
-    let mut reply = match var {
+    let reply = match var {
         Some(var) => {
             let mut out = JsonBuffer::for_value(body);
             var.push(&mut out)?;
@@ -60,8 +58,7 @@ pub(in crate::api::http) fn read(body: &[u8], pretty: bool) -> Result<HttpReply>
         }
         None => text_reply(404, "variable not found"),
     };
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&meta)))
 }
 
 /// Variables.Apply of a set, a check-and-set or, with `lock`, a lock.
@@ -71,12 +68,11 @@ pub(in crate::api::http) fn written(body: &[u8], lock: bool, pretty: bool) -> Re
         return conflicted(conflict, !lock, pretty);
     }
     let fence = Decoder::new(fence.unwrap_or(NIL)).u64()?;
-    let mut reply = match output.filter(|output| *output != NIL) {
+    let reply = match output.filter(|output| *output != NIL) {
         Some(output) => json_bytes_reply(200, json(output, fence)?.into_bytes(), pretty),
         None => empty_reply(200),
     };
-    reply.headers.extend(write_headers(meta.index));
-    Ok(reply)
+    Ok(reply.with_headers(write_headers(meta.index)))
 }
 
 /// Variables.Apply of a delete.

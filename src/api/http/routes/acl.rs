@@ -13,7 +13,6 @@ use crate::wire::body::namespace::{
 };
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::operator::WriteOnly;
-use crate::wire::body::query::GenericRequest;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -24,27 +23,29 @@ use crate::api::http::shapes;
 pub(super) static ACL: &[Route] = &[
     Route { pattern: "bootstrap", plan: bootstrap },
     Route { pattern: "policies", plan: policies },
-    Route { pattern: "policy/self", plan: own_policies },
+    // ACL.ListPolicies already limits its result to the caller's policies, except for management tokens.
+    Route { pattern: "policy/self", plan: policies },
     Route { pattern: "policy/*", plan: policy },
     Route { pattern: "tokens", plan: tokens },
-    Route { pattern: "token", plan: new_token },
-    Route { pattern: "token/self", plan: own_token },
+    Route { pattern: "token", plan: put_token },
+    Route { pattern: "token/self", plan: |ask| ask.get("ACL.WhoAmI", Rendering::Caller) },
     Route { pattern: "token/onetime", plan: one_time_token },
     Route { pattern: "token/onetime/exchange", plan: exchange },
     Route { pattern: "token/*", plan: token },
-    Route { pattern: "roles", plan: roles },
-    Route { pattern: "role", plan: new_role },
+    Route { pattern: "roles", plan: |ask| ask.get("ACL.ListRoles", Rendering::List("ACLRoles")) },
+    Route { pattern: "role", plan: put_role },
     Route { pattern: "role/name/:", plan: role_by_name },
     Route { pattern: "role/*", plan: role },
     Route { pattern: "identity/client-introduction-token", plan: introduction },
 ];
 
 /// Below `/v1/namespaces`.
-pub(super) static NAMESPACES: &[Route] = &[Route { pattern: "", plan: namespaces }];
+pub(super) static NAMESPACES: &[Route] =
+    &[Route { pattern: "", plan: |ask| ask.get("Namespace.ListNamespaces", Rendering::List("Namespaces")) }];
 
 /// Below `/v1/namespace`.
 pub(in crate::api::http) static NAMESPACE: &[Route] =
-    &[Route { pattern: "", plan: new_namespace }, Route { pattern: "*", plan: namespace }];
+    &[Route { pattern: "", plan: put_namespace }, Route { pattern: "*", plan: namespace }];
 
 fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
@@ -57,20 +58,11 @@ fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn policies(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("ACL.ListPolicies", &GenericRequest { query: ask.read()? }, Rendering::List("Policies"))
-}
-
-/// Lists the caller's policies: ACL.ListPolicies already limits its result to them, except for management tokens.
-fn own_policies(ask: &RouteRequest<'_>) -> PlanResult {
-    policies(ask)
+    ask.get("ACL.ListPolicies", Rendering::List("Policies"))
 }
 
 fn policy(ask: &RouteRequest<'_>) -> PlanResult {
-    let name = ask.part(0).to_owned();
-    if name.is_empty() {
-        return Err(refusal(400, "Missing Policy Name"));
-    }
+    let name = ask.required_name("Missing Policy Name")?.to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Policy", "ACL policy not found");
@@ -78,9 +70,7 @@ fn policy(ask: &RouteRequest<'_>) -> PlanResult {
         }
         "PUT" | "POST" => {
             let policy: AclPolicy = ask.body("ACL.UpsertPolicies", shapes::POLICY)?;
-            if policy.name != name {
-                return Err(refusal(400, "ACL policy name does not match request path"));
-            }
+            ask.check_name("ACL policy name", &policy.name)?;
             let arguments = AclPolicyUpsertRequest { policies: vec![policy], write: ask.write() };
             ask.call("ACL.UpsertPolicies", &arguments, Rendering::Empty(MetaHeaders::Write))
         }
@@ -98,16 +88,10 @@ fn tokens(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("ACL.ListTokens", &AclTokenListRequest { global_only, query: ask.read()? }, Rendering::List("Tokens"))
 }
 
-fn new_token(ask: &RouteRequest<'_>) -> PlanResult {
+fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    put_token(ask, "")
-}
-
-fn put_token(ask: &RouteRequest<'_>, accessor: &str) -> PlanResult {
     let mut token: AclToken = ask.body("ACL.UpsertTokens", shapes::TOKEN)?;
-    if !accessor.is_empty() && token.accessor_id != accessor {
-        return Err(refusal(400, "ACL token accessor does not match request path"));
-    }
+    ask.check_name("ACL token accessor", &token.accessor_id)?;
     if token.create_time.0.is_empty() {
         token.create_time = go_zero_time();
     }
@@ -118,27 +102,19 @@ fn put_token(ask: &RouteRequest<'_>, accessor: &str) -> PlanResult {
 }
 
 fn token(ask: &RouteRequest<'_>) -> PlanResult {
-    let accessor_id = ask.part(0).to_owned();
-    if accessor_id.is_empty() {
-        return Err(refusal(400, "Missing Token Accessor"));
-    }
+    let accessor_id = ask.required_name("Missing Token Accessor")?.to_owned();
     match ask.method() {
         "GET" => {
             let arguments = AclTokenSpecificRequest { accessor_id, query: ask.read()? };
             ask.call("ACL.GetToken", &arguments, Rendering::Token)
         }
-        "PUT" | "POST" => put_token(ask, &accessor_id),
+        "PUT" | "POST" => put_token(ask),
         "DELETE" => {
             let arguments = AclTokenDeleteRequest { accessor_ids: vec![accessor_id], write: ask.write() };
             ask.call("ACL.DeleteTokens", &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
-}
-
-fn own_token(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("ACL.WhoAmI", &GenericRequest { query: ask.read()? }, Rendering::Caller)
 }
 
 fn one_time_token(ask: &RouteRequest<'_>) -> PlanResult {
@@ -154,21 +130,10 @@ fn exchange(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("ACL.ExchangeOneTimeToken", &arguments, Rendering::Exchanged)
 }
 
-fn roles(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("ACL.ListRoles", &GenericRequest { query: ask.read()? }, Rendering::List("ACLRoles"))
-}
-
-fn new_role(ask: &RouteRequest<'_>) -> PlanResult {
+fn put_role(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    put_role(ask, "")
-}
-
-fn put_role(ask: &RouteRequest<'_>, id: &str) -> PlanResult {
     let role: AclRole = ask.body("ACL.UpsertRoles", shapes::ROLE)?;
-    if !id.is_empty() && role.id != id {
-        return Err(refusal(400, "ACL role ID does not match request path"));
-    }
+    ask.check_name("ACL role ID", &role.id)?;
     let arguments = AclRoleUpsertRequest { roles: vec![role], allow_missing_policies: false, write: ask.write() };
     ask.call("ACL.UpsertRoles", &arguments, Rendering::First("ACLRoles"))
 }
@@ -190,7 +155,7 @@ fn role(ask: &RouteRequest<'_>) -> PlanResult {
     }
     match ask.method() {
         "GET" => ask.call("ACL.GetRoleByID", &AclRoleByIdRequest { id, query: ask.read()? }, ROLE),
-        "PUT" | "POST" => put_role(ask, &id),
+        "PUT" | "POST" => put_role(ask),
         "DELETE" => {
             let arguments = AclRoleDeleteRequest { ids: vec![id], write: ask.write() };
             ask.call("ACL.DeleteRolesByID", &arguments, Rendering::Empty(MetaHeaders::Write))
@@ -207,36 +172,22 @@ fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("ACL.CreateClientIntroductionToken", &arguments, Rendering::Only(&["JWT"]))
 }
 
-fn namespaces(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Namespace.ListNamespaces", &GenericRequest { query: ask.read()? }, Rendering::List("Namespaces"))
-}
-
-fn new_namespace(ask: &RouteRequest<'_>) -> PlanResult {
+fn put_namespace(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    put_namespace(ask, "")
-}
-
-fn put_namespace(ask: &RouteRequest<'_>, name: &str) -> PlanResult {
     let namespace: Namespace = ask.body("Namespace.UpsertNamespaces", shapes::NAMESPACE)?;
-    if !name.is_empty() && namespace.name != name {
-        return Err(refusal(400, "Namespace name does not match request path"));
-    }
+    ask.check_name("Namespace name", &namespace.name)?;
     let arguments = NamespaceUpsertRequest { namespaces: vec![namespace], write: ask.write() };
     ask.call("Namespace.UpsertNamespaces", &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
-    let name = ask.part(0).to_owned();
-    if name.is_empty() {
-        return Err(refusal(400, "Missing Namespace Name"));
-    }
+    let name = ask.required_name("Missing Namespace Name")?.to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Namespace", "Namespace not found");
             ask.call("Namespace.GetNamespace", &NamespaceSpecificRequest { name, query: ask.read()? }, shown)
         }
-        "PUT" | "POST" => put_namespace(ask, &name),
+        "PUT" | "POST" => put_namespace(ask),
         "DELETE" => {
             let arguments = NamespaceDeleteRequest { namespaces: vec![name], write: ask.write() };
             ask.call("Namespace.DeleteNamespaces", &arguments, Rendering::Empty(MetaHeaders::Write))

@@ -17,11 +17,13 @@ use crate::api::http::shapes::HostRequest;
 use crate::api::http::{Plan, StreamBody};
 
 /// Below `/v1/status`.
-pub(super) static STATUS: &[Route] =
-    &[Route { pattern: "leader", plan: leader }, Route { pattern: "peers", plan: peers }];
+pub(super) static STATUS: &[Route] = &[
+    Route { pattern: "leader", plan: |ask| ask.get("Status.Leader", Rendering::Whole(MetaHeaders::None)) },
+    Route { pattern: "peers", plan: |ask| ask.get("Status.Peers", Rendering::Strings) },
+];
 
 /// Below `/v1/regions`.
-pub(super) static REGIONS: &[Route] = &[Route { pattern: "", plan: regions }];
+pub(super) static REGIONS: &[Route] = &[Route { pattern: "", plan: |ask| ask.get("Region.List", Rendering::Strings) }];
 
 /// Below `/v1/metrics`.
 pub(super) static METRICS: &[Route] = &[Route { pattern: "", plan: metrics }];
@@ -32,7 +34,7 @@ pub(super) static EVENT: &[Route] = &[Route { pattern: "stream", plan: events }]
 /// Below `/v1/agent`.
 pub(super) static AGENT: &[Route] = &[
     Route { pattern: "health", plan: health },
-    Route { pattern: "members", plan: members },
+    Route { pattern: "members", plan: |ask| ask.get("Status.Members", Rendering::Members) },
     Route { pattern: "self", plan: agent_self },
     Route { pattern: "servers", plan: servers },
     Route { pattern: "join", plan: join },
@@ -54,39 +56,10 @@ fn no_workers(ask: &RouteRequest<'_>, none: &str) -> PlanResult {
     Ok(Plan::Reply(json_reply(200, none.to_owned(), ask.view.pretty)))
 }
 
-fn leader(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Status.Leader", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
-}
-
-fn peers(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Status.Peers", &GenericRequest { query: ask.read()? }, Rendering::Strings)
-}
-
-fn regions(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Region.List", &GenericRequest { query: ask.read()? }, Rendering::Strings)
-}
-
 /// Answers the readiness probe, which fails while this server is unavailable.
 pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
-    if !matches!(ask.method(), "GET" | "HEAD") {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["GET", "HEAD"])?;
     ask.call("Holdfast.Health", &GenericRequest { query: ask.local()? }, Rendering::Ready)
-}
-
-/// GET `/v1/holdfast/health`.
-pub(super) fn conditions(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Holdfast.Health", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
-}
-
-/// GET `/v1/holdfast/health/servers`.
-pub(super) fn server_conditions(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Holdfast.ServerConditions", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 fn health(ask: &RouteRequest<'_>) -> PlanResult {
@@ -101,11 +74,6 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Holdfast.Health", &GenericRequest { query }, Rendering::Health { client })
 }
 
-fn members(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Status.Members", &GenericRequest { query: ask.read()? }, Rendering::Members)
-}
-
 fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     ask.call("Holdfast.AgentSelf", &GenericRequest { query: ask.local()? }, Rendering::AgentSelf)
@@ -114,10 +82,8 @@ fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
 /// Refuses `/v1/agent/servers`: only client agents keep a server list.
 fn servers(ask: &RouteRequest<'_>) -> PlanResult {
     ask.not_for_nomad()?;
-    match ask.method() {
-        "GET" | "PUT" | "POST" => Err(refusal(501, INVALID_METHOD)),
-        _ => Err(refusal(405, INVALID_METHOD)),
-    }
+    ask.only(&["GET", "PUT", "POST"])?;
+    Err(refusal(501, INVALID_METHOD))
 }
 
 wire_structs! {

@@ -10,7 +10,7 @@ use crate::wire::msgpack::{Encoder, Fields, Msg, Raw};
 
 use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, refusal};
+use crate::api::http::reply::refusal;
 use crate::api::http::shapes;
 
 const EMPTY: Rendering = Rendering::Empty(MetaHeaders::Write);
@@ -22,24 +22,19 @@ pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
     }
     ask.put_only()?;
     let policy: AclPolicy = ask.body("Holdfast.PolicyCas", shapes::POLICY)?;
-    if policy.name != ask.part(0) {
-        return Err(refusal(400, "ACL policy name does not match request path"));
-    }
+    ask.check_name("ACL policy name", &policy.name)?;
     call(ask, "Holdfast.PolicyCas", "Policies", &policy, EMPTY)
 }
 
 /// `/v1/holdfast/role`, which creates a role, and `/v1/holdfast/role/:id`.
 pub(super) fn role(ask: &RouteRequest<'_>) -> PlanResult {
     let id = ask.part(0).to_owned();
-    match ask.method() {
-        "DELETE" if !id.is_empty() => return call(ask, "Holdfast.RoleDeleteCas", "ACLRoleIDs", &id, EMPTY),
-        "PUT" | "POST" => {}
-        _ => return Err(refusal(405, INVALID_METHOD)),
+    if ask.method() == "DELETE" && !id.is_empty() {
+        return call(ask, "Holdfast.RoleDeleteCas", "ACLRoleIDs", &id, EMPTY);
     }
+    ask.put_only()?;
     let role: AclRole = ask.body("Holdfast.RoleCas", shapes::ROLE)?;
-    if !id.is_empty() && role.id != id {
-        return Err(refusal(400, "ACL role ID does not match request path"));
-    }
+    ask.check_name("ACL role ID", &role.id)?;
     call(ask, "Holdfast.RoleCas", "ACLRoles", &role, Rendering::First("ACLRoles"))
 }
 
@@ -50,9 +45,7 @@ pub(super) fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
     }
     ask.put_only()?;
     let namespace: Namespace = ask.body("Holdfast.NamespaceCas", shapes::NAMESPACE)?;
-    if namespace.name != ask.part(0) {
-        return Err(refusal(400, "Namespace name does not match request path"));
-    }
+    ask.check_name("Namespace name", &namespace.name)?;
     call(ask, "Holdfast.NamespaceCas", "Namespaces", &namespace, EMPTY)
 }
 

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 
 use crate::api::{self, UnknownMethod};
 use crate::base::ascii::split_at_byte;
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
@@ -246,9 +246,25 @@ impl RouteRequest<'_> {
         self.parts.get(nth).map_or("", |part| part)
     }
 
+    /// Returns the value of the pattern's `*`, or refuses the request with the text `missing` if it is empty.
+    pub(super) fn required_name(&self, missing: &str) -> Result<&str, Refusal> {
+        if self.part(0).is_empty() { Err(refusal(400, missing)) } else { Ok(self.part(0)) }
+    }
+
+    /// Refuses a body whose `field` names another object than the path, if the path names one.
+    pub(super) fn check_name(&self, field: &str, name: &str) -> Result<(), Refusal> {
+        let agrees = self.part(0).is_empty() || self.part(0) == name;
+        if agrees { Ok(()) } else { Err(refusal(400, &format!("{field} does not match request path"))) }
+    }
+
+    /// Refuses any HTTP method but these.
+    pub(super) fn only(&self, methods: &[&str]) -> Result<(), Refusal> {
+        if methods.contains(&self.method()) { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+    }
+
     /// Refuses any method but GET.
     pub(super) fn get_only(&self) -> Result<(), Refusal> {
-        if self.method() == "GET" { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+        self.only(&["GET"])
     }
 
     /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
@@ -273,7 +289,7 @@ impl RouteRequest<'_> {
 
     /// Refuses any method but PUT and POST, which mean the same.
     pub(super) fn put_only(&self) -> Result<(), Refusal> {
-        if matches!(self.method(), "PUT" | "POST") { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+        self.only(&["PUT", "POST"])
     }
 
     /// Returns the query options for a read.
@@ -326,6 +342,12 @@ impl RouteRequest<'_> {
     /// Plans a call of the named method.
     pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Rendering) -> PlanResult {
         self.call_with_body(name, arguments.to_bytes(), kind)
+    }
+
+    /// Plans a GET as a call whose only arguments are the query options.
+    pub(super) fn get(&self, name: &str, kind: Rendering) -> PlanResult {
+        self.get_only()?;
+        self.call(name, &GenericRequest { query: self.read()? }, kind)
     }
 
     /// Like [`RouteRequest::call`], with the arguments that `write` adds.

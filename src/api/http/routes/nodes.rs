@@ -11,7 +11,6 @@ use crate::wire::body::node_call::{
 use crate::wire::body::node_pool::{
     NodePool, NodePoolDeleteRequest, NodePoolNodesRequest, NodePoolRequest, NodePoolUpsertRequest,
 };
-use crate::wire::body::query::GenericRequest;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -170,19 +169,14 @@ fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
-    if !matches!(ask.method(), "GET" | "PUT" | "POST") {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["GET", "PUT", "POST"])?;
     ask.call("ClientAllocations.GarbageCollectAll", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNodeEmpty)
 }
 
 fn pools(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "PUT" | "POST" => put_pool(ask, ""),
-        _ => {
-            ask.get_only()?;
-            ask.call("NodePool.List", &GenericRequest { query: ask.read()? }, Rendering::List("NodePools"))
-        }
+        "PUT" | "POST" => put_pool(ask),
+        _ => ask.get("NodePool.List", Rendering::List("NodePools")),
     }
 }
 
@@ -196,7 +190,7 @@ fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
 fn pool(ask: &RouteRequest<'_>) -> PlanResult {
     let name = ask.part(0).to_owned();
     match ask.method() {
-        "PUT" | "POST" => put_pool(ask, &name),
+        "PUT" | "POST" => put_pool(ask),
         "DELETE" => {
             let arguments = NodePoolDeleteRequest { names: vec![name], write: ask.write() };
             ask.call("NodePool.DeleteNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
@@ -209,11 +203,9 @@ fn pool(ask: &RouteRequest<'_>) -> PlanResult {
     }
 }
 
-fn put_pool(ask: &RouteRequest<'_>, name: &str) -> PlanResult {
+fn put_pool(ask: &RouteRequest<'_>) -> PlanResult {
     let pool: NodePool = ask.body("NodePool.UpsertNodePools", shapes::NODE_POOL)?;
-    if !name.is_empty() && pool.name != name {
-        return Err(refusal(400, "Node pool name does not match request path"));
-    }
+    ask.check_name("Node pool name", &pool.name)?;
     let arguments = NodePoolUpsertRequest { node_pools: vec![pool], write: ask.write() };
     ask.call("NodePool.UpsertNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -32,7 +32,7 @@ pub(super) static OPERATOR: &[Route] = &[
     Route { pattern: "scheduler/configuration", plan: scheduler },
     Route { pattern: "snapshot", plan: snapshot },
     Route { pattern: "license", plan: license },
-    Route { pattern: "keyring/keys", plan: keys },
+    Route { pattern: "keyring/keys", plan: |ask| ask.get("Keyring.List", Rendering::List("Keys")) },
     Route { pattern: "keyring/rotate", plan: rotate },
     Route { pattern: "keyring/key/*", plan: key },
 ];
@@ -44,11 +44,7 @@ fn raft_configuration(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "GET" {
         return Err(Box::new(empty_reply(405)));
     }
-    ask.call(
-        "Operator.RaftGetConfiguration",
-        &GenericRequest { query: ask.read()? },
-        Rendering::Whole(MetaHeaders::None),
-    )
+    ask.get("Operator.RaftGetConfiguration", Rendering::Whole(MetaHeaders::None))
 }
 
 fn raft_peer(ask: &RouteRequest<'_>) -> PlanResult {
@@ -110,10 +106,7 @@ fn check_uuid(text: &str) -> Result<(), &'static str> {
 
 fn autopilot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => {
-            let arguments = GenericRequest { query: ask.read()? };
-            ask.call("Operator.AutopilotGetConfiguration", &arguments, Rendering::Autopilot)
-        }
+        "GET" => ask.get("Operator.AutopilotGetConfiguration", Rendering::Autopilot),
         "PUT" => {
             let mut config: AutopilotConfig = ask.body_or(
                 "Operator.AutopilotSetConfiguration",
@@ -144,10 +137,7 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn scheduler(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => {
-            let arguments = GenericRequest { query: ask.read()? };
-            ask.call("Operator.SchedulerGetConfiguration", &arguments, Rendering::Whole(MetaHeaders::Read))
-        }
+        "GET" => ask.get("Operator.SchedulerGetConfiguration", Rendering::Whole(MetaHeaders::Read)),
         "PUT" | "POST" => {
             let mut config: SchedulerConfiguration = ask.body_or(
                 "Operator.SchedulerSetConfiguration",
@@ -186,11 +176,6 @@ fn license(ask: &RouteRequest<'_>) -> PlanResult {
     Ok(Plan::Reply(empty_reply(204)))
 }
 
-fn keys(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Keyring.List", &GenericRequest { query: ask.read()? }, Rendering::List("Keys"))
-}
-
 fn rotate(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let algorithm = ask.query.non_empty("algorithm").or_else(|| ask.query.non_empty("algo")).unwrap_or_default();
@@ -214,9 +199,7 @@ fn asked_for(ask: &RouteRequest<'_>, name: &str) -> Result<bool, Refusal> {
 }
 
 fn key(ask: &RouteRequest<'_>) -> PlanResult {
-    if ask.method() != "DELETE" {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["DELETE"])?;
     let arguments = KeyringDeleteRequest { key_id: ask.part(0).to_owned(), write: ask.write() };
     ask.call("Keyring.Delete", &arguments, Rendering::Whole(MetaHeaders::Write))
 }

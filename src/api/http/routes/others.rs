@@ -2,14 +2,13 @@
 //!
 //! Source: Nomad `command/agent/http.go`, `search_endpoint.go`.
 
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
 use super::{PlanResult, Route, RouteRequest};
 use super::{agent, check_and_set, nodes, services, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, refusal, text_reply};
+use crate::api::http::reply::{refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
 use crate::api::http::{Plan, ui};
 
@@ -19,7 +18,7 @@ pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: 
 /// Below `/v1/holdfast`.
 pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "fences", plan: vars::fences },
-    Route { pattern: "locks", plan: vars::locks },
+    Route { pattern: "locks", plan: |ask| ask.get("Holdfast.LockList", Rendering::List("Locks")) },
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::heard },
     Route { pattern: "txn", plan: vars::txn },
@@ -27,21 +26,24 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "role", plan: check_and_set::role },
     Route { pattern: "role/:", plan: check_and_set::role },
     Route { pattern: "namespace/:", plan: check_and_set::namespace },
-    Route { pattern: "connections", plan: connections },
-    Route { pattern: "health", plan: agent::conditions },
-    Route { pattern: "health/servers", plan: agent::server_conditions },
-    Route { pattern: "services", plan: services::summaries },
+    Route { pattern: "connections", plan: |ask| ask.get("Holdfast.Connections", Rendering::Whole(MetaHeaders::None)) },
+    Route { pattern: "health", plan: |ask| ask.get("Holdfast.Health", Rendering::Whole(MetaHeaders::None)) },
+    Route {
+        pattern: "health/servers",
+        plan: |ask| ask.get("Holdfast.ServerConditions", Rendering::Whole(MetaHeaders::None)),
+    },
+    Route { pattern: "services", plan: |ask| ask.get("Holdfast.ServiceSummaries", Rendering::List("Services")) },
     Route { pattern: "service-instances", plan: services::instances },
     Route { pattern: "session", plan: sessions::open },
     Route { pattern: "session/:", plan: sessions::one },
     Route { pattern: "session/:/outcome/:", plan: sessions::outcome },
-    Route { pattern: "sessions", plan: sessions::list },
+    Route { pattern: "sessions", plan: |ask| ask.get("Session.List", Rendering::List("Sessions")) },
     Route { pattern: "sessions/:", plan: sessions::close_any },
 ];
 
 /// Outside `/v1`.
 pub(super) static ROOT: &[Route] = &[
-    Route { pattern: ".well-known/jwks.json", plan: jwks },
+    Route { pattern: ".well-known/jwks.json", plan: |ask| ask.get("Keyring.ListPublic", Rendering::Jwks) },
     Route { pattern: "livez", plan: alive },
     Route { pattern: "readyz", plan: agent::ready },
 ];
@@ -73,29 +75,15 @@ fn search(ask: &RouteRequest<'_>) -> PlanResult {
     )
 }
 
-fn connections(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Holdfast.Connections", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
-}
-
-fn jwks(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Keyring.ListPublic", &GenericRequest { query: ask.read()? }, Rendering::Jwks)
-}
-
 /// Answers the liveness probe, which always succeeds.
 fn alive(ask: &RouteRequest<'_>) -> PlanResult {
-    match ask.method() {
-        "GET" | "HEAD" => Ok(Plan::Reply(text_reply(200, "ok"))),
-        _ => Err(refusal(405, INVALID_METHOD)),
-    }
+    ask.only(&["GET", "HEAD"])?;
+    Ok(Plan::Reply(text_reply(200, "ok")))
 }
 
 /// Serves the landing page at `/`.
 fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
-    if !matches!(ask.method(), "GET" | "HEAD") {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["GET", "HEAD"])?;
     // `nomad ui` opens this URL: redirect to the web UI, with the one-time token.
     if ask.facts.ui && ask.query.get("ott").is_some() {
         return Ok(Plan::Reply(moved(&format!("/ui/?{}", ask.request.query))));

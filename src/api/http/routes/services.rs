@@ -1,14 +1,14 @@
 //! Routes for services and their instances.
 
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::service::{ServiceByNameRequest, ServiceDeleteRequest, ServiceInstancesRequest};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, refusal};
+use crate::api::http::reply::refusal;
 
 /// Below `/v1/services`.
-pub(super) static SERVICES: &[Route] = &[Route { pattern: "", plan: list }];
+pub(super) static SERVICES: &[Route] =
+    &[Route { pattern: "", plan: |ask| ask.get("ServiceRegistration.List", Rendering::List("Services")) }];
 
 /// Below `/v1/service`.
 pub(super) static SERVICE: &[Route] = &[
@@ -16,11 +16,6 @@ pub(super) static SERVICE: &[Route] = &[
     Route { pattern: ":/:", plan: delete },
     Route { pattern: "*", plan: malformed },
 ];
-
-fn list(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("ServiceRegistration.List", &GenericRequest { query: ask.read()? }, Rendering::List("Services"))
-}
 
 fn get(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
@@ -34,9 +29,7 @@ fn get(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored.
 fn delete(ask: &RouteRequest<'_>) -> PlanResult {
-    if ask.method() != "DELETE" {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["DELETE"])?;
     let arguments = ServiceDeleteRequest { id: ask.part(1).to_owned(), write: ask.write() };
     ask.call("ServiceRegistration.DeleteByID", &arguments, Rendering::Empty(MetaHeaders::Write))
 }
@@ -48,12 +41,6 @@ fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
         _ => "invalid URI",
     };
     Err(refusal(400, text))
-}
-
-/// GET `/v1/holdfast/services`.
-pub(super) fn summaries(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Holdfast.ServiceSummaries", &GenericRequest { query: ask.read()? }, Rendering::List("Services"))
 }
 
 /// GET `/v1/holdfast/service-instances`.

@@ -3,7 +3,6 @@
 //!
 //! Rules: R2.12, R2.22 to R2.28.
 
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionOutcomeRequest, SessionRequest};
 
 use super::{PlanResult, RouteRequest};
@@ -37,9 +36,7 @@ pub(in crate::api::http) fn one(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session without its key, which only the owner has.
 pub(super) fn close_any(ask: &RouteRequest<'_>) -> PlanResult {
-    if ask.method() != "DELETE" {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["DELETE"])?;
     let arguments =
         SessionRequest { id: number(ask.part(0), "session id")?, key: SessionKey::default(), write: ask.write() };
     ask.call("Session.Close", &arguments, Rendering::Empty(MetaHeaders::Write))
@@ -52,12 +49,6 @@ pub(in crate::api::http) fn outcome(ask: &RouteRequest<'_>) -> PlanResult {
     let sequence = number(ask.part(1), "sequence")?;
     let arguments = SessionOutcomeRequest { id, key, sequence, query: ask.non_blocking()? };
     ask.call("Session.Outcome", &arguments, Rendering::SessionOutcome)
-}
-
-/// GET `/v1/holdfast/sessions`.
-pub(in crate::api::http) fn list(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Session.List", &GenericRequest { query: ask.read()? }, Rendering::List("Sessions"))
 }
 
 /// Returns the session that the path names, with its key from the header.

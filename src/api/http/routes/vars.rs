@@ -2,7 +2,6 @@
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`. Rules: R8.1 (`fence`), R8.10, R8.28 (`wait`, `owner`), R8.29.
 
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::var::{
     FencesForgetRequest, LockBreakRequest, LockReadRequest, TxnRequest, Variable, VariableLock, VariablesApplyRequest,
     VariablesRenewLockRequest,
@@ -30,10 +29,7 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn one(ask: &RouteRequest<'_>) -> PlanResult {
-    let path = ask.part(0);
-    if path.is_empty() {
-        return Err(refusal(400, "missing variable path"));
-    }
+    let path = ask.required_name("missing variable path")?;
     match ask.method() {
         "GET" => {
             let options = ask.read_options()?;
@@ -142,18 +138,9 @@ pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
 }
 
-/// GET `/v1/holdfast/locks` (R8.10).
-pub(in crate::api::http) fn locks(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    ask.call("Holdfast.LockList", &GenericRequest { query: ask.read()? }, Rendering::List("Locks"))
-}
-
 /// `/v1/holdfast/lock/:path` (R8.10).
 pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
-    let path = ask.part(0).to_owned();
-    if path.is_empty() {
-        return Err(refusal(400, "missing variable path"));
-    }
+    let path = ask.required_name("missing variable path")?.to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Lock", "lock not found");
@@ -169,8 +156,6 @@ pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// DELETE `/v1/holdfast/fences`.
 pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
-    if ask.method() != "DELETE" {
-        return Err(refusal(405, INVALID_METHOD));
-    }
+    ask.only(&["DELETE"])?;
     ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
 }

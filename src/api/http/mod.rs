@@ -18,7 +18,6 @@ mod tests;
 mod txn;
 mod ui;
 
-use std::cell::OnceCell;
 use std::sync::Arc;
 
 use crate::wire::class::ErrorCode;
@@ -31,7 +30,7 @@ pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
-use self::reply::{coded, empty_reply, error_reply, refusal, text_reply};
+use self::reply::{Refusal, coded, empty_reply, error_reply, refusal, text_reply};
 use self::routes::{Parts, PlanResult, RouteMatch, RouteRequest};
 use self::session_headers::SessionHeaders;
 pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION, SessionFields};
@@ -134,50 +133,45 @@ pub struct HttpInfo {
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
 pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
-    admitted(request, facts, None).0
+    admitted(request, facts, true).0
 }
 
 /// Like [`plan`], but does not read the body. Also returns whether the route needs it. In that case the plan is a call
 /// of the right method whose arguments are only the region, namespace, token and the name in the path.
 pub(crate) fn plan_without_body(request: &HttpRequest, facts: &HttpInfo) -> (Plan, bool) {
-    admitted(request, facts, Some(OnceCell::new()))
+    admitted(request, facts, false)
 }
 
-/// Plans a request under the origin policy. Also returns whether the plan is the `outline` of a call.
-fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<OnceCell<Plan>>) -> (Plan, bool) {
+/// Plans a request under the origin policy. Also returns whether the plan is the outline of a call.
+fn admitted(request: &HttpRequest, facts: &HttpInfo, reads_body: bool) -> (Plan, bool) {
+    let forbidden = |text| (Plan::Reply(text_reply(403, text)), false);
     let verdict = match facts.visitors.admit(request, facts.is_loopback) {
-        Err(refusal) if !facts.visitors.acl_enabled => return (Plan::Reply(*refusal), false),
+        Err(text) if !facts.visitors.acl_enabled => return forbidden(text),
         verdict => verdict,
     };
     let has_origin_and_token = || request.header("origin").is_some() && origin_policy::may_have_token(request, facts);
     let cors = permits_origins(&request.path) && (matches!(verdict, Ok(true)) || has_origin_and_token());
-    let plan = routed(request, facts, cors, outline.as_ref());
-    let (plan, is_outline) = outline.and_then(OnceCell::into_inner).map_or((plan, false), |outline| (outline, true));
+    let routed = if facts.is_consul {
+        consul::plan(request, facts, reads_body)
+    } else {
+        planned(request, facts, cors, reads_body)
+    };
+    let (mut plan, is_outline) = match routed {
+        Ok(plan) => (plan, false),
+        Err(Refusal::Reply(reply)) => (Plan::Reply(*reply), false),
+        Err(Refusal::NeedsBody(outline)) => (*outline, true),
+    };
+    if let Plan::Reply(reply) = &mut plan {
+        add_cors(cors && !facts.is_consul, reply);
+    }
     match verdict {
-        Err(_) if origin_policy::is_bootstrap(&plan) => (Plan::Reply(*origin_policy::bootstrap_refusal()), false),
-        Err(refusal) if !origin_policy::is_exempt(request, &plan, facts) => (Plan::Reply(*refusal), false),
+        Err(_) if origin_policy::is_bootstrap(&plan) => forbidden(origin_policy::BOOTSTRAP_REFUSED),
+        Err(text) if !origin_policy::is_exempt(request, &plan, facts) => forbidden(text),
         _ => (plan, is_outline),
     }
 }
 
-fn routed(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<&OnceCell<Plan>>) -> Plan {
-    if facts.is_consul {
-        return consul::plan(request, facts, outline).unwrap_or_else(|reply| Plan::Reply(*reply));
-    }
-    match planned(request, facts, cors, outline) {
-        Ok(Plan::Reply(mut reply)) => {
-            add_cors(cors, &mut reply);
-            Plan::Reply(reply)
-        }
-        Ok(plan) => plan,
-        Err(mut reply) => {
-            add_cors(cors, &mut reply);
-            Plan::Reply(*reply)
-        }
-    }
-}
-
-fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<&OnceCell<Plan>>) -> PlanResult {
+fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, reads_body: bool) -> PlanResult {
     if let Some(mut location) = routes::cleaned(&request.path) {
         if !request.query.is_empty() {
             location.push('?');
@@ -199,7 +193,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
         RouteMatch::Here(path, parts) => (path, parts),
         RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, facts), request)),
         RouteMatch::Nothing if facts.fronts_nomad && request.path.starts_with("/.well-known/") => {
-            return Err(Box::new(not_served(request, facts)));
+            return Err(not_served(request, facts).into());
         }
         RouteMatch::Nothing => return Err(with_nearest_path(empty_reply(404), request)),
     };
@@ -224,7 +218,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
         retry_after_seconds: retry_after_seconds(request),
         kind: Rendering::Empty(MetaHeaders::None),
     };
-    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view, outline })?, request)
+    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view, reads_body })?, request)
 }
 
 /// Returns all path patterns, with `:` and `*` as wildcards.
@@ -297,21 +291,21 @@ fn not_served(request: &HttpRequest, facts: &HttpInfo) -> HttpReply {
 }
 
 /// Adds the nearest served path to the refusal of a path that looks mistyped.
-fn with_nearest_path(reply: HttpReply, request: &HttpRequest) -> reply::Refusal {
-    let Some(nearest) = routes::nearest(&request.path) else { return Box::new(reply) };
+fn with_nearest_path(reply: HttpReply, request: &HttpRequest) -> Refusal {
+    let Some(nearest) = routes::nearest(&request.path) else { return reply.into() };
     let text = if reply.body.is_empty() { "no such path".into() } else { String::from_utf8_lossy(&reply.body) };
     refusal(reply.status, &format!("{text}; the nearest served path is {nearest}"))
 }
 
 /// Refuses a request that relies on a guarantee of holdfast servers, which a Nomad server would silently ignore.
-fn refuse_extensions(request: &HttpRequest, query: &Query<'_>) -> Result<(), reply::Refusal> {
+fn refuse_extensions(request: &HttpRequest, query: &Query<'_>) -> Result<(), Refusal> {
     let parameter = ["fence", "keep-items"].into_iter().find(|name| request.method != "GET" && query.has(name));
     let is_sent = |name: &&str| request.headers.iter().any(|(sent, _)| sent.eq_ignore_ascii_case(name));
     let name = parameter.or_else(|| [SESSION, SEQUENCE].into_iter().find(is_sent));
     name.map_or(Ok(()), |name| Err(ignored_by_nomad(name)))
 }
 
-fn ignored_by_nomad(name: &str) -> reply::Refusal {
+fn ignored_by_nomad(name: &str) -> Refusal {
     refusal(501, &format!("the servers are Nomad's, which ignore {name}: nothing was sent"))
 }
 

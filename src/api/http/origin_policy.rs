@@ -10,7 +10,6 @@ use crate::api::methods;
 use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
 
-use super::reply::{Refusal, refusal};
 use super::{HttpInfo, Plan, consul, query};
 
 /// Names for the local host in the hosts files of common systems.
@@ -32,8 +31,8 @@ impl OriginPolicy {
     /// response; false if it has no Origin.
     ///
     /// # Errors
-    /// The response for a rejected request.
-    pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, Refusal> {
+    /// The text of the 403 for a rejected request.
+    pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, &'static str> {
         let origin = request.header("origin");
         // HTTP/1.0 may leave it out, and no browser speaks that.
         let host = request.header("host");
@@ -47,8 +46,7 @@ impl OriginPolicy {
             && is_loopback
             && !self.is_own_name(host)
         {
-            let text = "Host is not a name of this server; send a token, or add the name to listen.http_origins";
-            return Err(refusal(403, text));
+            return Err("Host is not a name of this server; send a token, or add the name to listen.http_origins");
         }
         let Some(origin) = origin else { return Ok(false) };
         let page = Origin::parse(origin);
@@ -60,9 +58,7 @@ impl OriginPolicy {
         if is_own || matches!(&*request.method, "GET" | "HEAD") {
             return Ok(false);
         }
-        let text =
-            "pages of other origins may not write here without a token; listen.http_origins lists those that may";
-        Err(refusal(403, text))
+        Err("pages of other origins may not write here without a token; listen.http_origins lists those that may")
     }
 
     /// Whether `host` is a valid name for this server on its own host.
@@ -86,10 +82,9 @@ pub(super) fn is_bootstrap(plan: &Plan) -> bool {
     matches!(plan, Plan::Call { method, .. } if method.row().bootstraps)
 }
 
-/// Returns the response for a bootstrap that [`OriginPolicy::admit`] has refused.
-pub(super) fn bootstrap_refusal() -> Refusal {
-    refusal(403, "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists")
-}
+/// Text of the 403 for a bootstrap that [`OriginPolicy::admit`] has refused.
+pub(super) const BOOTSTRAP_REFUSED: &str =
+    "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists";
 
 /// Whether a request is served although [`OriginPolicy::admit`] has refused it.
 pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) -> bool {

@@ -8,7 +8,7 @@ use crate::wire::class::{Class, ErrorCode, ErrorKind, split_status, without_pref
 use crate::wire::http::HttpReply;
 use crate::wire::json::{push_json_string, push_pretty};
 
-use super::page_token;
+use super::{Plan, page_token};
 
 /// Content type of errors and other messages for people.
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
@@ -24,12 +24,24 @@ pub(super) const INVALID_METHOD: &str = "Invalid method";
 /// The rule for the path of a variable, which Nomad's error for an invalid one does not give.
 pub(crate) const PATH_RULE: &str = "a path has up to 128 letters, digits and the signs - _ ~ /";
 
-/// An answer that ends a request early.
-pub(super) type Refusal = Box<HttpReply>;
+/// The reason why a route ends early.
+#[derive(Debug)]
+pub(super) enum Refusal {
+    /// The request is refused with this response.
+    Reply(Box<HttpReply>),
+    /// The route needs the body, which must not be read yet. The plan is the outline of its call.
+    NeedsBody(Box<Plan>),
+}
+
+impl From<HttpReply> for Refusal {
+    fn from(reply: HttpReply) -> Refusal {
+        Refusal::Reply(Box::new(reply))
+    }
+}
 
 /// Returns a plain-text response that ends the request early.
 pub(super) fn refusal(status: u16, text: &str) -> Refusal {
-    Box::new(text_reply(status, text))
+    text_reply(status, text).into()
 }
 
 /// An answer in plain text.

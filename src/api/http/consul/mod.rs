@@ -6,8 +6,6 @@
 mod bodies;
 mod render;
 
-use std::cell::OnceCell;
-
 use crate::api::answer::nanos;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::kv::write::value_too_large;
@@ -24,7 +22,7 @@ use crate::wire::msgpack::{Bytes, Msg};
 pub use self::render::ConsulRendering;
 pub(super) use self::render::{body, error};
 use super::query::{Query, bearer_token, parse_uint, percent_decode};
-use super::reply::{Refusal, json_reply, refusal};
+use super::reply::{Refusal, json_reply, refusal, text_reply};
 use super::routes::PlanResult;
 use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
 
@@ -45,13 +43,13 @@ struct Ask<'a> {
     request: &'a HttpRequest,
     facts: &'a HttpInfo,
     query: Query<'a>,
-    /// Set if the body must not be read. Receives the outline of the call if the route needs the body.
-    outline: Option<&'a OnceCell<Plan>>,
+    /// Whether the body may be read.
+    reads_body: bool,
 }
 
 /// Decides how to serve a request to the Consul listener.
-pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<Plan>>) -> PlanResult {
-    let ask = Ask { request, facts, query: Query::parse(&request.query)?, outline };
+pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, reads_body: bool) -> PlanResult {
+    let ask = Ask { request, facts, query: Query::parse(&request.query)?, reads_body };
     let path = request.path.strip_prefix("/v1/").unwrap_or_default();
     let (group, rest) = split_at_byte(path, b'/').unwrap_or((path, ""));
     let rest =
@@ -61,7 +59,7 @@ pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, outline: Option<&Onc
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
-        ("status", "leader") => super::planned(request, facts, false, outline),
+        ("status", "leader") => super::planned(request, facts, false, reads_body),
         _ => Err(ask.not_served()),
     }
 }
@@ -106,9 +104,8 @@ impl<'a> Ask<'a> {
     }
 
     fn wrong_method(&self, allowed: &str) -> Refusal {
-        let mut reply = refusal(405, &format!("method {} not allowed", self.request.method));
-        reply.headers.push(("Allow", allowed.to_owned()));
-        reply
+        let reply = text_reply(405, &format!("method {} not allowed", self.request.method));
+        reply.with_headers([("Allow", allowed.to_owned())]).into()
     }
 
     fn token(&self) -> String {
@@ -145,10 +142,7 @@ impl<'a> Ask<'a> {
 
     /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.
     fn body(&self, outline: impl FnOnce() -> PlanResult) -> Result<&[u8], Refusal> {
-        let Some(cell) = self.outline else { return Ok(&self.request.body) };
-        let call = outline()?;
-        cell.get_or_init(|| call);
-        Err(Refusal::default())
+        if self.reads_body { Ok(&self.request.body) } else { Err(Refusal::NeedsBody(Box::new(outline()?))) }
     }
 
     /// Refuses a write with a parameter that would be ignored: one that is not among `taken`, is repeated, or is in the

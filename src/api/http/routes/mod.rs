@@ -17,7 +17,6 @@ mod sessions;
 mod vars;
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
 
 use smallvec::SmallVec;
 
@@ -231,8 +230,8 @@ pub(super) struct RouteRequest<'a> {
     pub(super) parts: Parts<Cow<'a, str>>,
     /// Rendering options; the route sets `kind`.
     pub(super) view: RenderOptions,
-    /// Set if the body must not be read. Receives the outline of the call if the route asks for the body.
-    pub(super) outline: Option<&'a OnceCell<Plan>>,
+    /// Whether the body may be read.
+    pub(super) reads_body: bool,
 }
 
 impl RouteRequest<'_> {
@@ -321,12 +320,12 @@ impl RouteRequest<'_> {
 
     /// Returns the body, which holds arguments for the method `name`. Ends the route if the body must not be read.
     pub(super) fn raw_body(&self, name: &str) -> Result<&[u8], Refusal> {
-        let Some(outline) = self.outline else { return Ok(&self.request.body) };
+        if self.reads_body {
+            return Ok(&self.request.body);
+        }
         // The audit log reads `Path` as the name of the object, whatever the method is.
         let arguments = LockBreakRequest { path: self.part(0).to_owned(), write: self.write() };
-        let call = self.call(name, &arguments, self.view.kind)?;
-        outline.get_or_init(|| call);
-        Err(Refusal::default())
+        Err(Refusal::NeedsBody(Box::new(self.call(name, &arguments, self.view.kind)?)))
     }
 
     /// Decodes the JSON body, which holds arguments for the method `name`.

@@ -42,7 +42,7 @@ pub(super) static SYSTEM: &[Route] = &[Route { pattern: "gc", plan: collect_garb
 
 fn raft_configuration(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "GET" {
-        return Err(Box::new(empty_reply(405)));
+        return Err(empty_reply(405).into());
     }
     ask.get("Operator.RaftGetConfiguration", Rendering::Whole(MetaHeaders::None))
 }

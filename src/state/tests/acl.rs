@@ -354,7 +354,7 @@ fn all(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     )
 }
 
-fn restored(state: &State) -> State {
+pub(super) fn restored(state: &State) -> State {
     let bytes: Vec<u8> = snapshot::write(state).flatten().collect();
     let again = snapshot::read(&bytes).unwrap();
     again.acl.check_invariants();

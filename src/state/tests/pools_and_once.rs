@@ -1,6 +1,6 @@
 //! Tests of node pools and one-time tokens, and of the rows exported for Nomad's tools.
 
-use super::acl::{namespace, owned, policy, refusal, role, token, upsert};
+use super::acl::{namespace, owned, policy, refusal, restored, role, token, upsert};
 use super::vars::{all, set};
 use super::*;
 use crate::state::snapshot::{self, nomad_rows};
@@ -27,14 +27,6 @@ fn once(accessor: &str, secret: &str, index: u64) -> Command {
 
 fn take(secret: &str) -> Command {
     Command::OneTimeTokenTake { secret_id: secret.into() }
-}
-
-fn restored(state: &State) -> State {
-    let bytes: Vec<u8> = snapshot::write(state).flatten().collect();
-    let again = snapshot::read(&bytes).unwrap();
-    again.acl.check_invariants();
-    assert_eq!(again.digest(), state.digest());
-    again
 }
 
 /// With some of everything.

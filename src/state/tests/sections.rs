@@ -1,16 +1,13 @@
 //! Tests of snapshot sections: round trips, older snapshots, and rejection of invalid ones.
 
+use super::operators::bytes;
 use super::vars::*;
 use super::*;
 use crate::base::crc32c;
-use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, read, write};
+use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, read};
 use crate::state::var::fences::MAX_FENCES;
 use crate::wire::entry::var::VarOp;
 use crate::wire::msgpack::owned;
-
-fn bytes(state: &State) -> Vec<u8> {
-    write(state).flatten().collect()
-}
 
 /// A snapshot with these records, whole and undamaged.
 fn snapshot_of(payload: &[u8]) -> Vec<u8> {

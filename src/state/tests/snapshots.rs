@@ -2,13 +2,10 @@
 
 use proptest::prelude::*;
 
+use super::operators::bytes;
 use super::*;
 use crate::base::crc32c;
 use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, StateReader, read, write};
-
-fn bytes(state: &State) -> Vec<u8> {
-    write(state).flatten().collect()
-}
 
 /// A state with a little of everything.
 fn small() -> State {

@@ -118,14 +118,7 @@ fn the_web_page_is_there_unless_it_is_switched_off() {
         assert!(matches!(reply.status, 200 | 307), "{path}");
     }
     let request = request("GET /ui/", "");
-    let facts = HttpInfo {
-        region: Arc::from("west"),
-        visitors: Arc::default(),
-        is_loopback: true,
-        ui: false,
-        fronts_nomad: false,
-        ..Default::default()
-    };
+    let facts = HttpInfo { visitors: Arc::default(), ui: false, ..local_server() };
     let Plan::Reply(reply) = plan(&request, &facts) else { panic!("a reply") };
     assert_eq!(reply.status, 404);
 }

@@ -46,20 +46,15 @@ pub(super) fn request(line: &str, body: &str) -> HttpRequest {
     }
 }
 
-pub(super) fn planned_for(request: &HttpRequest) -> Plan {
+/// A server that is called over loopback.
+fn local_server() -> HttpInfo {
     // With ACLs, as at the peer: what holds without them is in `origin_policy`.
     let visitors = OriginPolicy { acl_enabled: true, ..OriginPolicy::default() };
-    plan(
-        request,
-        &HttpInfo {
-            region: Arc::from("west"),
-            visitors: Arc::new(visitors),
-            is_loopback: true,
-            ui: true,
-            fronts_nomad: false,
-            ..Default::default()
-        },
-    )
+    HttpInfo { region: "west".into(), visitors: visitors.into(), is_loopback: true, ui: true, ..Default::default() }
+}
+
+pub(super) fn planned_for(request: &HttpRequest) -> Plan {
+    plan(request, &local_server())
 }
 
 /// The plan of a request line with a body.
@@ -261,15 +256,7 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
 
 #[test]
 fn a_route_names_its_method_without_reading_its_body() {
-    let visitors = Arc::new(OriginPolicy { acl_enabled: true, ..OriginPolicy::default() });
-    let facts = HttpInfo {
-        region: Arc::from("west"),
-        visitors,
-        is_loopback: true,
-        ui: true,
-        fronts_nomad: false,
-        ..Default::default()
-    };
+    let facts = local_server();
     let mut deferred = 0;
     for (line, body, method, _) in ALL_CALLS.iter().copied().flatten() {
         let (plan, needs_body) = plan_without_body(&request(line, if body.is_empty() { "" } else { "[" }), &facts);

@@ -91,14 +91,7 @@ fn lists_pass_their_parameters_on() {
 
 #[test]
 fn unsupported_requests_get_501() {
-    let facts = HttpInfo {
-        region: "west".into(),
-        visitors: Arc::default(),
-        is_loopback: false,
-        ui: true,
-        fronts_nomad: true,
-        ..Default::default()
-    };
+    let facts = HttpInfo { visitors: Arc::default(), is_loopback: false, fronts_nomad: true, ..local_server() };
     for (line, hint) in [
         ("GET /v1/job/web", "local Nomad agent"),
         ("POST /v1/jobs", "local Nomad agent"),

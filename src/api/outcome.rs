@@ -420,9 +420,9 @@ impl EventFilter {
         if !namespace.is_empty() && self.namespace != "*" && self.namespace != namespace {
             return false;
         }
-        let hidden = |rights: &VariablePermissions| match event.topic {
-            TOPIC_VARIABLE => !rights.may_list(namespace, &event.key),
-            TOPIC_SERVICE => !rights.0.allows_jobs(namespace, JobCapability::ReadJob),
+        let hidden = |permissions: &VariablePermissions| match event.topic {
+            TOPIC_VARIABLE => !permissions.may_list(namespace, &event.key),
+            TOPIC_SERVICE => !permissions.0.allows_jobs(namespace, JobCapability::ReadJob),
             _ => false,
         };
         if self.variables.as_ref().is_some_and(hidden) {

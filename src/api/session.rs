@@ -125,22 +125,22 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
 pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOutcomeRequest = arguments(request)?;
     let meta = query_meta(ctx, state.api_index().0.max(1));
-    let told = |outcome: &str, write_index, error: String| {
+    let reply = |outcome: &str, write_index, error: String| {
         Ok(body(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
     };
     let session = match owned(args.id, &args.key, state) {
-        Err(SESSION_EXPIRED) => return told("expired", 0, String::new()),
+        Err(SESSION_EXPIRED) => return reply("expired", 0, String::new()),
         session => session.map_err(stored)?,
     };
     if args.sequence > 0 && args.sequence < session.acknowledged_below {
-        return told("acknowledged", 0, String::new());
+        return reply("acknowledged", 0, String::new());
     }
     match session.place(args.sequence, None) {
-        SequenceStatus::Free => told("not-applied", 0, String::new()),
+        SequenceStatus::Free => reply("not-applied", 0, String::new()),
         SequenceStatus::Refused(text) => Err(coded(400, text)),
         SequenceStatus::Answered(answered) => match refusal(&replay::result_of(&answered)) {
-            None => told("applied", answered.index.0, String::new()),
-            Some(text) => told("refused", answered.index.0, text),
+            None => reply("applied", answered.index.0, String::new()),
+            Some(text) => reply("refused", answered.index.0, text),
         },
     }
 }

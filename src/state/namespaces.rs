@@ -49,15 +49,15 @@ impl Namespaces {
         self.table.put(index, namespace.name.as_str().into(), Arc::new(namespace));
     }
 
-    pub(super) fn upsert(&mut self, at: EntryPosition, asked: &[Namespace]) -> Applied {
-        for one in asked {
+    pub(super) fn upsert(&mut self, at: EntryPosition, namespaces: &[Namespace]) -> Applied {
+        for one in namespaces {
             let mut namespace = one.clone();
             namespace.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
             namespace.modify_index = at.index.0;
             namespace.hash = hashes::of_namespace(&namespace);
             self.put(at.index, namespace);
         }
-        if asked.is_empty() { Applied::default() } else { Applied::touching(WatchKey::namespaces()) }
+        if namespaces.is_empty() { Applied::default() } else { Applied::touching(WatchKey::namespaces()) }
     }
 }
 

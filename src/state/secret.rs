@@ -51,7 +51,7 @@ pub(super) fn is_key(key: &[u8], stored: &[u8]) -> bool {
 
 /// Returns whether `shown` is the secret for which a row has `stored`.
 pub(crate) fn is_secret(shown: &str, stored: &str) -> bool {
-    if is_digest(stored) { Presented::new(shown).is(stored) } else { same_secret(shown, stored) }
+    if is_digest(stored) { Presented::new(shown).is(stored) } else { same_secret_text(shown, stored) }
 }
 
 /// A secret that a caller has presented, hashed once.
@@ -67,7 +67,7 @@ impl Presented<'_> {
 
     /// Returns whether this is the secret for which a row has `stored`.
     pub(super) fn is(&self, stored: &str) -> bool {
-        if is_digest(stored) { *stored.as_bytes() == self.digest() } else { same_secret(self.secret, stored) }
+        if is_digest(stored) { *stored.as_bytes() == self.digest() } else { same_secret_text(self.secret, stored) }
     }
 
     fn digest(&self) -> [u8; DIGEST_BYTES] {
@@ -100,7 +100,7 @@ pub(super) struct SecretIndex {
 }
 
 impl SecretIndex {
-    /// Returns the IDs whose rows may have this secret or digest. The caller must confirm with [`same_secret`].
+    /// Returns the IDs whose rows may have this secret or digest. The caller must confirm with [`same_secret_text`].
     pub(super) fn candidates(&self, stored: &str) -> &[Arc<str>] {
         self.ids.get(&key_of(stored)).map_or(&[], |ids| ids)
     }
@@ -146,7 +146,7 @@ fn key_of(stored: &str) -> u128 {
 }
 
 /// Compares two secrets in a time that depends only on their lengths.
-pub(super) fn same_secret(a: &str, b: &str) -> bool {
+pub(super) fn same_secret_text(a: &str, b: &str) -> bool {
     same_secret_bytes(a.as_bytes(), b.as_bytes())
 }
 
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn secret_comparison_matches_only_equal_strings() {
         for (a, b, same) in [("", "", true), ("ab", "ab", true), ("ab", "ac", false), ("ab", "abc", false)] {
-            assert_eq!(same_secret(a, b), same, "{a} {b}");
+            assert_eq!(same_secret_text(a, b), same, "{a} {b}");
         }
     }
 }

@@ -334,18 +334,18 @@ impl Files {
         let (state, state_sum) = self.state.ok_or_else(|| missing(STATE))?;
         let (sums, _) = self.sums.ok_or_else(|| missing(SUMS))?;
         let sums = String::from_utf8(sums).map_err(|_| ArchiveError::Integrity("sums are no text".to_owned()))?;
-        let mut said: Vec<(&str, &str)> = Vec::new();
+        let mut listed: Vec<(&str, &str)> = Vec::new();
         for line in sums.lines() {
             let (sum, name) = line
                 .split_once("  ")
                 .ok_or_else(|| ArchiveError::Integrity(format!("a line of the sums is malformed: {line:?}")))?;
-            if name != META && name != STATE || said.iter().any(|(known, _)| *known == name) {
+            if name != META && name != STATE || listed.iter().any(|(known, _)| *known == name) {
                 return Err(ArchiveError::Integrity(format!("a sum too many for {name:?}")));
             }
-            said.push((name, sum));
+            listed.push((name, sum));
         }
         for (name, is) in [(META, &meta_sum), (STATE, &state_sum)] {
-            match said.iter().find(|(known, _)| *known == name) {
+            match listed.iter().find(|(known, _)| *known == name) {
                 None => return Err(ArchiveError::Integrity(format!("list missing hash for {name:?}"))),
                 Some((_, sum)) if !sum.eq_ignore_ascii_case(is) => {
                     return Err(ArchiveError::Integrity(format!("hash check failed for {name:?}")));

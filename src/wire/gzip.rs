@@ -45,15 +45,15 @@ impl Compressor {
 
     /// Appends a deflate stream. Returns false if compression failed.
     fn deflate(&mut self, body: &[u8], out: &mut Vec<u8>) -> bool {
-        let packer = self.0.get_or_insert_with(|| Box::new(Compress::new(Compression::fast(), false)));
-        packer.reset();
+        let compressor = self.0.get_or_insert_with(|| Box::new(Compress::new(Compression::fast(), false)));
+        compressor.reset();
         let mut rest = body;
         loop {
             // A quarter is what JSON mostly comes to.
             out.reserve(rest.len() / 4 + 64);
-            let before = packer.total_in();
-            let status = packer.compress_vec(rest, out, FlushCompress::Finish);
-            let taken = usize::try_from(packer.total_in() - before).unwrap_or(usize::MAX);
+            let before = compressor.total_in();
+            let status = compressor.compress_vec(rest, out, FlushCompress::Finish);
+            let taken = usize::try_from(compressor.total_in() - before).unwrap_or(usize::MAX);
             rest = rest.get(taken..).unwrap_or_default();
             match status {
                 Ok(Status::StreamEnd) => return true,
@@ -87,21 +87,21 @@ mod tests {
     use proptest::prelude::*;
     use std::io::Read;
 
-    fn unpack(packed: &[u8]) -> Vec<u8> {
+    fn unpack(compressed: &[u8]) -> Vec<u8> {
         let mut body = Vec::new();
-        flate2::read::GzDecoder::new(packed).read_to_end(&mut body).unwrap();
+        flate2::read::GzDecoder::new(compressed).read_to_end(&mut body).unwrap();
         body
     }
 
     #[test]
     fn compressed_bodies_round_trip() {
-        let mut packer = Compressor::default();
+        let mut compressor = Compressor::default();
         let json = r#"{"ID":"aaaa","Name":"node"},"#.repeat(10_000).into_bytes();
         for body in [&b""[..], b"[]", &[7; STORED_MAX_BYTES], &[7; STORED_MAX_BYTES + 1], &json, b"again"] {
-            assert_eq!(unpack(&packer.pack(body)), body, "{} bytes", body.len());
+            assert_eq!(unpack(&compressor.pack(body)), body, "{} bytes", body.len());
         }
-        assert!(packer.pack(&json).len() < json.len() / 10);
-        assert!(packer.pack(b"[]").len() < 30);
+        assert!(compressor.pack(&json).len() < json.len() / 10);
+        assert!(compressor.pack(b"[]").len() < 30);
     }
 
     #[test]
@@ -122,9 +122,9 @@ mod tests {
             prop_oneof![proptest::collection::vec(any::<u8>(), 0..5000), proptest::collection::vec(0u8..3, 0..90_000)],
             1..4,
         )) {
-            let mut packer = Compressor::default();
+            let mut compressor = Compressor::default();
             for body in bodies {
-                prop_assert_eq!(unpack(&packer.pack(&body)), body);
+                prop_assert_eq!(unpack(&compressor.pack(&body)), body);
             }
         }
     }

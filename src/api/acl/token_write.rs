@@ -179,12 +179,12 @@ fn linked(links: Option<Vec<AclRoleLink>>, state: &State) -> Result<Option<Vec<A
     let Some(links) = links else { return Ok(None) };
     let mut roles: Vec<AclRoleLink> = Vec::with_capacity(links.len());
     for link in links {
-        let (role, asked) = if link.id.is_empty() {
+        let (role, requested) = if link.id.is_empty() {
             (state.role_by_name(&link.name), link.name)
         } else {
             (state.role(&link.id), link.id)
         };
-        let role = role.ok_or_else(|| coded(400, format_args!("cannot find role {asked}")))?;
+        let role = role.ok_or_else(|| coded(400, format_args!("cannot find role {requested}")))?;
         if !roles.iter().any(|known| known.id == role.id) {
             roles.push(AclRoleLink { id: role.id.clone(), name: role.name.clone() });
         }

@@ -87,8 +87,8 @@ impl Signer {
         claims.registered = ctx.has_older_members.then_some(node.create_index);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
-            let said = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
-            cache::remember(TokenDigest::of(&token), (said, key), state.node_count());
+            let claims = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
+            cache::remember(TokenDigest::of(&token), (claims, key), state.node_count());
         }
         token
     }
@@ -362,7 +362,7 @@ impl IdentityClaims {
 pub(in crate::api) struct Identity<'a> {
     token: &'a str,
     mark: TokenDigest,
-    said: Arc<IdentityClaims>,
+    claims: Arc<IdentityClaims>,
     /// The key that was found to have signed it.
     signed_by: Cell<Option<PublicKey>>,
 }
@@ -374,16 +374,16 @@ impl<'a> Identity<'a> {
             return None;
         }
         let mark = TokenDigest::of(token);
-        if let Some((said, key)) = cache::recall(&mark) {
-            return Some(Identity { token, mark, said, signed_by: Cell::new(Some(key)) });
+        if let Some((claims, key)) = cache::recall(&mark) {
+            return Some(Identity { token, mark, claims, signed_by: Cell::new(Some(key)) });
         }
-        let said = Arc::new(IdentityClaims::of(Token::parse(token)?));
-        Some(Identity { token, mark, said, signed_by: Cell::default() })
+        let claims = Arc::new(IdentityClaims::of(Token::parse(token)?));
+        Some(Identity { token, mark, claims, signed_by: Cell::default() })
     }
 
     /// Returns the ID of the node that the identity names.
     pub(in crate::api) fn node_id(&self) -> &str {
-        &self.said.node_id
+        &self.claims.node_id
     }
 
     /// Verifies the signature and the validity period.
@@ -399,12 +399,12 @@ impl<'a> Identity<'a> {
         signer: Option<&Signer>,
         now: WallTime,
     ) -> Verification {
-        let Some(key) = self.said.key(state, signer) else { return Verification::UnknownKey };
+        let Some(key) = self.claims.key(state, signer) else { return Verification::UnknownKey };
         let holds = self.is_signed_by(key, state);
-        let (said, now) = (&self.said, now.unix_seconds());
-        if !holds || !said.is_of_node {
+        let (claims, now) = (&self.claims, now.unix_seconds());
+        if !holds || !claims.is_of_node {
             Verification::Forged
-        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now
+        } else if claims.exp.saturating_add(LEEWAY_SECONDS) < now
             || self.is_postdated(now)
             || self.is_for_old_registration(node)
         {
@@ -429,18 +429,18 @@ impl<'a> Identity<'a> {
     pub(super) fn remember(&self, key: &[u8], state: &State) {
         if let Ok(key) = key.try_into() {
             self.signed_by.set(Some(key));
-            cache::remember(self.mark, (Arc::clone(&self.said), key), state.node_count());
+            cache::remember(self.mark, (Arc::clone(&self.claims), key), state.node_count());
         }
     }
 
     /// Whether the identity was issued by a server whose clock was ahead. Its node must be able to get another.
     fn is_postdated(&self, unix_seconds: i64) -> bool {
-        self.said.nbf > unix_seconds.saturating_add(LEEWAY_SECONDS)
+        self.claims.nbf > unix_seconds.saturating_add(LEEWAY_SECONDS)
     }
 
     /// Whether the registration that the identity was issued for is gone, even if its ID has been registered again.
     fn is_for_old_registration(&self, node: Option<&Node>) -> bool {
-        let registered = self.said.registered;
+        let registered = self.claims.registered;
         registered != 0 && node.is_none_or(|node| node.create_index != registered)
     }
 
@@ -454,18 +454,18 @@ impl<'a> Identity<'a> {
         signer: Option<&Signer>,
         now: WallTime,
     ) -> bool {
-        let left = self.said.exp.saturating_sub(now.unix_seconds());
-        let whole = self.said.exp.saturating_sub(self.said.iat);
+        let left = self.claims.exp.saturating_sub(now.unix_seconds());
+        let whole = self.claims.exp.saturating_sub(self.claims.iat);
         left < whole / 3
             || whole <= 0
             || self.is_postdated(now.unix_seconds())
             || self.is_for_old_registration(node)
-            || self.said.key(state, signer).is_none()
+            || self.claims.key(state, signer).is_none()
     }
 
     /// Whether the claims still match the node. An agent whose pool, class or datacenter changed needs a new identity.
     pub(in crate::api) fn describes(&self, pool: &str, class: &str, datacenter: &str) -> bool {
-        let IdentityClaims { node_pool, node_class, node_datacenter, .. } = &*self.said;
+        let IdentityClaims { node_pool, node_class, node_datacenter, .. } = &*self.claims;
         **node_pool == *pool && **node_class == *class && **node_datacenter == *datacenter
     }
 }

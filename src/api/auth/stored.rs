@@ -58,7 +58,7 @@ pub(in crate::api) fn reveal(
     }
     let Some(copy) = state.secret_copy(holder, stored) else { return Ok(String::new()) };
     let secret = match ctx.sealer.as_deref() {
-        Some(sealer) => sealer.open_secret(copy).map_err(|error| match error {
+        Some(cipher) => cipher.open_secret(copy).map_err(|error| match error {
             DecryptError::NoKey(id) => {
                 HandlerError::new(ErrorKind::MissingKey, format!("the secret is encrypted with key {id}{NOT_IN_RING}"))
             }

@@ -138,40 +138,37 @@ pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
 
 /// Like [`plan`], but does not read the body. Also returns whether the route needs it. In that case the plan is a call
 /// of the right method whose arguments are only the region, namespace, token and the name in the path.
-pub(crate) fn plan_without_body(request: &HttpRequest, facts: &HttpInfo) -> (Plan, bool) {
-    admitted(request, facts, false)
+pub(crate) fn plan_without_body(request: &HttpRequest, info: &HttpInfo) -> (Plan, bool) {
+    admitted(request, info, false)
 }
 
 /// Plans a request under the origin policy. Also returns whether the plan is the outline of a call.
-fn admitted(request: &HttpRequest, facts: &HttpInfo, reads_body: bool) -> (Plan, bool) {
+fn admitted(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> (Plan, bool) {
     let forbidden = |text| (Plan::Reply(text_reply(403, text)), false);
-    let verdict = match facts.visitors.admit(request, facts.is_loopback) {
-        Err(text) if !facts.visitors.acl_enabled => return forbidden(text),
+    let verdict = match info.visitors.admit(request, info.is_loopback) {
+        Err(text) if !info.visitors.acl_enabled => return forbidden(text),
         verdict => verdict,
     };
-    let has_origin_and_token = || request.header("origin").is_some() && origin_policy::may_have_token(request, facts);
+    let has_origin_and_token = || request.header("origin").is_some() && origin_policy::may_have_token(request, info);
     let cors = permits_origins(&request.path) && (matches!(verdict, Ok(true)) || has_origin_and_token());
-    let routed = if facts.is_consul {
-        consul::plan(request, facts, reads_body)
-    } else {
-        planned(request, facts, cors, reads_body)
-    };
+    let routed =
+        if info.is_consul { consul::plan(request, info, reads_body) } else { planned(request, info, cors, reads_body) };
     let (mut plan, is_outline) = match routed {
         Ok(plan) => (plan, false),
         Err(Refusal::Reply(reply)) => (Plan::Reply(*reply), false),
         Err(Refusal::NeedsBody(outline)) => (*outline, true),
     };
     if let Plan::Reply(reply) = &mut plan {
-        add_cors(cors && !facts.is_consul, reply);
+        add_cors(cors && !info.is_consul, reply);
     }
     match verdict {
         Err(_) if origin_policy::is_bootstrap(&plan) => forbidden(origin_policy::BOOTSTRAP_REFUSED),
-        Err(text) if !origin_policy::is_exempt(request, &plan, facts) => forbidden(text),
+        Err(text) if !origin_policy::is_exempt(request, &plan, info) => forbidden(text),
         _ => (plan, is_outline),
     }
 }
 
-fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, reads_body: bool) -> PlanResult {
+fn planned(request: &HttpRequest, info: &HttpInfo, cors: bool, reads_body: bool) -> PlanResult {
     if let Some(mut location) = routes::cleaned(&request.path) {
         if !request.query.is_empty() {
             location.push('?');
@@ -191,9 +188,9 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, reads_body: bool
     };
     let (path, escaped) = match found {
         RouteMatch::Here(path, parts) => (path, parts),
-        RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, facts), request)),
-        RouteMatch::Nothing if facts.fronts_nomad && request.path.starts_with("/.well-known/") => {
-            return Err(not_served(request, facts).into());
+        RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, info), request)),
+        RouteMatch::Nothing if info.fronts_nomad && request.path.starts_with("/.well-known/") => {
+            return Err(not_served(request, info).into());
         }
         RouteMatch::Nothing => return Err(with_nearest_path(empty_reply(404), request)),
     };
@@ -208,7 +205,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, reads_body: bool
     if matches!(&*request.method, "PUT" | "POST" | "DELETE") {
         query.check_write(&request.path)?;
     }
-    if facts.fronts_nomad {
+    if info.fronts_nomad {
         refuse_extensions(request, &query)?;
     }
     let view = RenderOptions {
@@ -218,7 +215,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, reads_body: bool
         retry_after_seconds: retry_after_seconds(request),
         kind: Rendering::Empty(MetaHeaders::None),
     };
-    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view, reads_body })?, request)
+    with_session_fields((path.plan)(&RouteRequest { request, info, query, parts, view, reads_body })?, request)
 }
 
 /// Returns all path patterns, with `:` and `*` as wildcards.
@@ -282,8 +279,8 @@ pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
 }
 
 /// Returns the 501 response for a path that Nomad serves and holdfast does not.
-fn not_served(request: &HttpRequest, facts: &HttpInfo) -> HttpReply {
-    let hint = match facts.fronts_nomad {
+fn not_served(request: &HttpRequest, info: &HttpInfo) -> HttpReply {
+    let hint = match info.fronts_nomad {
         true => "; this is a relay in front of Nomad servers: use the HTTP port of the local Nomad agent",
         false => "",
     };

@@ -73,8 +73,8 @@ impl OriginPolicy {
 }
 
 /// Whether ACLs are on and the request has a token, or is the preflight of one that may have a token.
-pub(super) fn may_have_token(request: &HttpRequest, facts: &HttpInfo) -> bool {
-    facts.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, facts).is_empty())
+pub(super) fn may_have_token(request: &HttpRequest, info: &HttpInfo) -> bool {
+    info.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, info).is_empty())
 }
 
 /// Whether a request bootstraps the ACLs, which no token exempts from the policy.
@@ -87,14 +87,14 @@ pub(super) const BOOTSTRAP_REFUSED: &str =
     "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists";
 
 /// Whether a request is served although [`OriginPolicy::admit`] has refused it.
-pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) -> bool {
-    if !may_have_token(request, facts) {
-        return facts.visitors.acl_enabled && is_health_check(request);
+pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, info: &HttpInfo) -> bool {
+    if !may_have_token(request, info) {
+        return info.visitors.acl_enabled && is_health_check(request);
     }
     let checks_token = |method| methods::row(method).is_some_and(|row| row.checks_token());
-    let refuses_invalid_token = |method| checks_token(method) && !token_of(request, facts).is_empty();
+    let refuses_invalid_token = |method| checks_token(method) && !token_of(request, info).is_empty();
     match plan {
-        _ if facts.has_valid_token || is_health_check(request) => true,
+        _ if info.has_valid_token || is_health_check(request) => true,
         Plan::Call { method, .. } => refuses_invalid_token(method.name),
         Plan::Stream { method, .. } | Plan::Upload { method, .. } => refuses_invalid_token(method.name),
         // Errors and the answers to preflights show no data.
@@ -105,14 +105,14 @@ pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) ->
 
 /// Returns the request's token if the request depends on it to pass the origin policy. The server then checks the token
 /// for [`HttpInfo::has_valid_token`].
-pub(crate) fn token_to_verify(request: &HttpRequest, facts: &HttpInfo) -> Option<String> {
-    let is_refused = facts.visitors.acl_enabled && facts.visitors.admit(request, facts.is_loopback).is_err();
-    is_refused.then(|| token_of(request, facts))
+pub(crate) fn token_to_verify(request: &HttpRequest, info: &HttpInfo) -> Option<String> {
+    let is_refused = info.visitors.acl_enabled && info.visitors.admit(request, info.is_loopback).is_err();
+    is_refused.then(|| token_of(request, info))
 }
 
 /// Returns the token that the request's call carries.
-fn token_of(request: &HttpRequest, facts: &HttpInfo) -> String {
-    if facts.is_consul { consul::token(request) } else { query::token(request).to_owned() }
+fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
+    if info.is_consul { consul::token(request) } else { query::token(request).to_owned() }
 }
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.

@@ -25,9 +25,9 @@ use super::{Rights, check_key, open};
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
     let rights = rights_of(&args, state, ctx)?;
-    let [asked] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
-    let verb = check(asked).map_err(|(status, text)| coded(status, text))?;
-    let op = prepare(verb, asked, &rights, state, ctx)?;
+    let [requested] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
+    let verb = check(requested).map_err(|(status, text)| coded(status, text))?;
+    let op = prepare(verb, requested, &rights, state, ctx)?;
     check_quota(std::slice::from_ref(&op), state, ctx)?;
     Ok(Outcome::Propose { command: Command::KvApply(op), finish: Finish::KvWrite })
 }
@@ -47,18 +47,18 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         ));
     }
     let mut ops: Vec<KvOp> = Vec::with_capacity(args.ops.len());
-    for (nth, asked) in args.ops.iter().enumerate() {
-        let verb = check(asked).map_err(|(status, text)| coded(status, format_args!("operation {nth}: {text}")))?;
+    for (nth, requested) in args.ops.iter().enumerate() {
+        let verb = check(requested).map_err(|(status, text)| coded(status, format_args!("operation {nth}: {text}")))?;
         if verb == KvVerb::DeleteTree {
-            let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&asked.key));
+            let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&requested.key));
             rights.access.require(written.all(|op| rights.allow(&op.key, VarCapability::Destroy)))?;
         }
         // A write of an equal value keeps the key's index, so a later condition on that index compares the values.
         let compares_index = matches!(verb, KvVerb::Cas | KvVerb::DeleteCas);
-        if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *asked.key) {
-            rights.access.require(rights.allow(&asked.key, VarCapability::Read))?;
+        if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *requested.key) {
+            rights.access.require(rights.allow(&requested.key, VarCapability::Read))?;
         }
-        ops.push(prepare(verb, asked, &rights, state, ctx)?);
+        ops.push(prepare(verb, requested, &rights, state, ctx)?);
     }
     check_quota(&ops, state, ctx)?;
     Ok(Outcome::Propose { command: Command::KvTxn { ops }, finish: Finish::KvWrite })
@@ -82,18 +82,18 @@ fn rights_of<'a>(args: &KvWriteRequest, state: &State, ctx: &'a Ctx) -> Result<R
 }
 
 /// Validates an operation and returns its verb. The error is a status and a text.
-fn check(asked: &KvOperation) -> Result<KvVerb, (u16, String)> {
+fn check(requested: &KvOperation) -> Result<KvVerb, (u16, String)> {
     let wrong = |text: String| (400, text);
-    let verb = KvVerb::from_word(&asked.verb).ok_or_else(|| {
-        let shown: String = asked.verb.chars().take(32).collect();
+    let verb = KvVerb::from_word(&requested.verb).ok_or_else(|| {
+        let shown: String = requested.verb.chars().take(32).collect();
         wrong(format!("the verb {shown:?} is not served"))
     })?;
-    check_key(&asked.key, verb == KvVerb::DeleteTree).map_err(wrong)?;
-    if asked.value.0.len() > MAX_VALUE_BYTES {
-        return Err((413, value_too_large(asked.value.0.len())));
+    check_key(&requested.key, verb == KvVerb::DeleteTree).map_err(wrong)?;
+    if requested.value.0.len() > MAX_VALUE_BYTES {
+        return Err((413, value_too_large(requested.value.0.len())));
     }
     if verb.takes_session() {
-        check_id(&asked.session).map_err(wrong)?;
+        check_id(&requested.session).map_err(wrong)?;
     }
     Ok(verb)
 }
@@ -101,13 +101,13 @@ fn check(asked: &KvOperation) -> Result<KvVerb, (u16, String)> {
 /// Checks the caller's permissions for a valid operation, and encrypts its value.
 fn prepare(
     verb: KvVerb,
-    asked: &KvOperation,
+    requested: &KvOperation,
     rights: &Rights<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> Result<KvOp, HandlerError> {
-    let (key, acl) = (asked.key.as_str(), &rights.access.acl);
-    let mut op = KvOp { verb, key: key.into(), index: asked.index, ..KvOp::default() };
+    let (key, acl) = (requested.key.as_str(), &rights.access.acl);
+    let mut op = KvOp { verb, key: key.into(), index: requested.index, ..KvOp::default() };
     rights.access.require(match verb {
         KvVerb::DeleteTree => {
             op.index = if acl.management { 0 } else { state.api_index().0.max(1) };
@@ -121,26 +121,26 @@ fn prepare(
         _ => rights.allow(key, VarCapability::Read),
     })?;
     if verb.takes_session() {
-        let session = state.kv_session(&asked.session);
+        let session = state.kv_session(&requested.session);
         rights.access.require(session.is_none_or(|session| rights.may_use(session, state)))?;
         // The end of such a session deletes its keys.
         let deletes_later = verb == KvVerb::Lock && session.is_some_and(|session| session.spec.deletes);
         rights.access.require(!deletes_later || rights.allow(key, VarCapability::Destroy))?;
-        op.session.clone_from(&asked.session);
+        op.session.clone_from(&requested.session);
     }
     if !verb.writes() {
         return Ok(op);
     }
-    op.flags = asked.flags;
+    op.flags = requested.flags;
     // An index that stays would tell a caller who may not read the value that it has guessed right.
     let may_compare = rights.allow(key, VarCapability::Read);
-    if !asked.value.0.is_empty() || !may_compare {
+    if !requested.value.0.is_empty() || !may_compare {
         let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };
-        op.sealed = Some(cipher.seal_value_with(seed, key, &asked.value.0)?);
+        op.sealed = Some(cipher.encrypt_value_with(seed, key, &requested.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.
         if may_compare && state.signing_keys().len() > 1 {
-            let same = state.kv(key).filter(|row| open(row, ctx).is_ok_and(|value| value == asked.value.0));
+            let same = state.kv(key).filter(|row| open(row, ctx).is_ok_and(|value| value == requested.value.0));
             op.same_at = same.map_or(0, |row| row.modify_index);
         }
     }

@@ -101,7 +101,7 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
     let silence = match server.last_heard {
         _ if leader && ctx.is_leader => 0,
         _ if is_itself => nanos(ctx.last_contact),
-        heard => heard.map_or(i64::MAX, nanos),
+        elapsed => elapsed.map_or(i64::MAX, nanos),
     };
     let (last_term, last_index) = if is_itself {
         (ctx.raft.last_term, ctx.raft.last_index)

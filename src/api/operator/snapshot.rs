@@ -28,22 +28,22 @@ pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 
 /// Operator.SnapshotSave.
 pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
-    match pack(request, state, ctx) {
+    match archive_messages(request, state, ctx) {
         Ok(messages) => StreamOutcome::Send(messages),
         Err(failure) => refuse(&failure),
     }
 }
 
-fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
+fn archive_messages(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
     let args: GenericRequest = arguments(request)?;
     check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
     may_save(&args.query.auth_token, state, ctx)?;
-    let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
-    let packed = packed.map_err(|error| error.to_string())?;
-    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
+    let archive = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
+    let archive = archive.map_err(|error| error.to_string())?;
+    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(archive.sha256));
     let meta = query_meta(ctx, state.api_index().0);
     let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
-    Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())
+    Ok([Arc::from(first.to_bytes())].into_iter().chain(archive.pieces).collect())
 }
 
 /// Requires the operator capability `snapshot-save`.

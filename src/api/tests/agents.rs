@@ -97,13 +97,13 @@ fn servers_are_never_empty() {
 fn forwarded_calls_say_nothing_of_the_connection() {
     let mut world = World::new();
     let node = node_map(NODE, SECRET, "2.0.5");
-    world.call("Node.Register", &[("Node", node), ("Region", text("global")), ("Forwarded", truth(true))]);
+    world.call("Node.Register", &[("Node", node), ("Region", text("global")), ("Forwarded", boolean(true))]);
     assert_eq!(world.effects, [reset()]);
     let mut beat = heartbeat(NODE, "ready", SECRET);
-    beat.push(("Forwarded", truth(true)));
+    beat.push(("Forwarded", boolean(true)));
     world.call("Node.UpdateStatus", &beat);
     assert_eq!(world.effects, [reset()]);
-    let fields = [("NodeID", text(NODE)), ("SecretID", text(SECRET)), ("Forwarded", truth(true))];
+    let fields = [("NodeID", text(NODE)), ("SecretID", text(SECRET)), ("Forwarded", boolean(true))];
     world.call("Node.GetClientAllocs", &fields);
     assert_eq!(world.effects, []);
     assert_eq!(world.caller.proven_node, None);
@@ -124,10 +124,10 @@ fn cloned_node_is_refused_and_the_holder_is_notified_once() {
         assert_eq!(world.caller.proven_node, None);
     }
     // The holder learns of it once for an address, however often it is tried.
-    let told: Vec<_> = world.state.node(NODE).unwrap().events.iter().filter_map(|e| e.details.clone()).collect();
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0]["from"], "192.0.2.7");
-    assert_eq!(told[0]["holder_http_addr"], "127.0.0.1:24700");
+    let details: Vec<_> = world.state.node(NODE).unwrap().events.iter().filter_map(|e| e.details.clone()).collect();
+    assert_eq!(details.len(), 1);
+    assert_eq!(details[0]["from"], "192.0.2.7");
+    assert_eq!(details[0]["holder_http_addr"], "127.0.0.1:24700");
     world.caller.peer = "192.0.2.8:1".parse().unwrap();
     world.register(NODE, OTHER_SECRET);
     assert_eq!(world.state.node(NODE).unwrap().events.len(), 3);

@@ -70,10 +70,10 @@ fn raft_configuration_lists_only_members() {
     change(&mut world, 2, |third| (third.voter, third.name) = (false, String::new()));
     let ask = GenericRequest::default().to_bytes();
     let reply: RaftConfigurationResponse = world.call_bytes("Operator.RaftGetConfiguration", &ask).body();
-    let told: Vec<_> =
+    let reported: Vec<_> =
         reply.servers.iter().map(|s| (s.node.as_str(), s.leader, s.voter, s.raft_protocol.as_str())).collect();
     assert_eq!(
-        told,
+        reported,
         [
             ("golden.global", true, true, "3"),
             ("second.global", false, true, "3"),
@@ -90,9 +90,9 @@ fn members_lists_all_known_servers_with_their_status() {
     change(&mut world, 1, |second| second.status = ServerStatus::Failed);
     change(&mut world, 2, |third| third.status = ServerStatus::Left);
     let reply: ServerMembersResponse = world.call("Status.Members", &[]).body();
-    let told: Vec<_> = reply.members.iter().map(|m| (m.name.as_str(), m.status.as_str(), m.port)).collect();
+    let reported: Vec<_> = reply.members.iter().map(|m| (m.name.as_str(), m.status.as_str(), m.port)).collect();
     assert_eq!(
-        told,
+        reported,
         [
             ("golden.global", "alive", 24647),
             ("second.global", "failed", 24647),
@@ -155,8 +155,8 @@ fn leadership_goes_to_a_voter_that_is_alive() {
         assert_eq!(change, ClusterChange::TransferLeadership { to: Some(IDS[1].to_owned()) });
         let ReplyResult::Body(bytes) = reply.result else { panic!("{id}") };
         let reply = LeadershipTransferResponse::from_bytes(&bytes).unwrap();
-        let told = (reply.from.id.as_str(), reply.to.id.as_str(), reply.to.address.as_str());
-        assert_eq!(told, (IDS[0], IDS[1], ADDRESSES[1]));
+        let reported = (reply.from.id.as_str(), reply.to.id.as_str(), reply.to.address.as_str());
+        assert_eq!(reported, (IDS[0], IDS[1], ADDRESSES[1]));
         assert!(!reply.noop && reply.err.is_nil());
     }
     let already: LeadershipTransferResponse = transfer(&mut world, "", IDS[0]).body();
@@ -204,8 +204,8 @@ fn server_health_follows_the_autopilot_configuration() {
     assert_eq!((second.serf_status, &second.stable_since), (1, &go_time(NOW)));
     assert_eq!(reply.servers.len(), 3, "only members count");
 
-    type Harm = fn(&mut ServerEntry);
-    let harms: [(&str, Harm, bool); 11] = [
+    type Change = fn(&mut ServerEntry);
+    let changes: [(&str, Change, bool); 11] = [
         ("failed", |s| s.status = ServerStatus::Failed, false),
         ("left", |s| s.status = ServerStatus::Left, false),
         ("silent as long as allowed", |s| s.last_heard = Some(Duration::from_millis(200)), true),
@@ -218,7 +218,7 @@ fn server_health_follows_the_autopilot_configuration() {
         ("with room on its disk", |s| s.disk = Some(DiskStatus { free_bytes: 9, ..DiskStatus::default() }), true),
         ("without", |s| s.disk = Some(DiskStatus { is_short: true, ..DiskStatus::default() }), false),
     ];
-    for (what, harm, is_healthy) in harms {
+    for (what, apply_change, is_healthy) in changes {
         let mut world = three();
         // The leader's log went on since then; what is known of the others is as of then.
         change(&mut world, 0, |leader| leader.matched = 1000);
@@ -226,7 +226,7 @@ fn server_health_follows_the_autopilot_configuration() {
         change(&mut world, 2, |third| (third.last_index, third.matched) = (1000, 1000));
         world.ctx.raft.last_index = 90_000;
         assert!(health(&mut world).healthy);
-        change(&mut world, 2, harm);
+        change(&mut world, 2, apply_change);
         let reply = health(&mut world);
         let got = (reply.healthy, reply.servers[2].healthy, reply.failure_tolerance);
         assert_eq!(got, (is_healthy, is_healthy, i64::from(is_healthy)), "{what}");

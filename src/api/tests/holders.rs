@@ -16,13 +16,13 @@ fn register(world: &mut World, boot: &str, rack: &str, takes_over: bool) -> Call
     ]);
     world.call(
         "Node.Register",
-        &[("Node", node), ("HoldfastBootID", text(boot)), ("HoldfastTakesOver", truth(takes_over))],
+        &[("Node", node), ("HoldfastBootID", text(boot)), ("HoldfastTakesOver", boolean(takes_over))],
     )
 }
 
 fn beat(world: &mut World, boot: &str, status: &str, leaving: bool) -> CallResult {
     let mut fields = heartbeat(NODE, status, SECRET);
-    fields.extend([("HoldfastBootID", text(boot)), ("HoldfastLeaving", truth(leaving))]);
+    fields.extend([("HoldfastBootID", text(boot)), ("HoldfastLeaving", boolean(leaving))]);
     world.call("Node.UpdateStatus", &fields)
 }
 

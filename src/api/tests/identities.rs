@@ -256,7 +256,7 @@ fn identities_are_renewed_in_their_last_third() {
     // It has been given an identity of this key and goes on with its secret: no other one each time.
     assert!(beat(&mut world, SECRET).signed_identity.is_none());
     let mut forced = heartbeat(NODE, "ready", &first);
-    forced.push(("ForceIdentityRenewal", truth(true)));
+    forced.push(("ForceIdentityRenewal", boolean(true)));
     assert!(world.call("Node.UpdateStatus", &forced).body::<NodeUpdateResponse>().signed_identity.is_some());
 
     // Another key: the node's key id is written with the next identity.
@@ -355,7 +355,7 @@ fn new_key_signs_only_after_verifiers_had_time_to_fetch_it() {
     world.ctx.older_signer = world.ctx.signer.replace(Arc::clone(&fresh));
     let renewed = |world: &mut World| {
         let mut fields = heartbeat(NODE, "ready", &token);
-        fields.push(("ForceIdentityRenewal", truth(true)));
+        fields.push(("ForceIdentityRenewal", boolean(true)));
         let reply: NodeUpdateResponse = world.call("Node.UpdateStatus", &fields).body();
         key_of(&reply.signed_identity.unwrap())
     };

@@ -95,7 +95,7 @@ impl World {
             is_member: true,
             ..ServerEntry::default()
         };
-        let facts = ServerInfo {
+        let info = ServerInfo {
             name: "golden".to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),
             region: "global".to_owned(),
@@ -126,7 +126,7 @@ impl World {
                 known_leader: true,
                 heartbeat_ttl: Duration::from_millis(14_500),
                 seed: 7,
-                ..Ctx::new(facts, WallTime::from_unix_nanos(NOW))
+                ..Ctx::new(info, WallTime::from_unix_nanos(NOW))
             },
             caller: World::connection(),
             last_run: false,
@@ -242,7 +242,7 @@ pub(super) fn number(value: u64) -> Vec<u8> {
     value.to_bytes()
 }
 
-pub(super) fn truth(value: bool) -> Vec<u8> {
+pub(super) fn boolean(value: bool) -> Vec<u8> {
     value.to_bytes()
 }
 
@@ -277,7 +277,7 @@ pub(super) fn node_map(id: &str, secret: &str, version: &str) -> Vec<u8> {
         ("Meta", texts(&[("rack", "r1")])),
         ("NodeResources", map(&[("Memory", map(&[("MemoryMB", number(4096))]))])),
         ("ReservedResources", map(&[])),
-        ("Drivers", map(&[("raw_exec", map(&[("Healthy", truth(true))]))])),
+        ("Drivers", map(&[("raw_exec", map(&[("Healthy", boolean(true))]))])),
         ("HostVolumes", Raw::default().to_bytes()),
         ("Status", text("initializing")),
     ])

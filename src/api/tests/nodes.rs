@@ -115,7 +115,7 @@ fn lists_come_in_pages() {
             let mut seen = Vec::new();
             let mut token = String::new();
             loop {
-                let fields = [("PerPage", number(size)), ("NextToken", text(&token)), ("Reverse", truth(reverse))];
+                let fields = [("PerPage", number(size)), ("NextToken", text(&token)), ("Reverse", boolean(reverse))];
                 let (page, next) = listed(&mut world, &fields);
                 assert!(page.len() <= usize::try_from(size).unwrap());
                 seen.extend(page);
@@ -151,7 +151,7 @@ fn node_list_has_optional_fields_only_on_request() {
     assert_eq!((plain.address.as_str(), plain.version.as_str()), ("127.0.0.1", "2.0.5"));
     assert!(plain.attributes.is_none() && plain.node_resources.is_nil() && plain.reserved_resources.is_nil());
     assert!(!plain.drivers.is_nil() && plain.host_volumes.is_nil());
-    let full = item(&mut world, map(&[("Resources", truth(true)), ("OS", truth(true))]));
+    let full = item(&mut world, map(&[("Resources", boolean(true)), ("OS", boolean(true))]));
     assert_eq!(full.attributes.unwrap(), [("os.name".to_owned(), "debian".to_owned())].into());
     assert!(!full.node_resources.is_nil() && !full.reserved_resources.is_nil());
 }
@@ -188,7 +188,7 @@ fn a_drain_ends_as_soon_as_it_began() {
     ] {
         assert_eq!(world.call("Node.UpdateDrain", &fields).error(), error);
     }
-    let strategy = map(&[("Deadline", number(3_600_000_000_000)), ("IgnoreSystemJobs", truth(true))]);
+    let strategy = map(&[("Deadline", number(3_600_000_000_000)), ("IgnoreSystemJobs", boolean(true))]);
     let meta = texts(&[("why", "test")]);
     let reply: NodeChangeResponse =
         world.call("Node.UpdateDrain", &[("NodeID", text(NODE)), ("DrainStrategy", strategy), ("Meta", meta)]).body();
@@ -292,13 +292,13 @@ fn status_reports_members_and_raft() {
     let peers: Vec<String> = world.call("Status.Peers", &[]).body();
     assert_eq!(peers, ["127.0.0.1:24647", "[2001:db8::1]:4647"]);
 
-    for (leads, since, told) in
+    for (leads, since, expected) in
         [(true, Duration::MAX, "0"), (false, Duration::MAX, "never"), (false, Duration::from_millis(1500), "1.5s")]
     {
         world.ctx.is_leader = leads;
         world.ctx.last_contact = since;
         let reply: RaftStatsResponse = world.call("Status.RaftStats", &[]).body();
-        assert_eq!((reply.last_contact.as_str(), reply.last_term, reply.last_index), (told, 2, 77));
+        assert_eq!((reply.last_contact.as_str(), reply.last_term, reply.last_index), (expected, 2, 77));
     }
 
     assert_eq!(world.call("Status.HasNodeConn", &[]).error(), "Must provide the NodeID");
@@ -314,11 +314,11 @@ fn status_reports_members_and_raft() {
 fn leader_reports_a_nodes_last_heartbeat() {
     let mut world = World::with_node();
     let fields = [("NodeID", text(NODE))];
-    let heard =
+    let last_heartbeat =
         |world: &mut World| world.call("Holdfast.NodeHeard", &fields).body::<NodeHeardResponse>().last_heartbeat;
-    assert_eq!(heard(&mut world), 0);
+    assert_eq!(last_heartbeat(&mut world), 0);
     world.ctx.node_heard = Some(Duration::from_secs(3));
-    assert_eq!(heard(&mut world), NOW - 3_000_000_000);
+    assert_eq!(last_heartbeat(&mut world), NOW - 3_000_000_000);
     let other = [("NodeID", text("none"))];
     assert_eq!(world.call("Holdfast.NodeHeard", &other).error(), "RPC Error:: 404,node not found");
 }

@@ -148,10 +148,10 @@ fn keys_are_listed_made_and_deleted() {
         assert_eq!(reply.meta.index, world.state.signing_keys_index().0);
         reply.keys.into_iter().map(|key| (key.key_id, key.state)).collect()
     };
-    let said = |pairs: [(&str, &str); 3]| pairs.map(|(id, state)| (id.to_owned(), state.to_owned()));
-    assert_eq!(listed(&mut world), said([("c", "active"), ("b", "inactive"), ("a", "rekeying")]));
+    let states = |pairs: [(&str, &str); 3]| pairs.map(|(id, state)| (id.to_owned(), state.to_owned()));
+    assert_eq!(listed(&mut world), states([("c", "active"), ("b", "inactive"), ("a", "rekeying")]));
     world.write(put("x", "c"));
-    assert_eq!(listed(&mut world), said([("c", "active"), ("b", "inactive"), ("a", "inactive")]));
+    assert_eq!(listed(&mut world), states([("c", "active"), ("b", "inactive"), ("a", "inactive")]));
     let mut delete = |id: &str| {
         let came =
             call(&mut world, "Keyring.Delete", &KeyringDeleteRequest { key_id: id.to_owned(), ..Default::default() });

@@ -110,8 +110,9 @@ fn callers_see_the_policies_they_hold() {
     assert_eq!(listed(&mut world, "", &[]).0, ["anonymous"]);
     assert_eq!(listed(&mut world, ROOT, &[]).0, ["a", "anonymous", "b", "by-role", "c"]);
     assert_eq!(listed(&mut world, ROOT, &[("Prefix", text("b"))]).0, ["b", "by-role"]);
-    let page =
-        |token: &str, reverse: bool| [("PerPage", number(2)), ("NextToken", text(token)), ("Reverse", truth(reverse))];
+    let page = |token: &str, reverse: bool| {
+        [("PerPage", number(2)), ("NextToken", text(token)), ("Reverse", boolean(reverse))]
+    };
     assert_eq!(listed(&mut world, ROOT, &page("", false)), (vec!["a".into(), "anonymous".into()], "b".into()));
     assert_eq!(listed(&mut world, ROOT, &page("c", false)), (vec!["c".into()], String::new()));
     assert_eq!(listed(&mut world, ROOT, &page("", true)), (vec!["c".into(), "by-role".into()], "b".into()));
@@ -180,7 +181,7 @@ fn roles_are_made_replaced_and_removed() {
     assert!(is_uuid(&first.id) && !first.hash.is_nil());
     assert_eq!((first.policies.unwrap().len(), first.create_index), (1, reply.meta.index));
     let changed = roles(&[("ID", text(&first.id)), ("Name", text("renamed")), ("Policies", links(&["later"]))]);
-    let lenient = [changed, ("AllowMissingPolicies", truth(true))];
+    let lenient = [changed, ("AllowMissingPolicies", boolean(true))];
     let reply: AclRoleUpsertResponse = world.call_as(ROOT, "ACL.UpsertRoles", &lenient).body();
     assert_eq!((&reply.roles[0].id, reply.roles[0].create_index), (&first.id, first.create_index));
 

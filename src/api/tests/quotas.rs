@@ -6,7 +6,7 @@ use crate::api::quotas::Quotas;
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::body::var::{FencesForgetRequest, TxnOp, TxnRequest, TxnResponse, VariablesApplyRequest};
 
-fn with_shares(shares: Quotas) -> World {
+fn with_quotas(shares: Quotas) -> World {
     let mut world = world();
     world.ctx.server = Arc::new(ServerInfo { shares, ..ServerInfo::clone(&world.ctx.server) });
     world
@@ -14,7 +14,7 @@ fn with_shares(shares: Quotas) -> World {
 
 #[test]
 fn namespace_variable_count_quota_is_enforced() {
-    let mut world = with_shares(Quotas { variables: 3, ..Quotas::default() });
+    let mut world = with_quotas(Quotas { variables: 3, ..Quotas::default() });
     for path in ["a", "b", "c"] {
         assert_eq!(applied(&mut world, &write("set", path)).result, "ok");
     }
@@ -35,7 +35,7 @@ fn namespace_variable_count_quota_is_enforced() {
 
 #[test]
 fn namespace_byte_quota_is_enforced() {
-    let mut world = with_shares(Quotas { variable_bytes: 1_000, ..Quotas::default() });
+    let mut world = with_quotas(Quotas { variable_bytes: 1_000, ..Quotas::default() });
     let of =
         |path: &str, bytes: usize| changed(write("set", path), |var| var.items = items(&[("k", &"x".repeat(bytes))]));
     assert_eq!(applied(&mut world, &of("a", 700)).result, "ok");

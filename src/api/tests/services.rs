@@ -333,8 +333,8 @@ fn pages_continue_across_namespaces_in_both_directions() {
         }
         for (namespace, name) in expected {
             let query = [("Namespace", text("*")), ("PerPage", number(1)), ("NodeID", text(node))];
-            let result =
-                world.call(method, &[&query[..], &[("Reverse", truth(reverse)), ("NextToken", text(&token))]].concat());
+            let result = world
+                .call(method, &[&query[..], &[("Reverse", boolean(reverse)), ("NextToken", text(&token))]].concat());
             let (instances, summaries) =
                 (result.body::<ServiceInstancesResponse>(), result.body::<ServiceSummariesResponse>());
             let of_instances =

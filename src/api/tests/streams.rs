@@ -30,7 +30,7 @@ fn monitors_are_of_this_server_or_of_a_node() {
             ("NodeID", text(node)),
             ("ServerID", text(server)),
             ("Region", text(region)),
-            ("PlainText", truth(true)),
+            ("PlainText", boolean(true)),
         ];
         world.stream("Agent.Monitor", &map(&fields))
     };
@@ -118,12 +118,12 @@ fn subscriptions_are_read() {
     };
     assert_eq!(filter(&[]), everything);
     assert_eq!(filter(&[("Region", text("global")), ("Topics", topics(&[]))]), everything);
-    let asked = filter(&[
+    let requested = filter(&[
         ("Topics", topics(&[("Node", &["a", "b"]), ("Nope", &[])])),
         ("Index", (-1i64).to_bytes()),
         ("Namespace", text("*")),
     ]);
-    assert_eq!((asked.topics.len(), asked.index, asked.namespace.as_str()), (2, -1, "*"));
+    assert_eq!((requested.topics.len(), requested.index, requested.namespace.as_str()), (2, -1, "*"));
 
     let refused = |body: &[u8]| match world.stream("Event.Stream", body) {
         StreamOutcome::Refuse(bytes) => EventStreamWrapper::from_bytes(&bytes).unwrap().error.unwrap(),

@@ -12,7 +12,7 @@ use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::query::GenericResponse;
 
 /// A token of these fields, one request.
-fn asked(fields: &[(&str, Vec<u8>)]) -> Vec<(&'static str, Vec<u8>)> {
+fn upsert_request(fields: &[(&str, Vec<u8>)]) -> Vec<(&'static str, Vec<u8>)> {
     vec![("Tokens", list(&[map(fields)]))]
 }
 
@@ -84,7 +84,7 @@ fn server_generates_unique_token_ids_and_resolves_roles() {
     let roles = list(&[role("", "role-1"), role("r1", ""), role("r1", "another")]);
     let given =
         client(&[("Name", text("n")), ("Roles", roles), ("SecretID", text("mine")), ("ExpirationTTL", ttl(600))]);
-    let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &asked(&given)));
+    let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&given)));
     assert!(is_uuid(&token.accessor_id) && is_uuid(&token.secret_id));
     assert_eq!((token.name.as_str(), token.create_time), ("n", go_time(NOW)));
     assert_eq!(token.expiration_time, Some(go_time(NOW + 600_000_000_000)));
@@ -160,7 +160,7 @@ fn a_token_that_is_made_is_checked() {
     ] {
         let mut world = World::with_acls();
         let before = world.written.len();
-        let came = world.call_as(ROOT, "ACL.UpsertTokens", &asked(&fields));
+        let came = world.call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&fields));
         assert_eq!(came.error(), format!("RPC Error:: 400,{error}"));
         assert_eq!(world.written.len(), before);
     }
@@ -172,7 +172,7 @@ fn a_token_that_is_made_is_checked() {
         client(&[("AccessorID", text(NOBODY)), ("SecretID", text(NOBODY))]),
         vec![("Type", text("management"))],
     ] {
-        let came = World::with_acls().call_as(ROOT, "ACL.UpsertTokens", &asked(&fields));
+        let came = World::with_acls().call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&fields));
         assert!(matches!(came, CallResult::Body(_)), "{came:?}");
     }
 }
@@ -182,7 +182,7 @@ fn token_batch_refuses_mixed_scopes_and_duplicates() {
     let mut world = World::with_acls();
     let mut upsert = |tokens: &[Vec<u8>]| world.call_as(ROOT, "ACL.UpsertTokens", &[("Tokens", list(tokens))]);
     assert_eq!(upsert(&[]).error(), "RPC Error:: 400,must specify as least one token");
-    let global = map(&client(&[("Global", truth(true))]));
+    let global = map(&client(&[("Global", boolean(true))]));
     let text_of_mixed = "RPC Error:: 400,cannot upsert mixed global and non-global tokens";
     assert_eq!(upsert(&[global, map(&client(&[]))]).error(), text_of_mixed);
     let upload = |id: &str, secret: &str| map(&client(&[("AccessorID", text(id)), ("SecretID", text(secret))]));
@@ -197,7 +197,7 @@ fn token_batch_refuses_mixed_scopes_and_duplicates() {
 #[test]
 fn token_update_refuses_changes_to_immutable_fields() {
     let mut world = World::with_acls();
-    let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &asked(&client(&[("ExpirationTTL", ttl(600))]))));
+    let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&client(&[("ExpirationTTL", ttl(600))]))));
     let known = |more: &[(&'static str, Vec<u8>)]| {
         let mut fields = vec![
             ("AccessorID", text(&token.accessor_id)),
@@ -213,18 +213,18 @@ fn token_update_refuses_changes_to_immutable_fields() {
         fields
     };
     for (more, fault) in [
-        (("Global", truth(true)), "cannot toggle global mode"),
+        (("Global", boolean(true)), "cannot toggle global mode"),
         (("ExpirationTTL", ttl(601)), "cannot update expiration TTL"),
         (("ExpirationTime", in_seconds(601)), "cannot update expiration time"),
         (("ExpirationTime", b"\xc0".to_vec()), "cannot update expiration time"),
     ] {
-        let came = world.call_as(ROOT, "ACL.UpsertTokens", &asked(&known(&[more])));
+        let came = world.call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&known(&[more])));
         let error = format!("RPC Error:: 400,token 0 invalid: 1 error occurred:\n\t* {fault}\n\n");
         assert_eq!(came.error(), error);
     }
     // Near its end it can still be written.
     world.ctx.wall = WallTime::from_unix_nanos(NOW + 590_000_000_000);
-    let written = one(&world.call_as(ROOT, "ACL.UpsertTokens", &asked(&known(&[]))));
+    let written = one(&world.call_as(ROOT, "ACL.UpsertTokens", &upsert_request(&known(&[]))));
     assert_eq!((&written.secret_id, &written.create_time), (&token.secret_id, &token.create_time));
     assert_eq!((written.create_index, written.name.as_str()), (token.create_index, "new name"));
     assert_eq!(written.policies, Some(vec!["q".to_owned()]));
@@ -267,7 +267,7 @@ fn tokens_are_listed_in_the_order_they_were_made() {
     }
     let made = [ROOT_ACCESSOR.to_owned(), accessor(3), accessor(1), accessor(2)];
     assert_eq!(listed(&mut world, &[]), (made.to_vec(), String::new()));
-    assert_eq!(listed(&mut world, &[("GlobalOnly", truth(true))]).0, [ROOT_ACCESSOR]);
+    assert_eq!(listed(&mut world, &[("GlobalOnly", boolean(true))]).0, [ROOT_ACCESSOR]);
     assert_eq!(listed(&mut world, &[("Prefix", text("acce"))]).0, [accessor(1), accessor(2), accessor(3)]);
     assert_eq!(listed(&mut world, &[("Prefix", text(&accessor(2)))]).0, [accessor(2)]);
     assert_eq!(listed(&mut world, &[("Filter", text("Name == \"token 3\""))]).0, [accessor(3)]);
@@ -278,7 +278,7 @@ fn tokens_are_listed_in_the_order_they_were_made() {
     let index = |nth: u8| world.state.token(&accessor(nth)).unwrap().body.create_index;
     let (third, first) = (format!("{}.{}", index(3), accessor(3)), format!("{}.{}", index(1), accessor(1)));
     let page = |size: u64, token: &str, reverse: bool| {
-        [("PerPage", number(size)), ("NextToken", text(token)), ("Reverse", truth(reverse))]
+        [("PerPage", number(size)), ("NextToken", text(token)), ("Reverse", boolean(reverse))]
     };
     assert_eq!(listed(&mut world, &page(2, "", false)), (made[..2].to_vec(), first.clone()));
     assert_eq!(listed(&mut world, &page(2, &first, false)), (made[2..].to_vec(), String::new()));

@@ -161,11 +161,16 @@ impl VariableCipher {
     /// Encrypts the value of a Consul key. With a fixed seed the nonce is a keyed digest of the key and the value, so
     /// the state can tell from equal bytes that a write changes nothing.
     pub(crate) fn seal_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
-        self.seal_value_with(0, key, plain)
+        self.encrypt_value_with(0, key, plain)
     }
 
     /// Encrypts the value of a Consul key to bytes that differ for each seed.
-    pub(crate) fn seal_value_with(&self, seed: u64, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+    pub(crate) fn encrypt_value_with(
+        &self,
+        seed: u64,
+        key: &str,
+        plain: &[u8],
+    ) -> Result<EncryptedItems, DecryptError> {
         self.seal(KV_NAMESPACE, key, seed, plain)
     }
 

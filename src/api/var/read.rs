@@ -314,8 +314,8 @@ fn push_lock(e: &mut Encoder, id: &str, lock: &VarLock) {
 /// The key that encrypted them is missing, or they are damaged.
 pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
     let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
-    let sealer = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
-    Ok(sealer.open(&var.namespace, &var.path, sealed)?)
+    let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
+    Ok(cipher.open(&var.namespace, &var.path, sealed)?)
 }
 
 /// Whether an error says that a key is missing here, which other servers may have.

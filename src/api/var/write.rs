@@ -63,19 +63,19 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 }
 
 /// Validates a write, and builds the operation to propose and the continuation for its reply. `namespace` is that of
-/// the whole call; `asked.write` is not read.
+/// the whole call; `requested.write` is not read.
 fn prepare(
-    asked: VariablesApplyRequest,
+    requested: VariablesApplyRequest,
     namespace: &str,
     access: &Authorization,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
-    let mut var = asked.var.ok_or("variable must not be nil")?;
+    let mut var = requested.var.ok_or("variable must not be nil")?;
     if var.namespace.is_empty() {
         var.namespace = namespace_or_default(namespace).to_owned();
     }
-    let unknown = || malformed(format_args!("svPreApply: unexpected VarOp received: {:?}", asked.op));
-    let kind = VarOpKind::from_word(&asked.op).ok_or_else(unknown)?;
+    let unknown = || malformed(format_args!("svPreApply: unexpected VarOp received: {:?}", requested.op));
+    let kind = VarOpKind::from_word(&requested.op).ok_or_else(unknown)?;
     let capability = match kind {
         VarOpKind::Delete | VarOpKind::DeleteCas => VarCapability::Destroy,
         _ => VarCapability::Write,
@@ -84,7 +84,7 @@ fn prepare(
     access.require(allows(capability))?;
     let may_read = allows(VarCapability::Read);
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
-    let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
+    let owner = if kind == VarOpKind::LockAcquire { owner(requested.owner, access)? } else { String::new() };
     let generates_lock_id = kind == VarOpKind::LockAcquire && var.lock.as_ref().is_none_or(|lock| lock.id.is_empty());
     fill_lock(kind, &mut var, || lock_id(ctx));
 
@@ -94,21 +94,21 @@ fn prepare(
     let sealed = match (&ctx.sealer, items.is_empty()) {
         (_, true) => None,
         (None, false) => return Err(NO_KEY_RING),
-        (Some(sealer), false) => Some(sealer.seal(&namespace, &path, ctx.seed, &items)?),
+        (Some(cipher), false) => Some(cipher.seal(&namespace, &path, ctx.seed, &items)?),
     };
-    let wait = Duration::from_nanos(u64::try_from(asked.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
+    let wait = Duration::from_nanos(u64::try_from(requested.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
     let finish = VarFinish {
         kind,
         namespace: Arc::clone(&namespace),
         path: Arc::clone(&path),
         input: var.to_shared(),
         items,
-        keep_items: kind == VarOpKind::LockAcquire && asked.keep_items,
+        keep_items: kind == VarOpKind::LockAcquire && requested.keep_items,
         may_read,
         management: access.acl.management,
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
         generates_lock_id,
-        fence: asked.fence,
+        fence: requested.fence,
         wait: if kind == VarOpKind::LockAcquire { wait } else { Duration::ZERO },
     };
     // A delete never carries a lock: whoever holds it gives it back first.
@@ -123,21 +123,21 @@ fn prepare(
         ttl: lock.ttl,
         lock_delay: lock.lock_delay,
         owner,
-        fence: asked.fence,
+        fence: requested.fence,
         keep_items: finish.keep_items,
     };
     Ok((op, finish))
 }
 
 /// Returns the label of a lock's holder: the requested one, or the caller's accessor.
-fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> {
-    if asked.is_empty() {
+fn owner(requested: String, access: &Authorization) -> Result<String, HandlerError> {
+    if requested.is_empty() {
         return Ok(access.owner().to_string());
     }
-    if asked.len() > MAX_OWNER_BYTES {
+    if requested.len() > MAX_OWNER_BYTES {
         return Err(coded(400, format_args!("lock owner is limited to {MAX_OWNER_BYTES} bytes")));
     }
-    Ok(asked)
+    Ok(requested)
 }
 
 /// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
@@ -292,8 +292,8 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         if matches!(VarOpKind::from_word(&op.op), Some(VarOpKind::LockAcquire | VarOpKind::LockRelease)) {
             return Err(numbered(nth, coded(400, format_args!("{} cannot be one write of several", op.op))));
         }
-        let asked = VariablesApplyRequest { op: op.op, var: op.var, fence: op.fence, ..Default::default() };
-        let prepared = prepare(asked, &args.write.namespace, &access, ctx);
+        let requested = VariablesApplyRequest { op: op.op, var: op.var, fence: op.fence, ..Default::default() };
+        let prepared = prepare(requested, &args.write.namespace, &access, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
-use crate::state::secret::{Presented, SecretIndex, same_secret};
+use crate::state::secret::{Presented, SecretIndex, same_secret_text};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::OneTimeToken;
@@ -59,13 +59,13 @@ impl OneTimeTokens {
     /// Returns the token whose row has this secret or digest.
     fn by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
         let candidates = self.secrets.candidates(secret_id).iter().filter_map(|id| self.table.row(id));
-        candidates.into_iter().find(|token| same_secret(&token.one_time_secret_id, secret_id))
+        candidates.into_iter().find(|token| same_secret_text(&token.one_time_secret_id, secret_id))
     }
 
-    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, asked: &OneTimeToken) -> Applied {
+    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, token: &OneTimeToken) -> Applied {
         self.expire(at);
         let (create_index, modify_index) = (at.index.0, at.index.0);
-        self.put(at.index, OneTimeToken { create_index, modify_index, ..asked.clone() });
+        self.put(at.index, OneTimeToken { create_index, modify_index, ..token.clone() });
         Applied::default()
     }
 

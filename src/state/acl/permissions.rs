@@ -227,25 +227,25 @@ struct RuleSet {
 
 impl RuleSet {
     fn of<'a>(rules: impl Iterator<Item = (&'a str, &'a str, Bits)>) -> RuleSet {
-        let mut book = RuleSet::default();
+        let mut set = RuleSet::default();
         for (namespace, path, bits) in rules {
             if namespace.contains('*') || path.contains('*') {
                 let (namespace, path) = (Pattern(namespace.into()), Pattern(path.into()));
                 let literal_bytes = namespace.literal_bytes() + path.literal_bytes();
-                book.globs.push(Glob { literal_bytes, namespace, path, bits });
+                set.globs.push(Glob { literal_bytes, namespace, path, bits });
             } else {
-                *book.exact.entry(namespace.into()).or_default().entry(path.into()).or_default() |= bits;
+                *set.exact.entry(namespace.into()).or_default().entry(path.into()).or_default() |= bits;
             }
         }
-        book.globs.sort_by(|a, b| a.order().cmp(&b.order()));
-        book.globs.dedup_by(|later, kept| {
+        set.globs.sort_by(|a, b| a.order().cmp(&b.order()));
+        set.globs.dedup_by(|later, kept| {
             let same = later.order() == kept.order();
             if same {
                 kept.bits |= later.bits;
             }
             same
         });
-        book
+        set
     }
 
     fn exact(&self, namespace: &str, path: &str) -> Option<Bits> {
@@ -376,10 +376,10 @@ impl Acl {
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
     pub fn has_variable_rules(&self, namespace: &str) -> bool {
-        let stands = |book: &RuleSet| {
-            book.exact.contains_key(namespace)
-                || book.globs.iter().any(|glob| glob.namespace.matches(namespace))
-                || (namespace == "*" && !book.exact.is_empty() | !book.globs.is_empty())
+        let stands = |set: &RuleSet| {
+            set.exact.contains_key(namespace)
+                || set.globs.iter().any(|glob| glob.namespace.matches(namespace))
+                || (namespace == "*" && !set.exact.is_empty() | !set.globs.is_empty())
         };
         self.management || self.policies.iter().any(|policy| stands(&policy.compiled.variables))
     }
@@ -470,14 +470,14 @@ impl Acl {
 
     /// Returns the effective capability set: that of the exact rule or else of the best glob, united over all policies
     /// that have the same rule.
-    fn effective_bits(&self, book: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str, path: &str) -> Bits {
-        let books = || self.policies().map(&book);
-        let exact = books().filter_map(|book| book.exact(namespace, path)).reduce(|all, bits| all | bits);
+    fn effective_bits(&self, select: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str, path: &str) -> Bits {
+        let sets = || self.policies().map(&select);
+        let exact = sets().filter_map(|set| set.exact(namespace, path)).reduce(|all, bits| all | bits);
         if let Some(bits) = exact {
             return bits;
         }
         let mut best: Option<(&Glob, Bits)> = None;
-        for glob in books().filter_map(|book| book.glob(namespace, path)) {
+        for glob in sets().filter_map(|set| set.glob(namespace, path)) {
             best = match best {
                 Some((kept, bits)) if kept.order() < glob.order() => Some((kept, bits)),
                 Some((kept, bits)) if kept.order() == glob.order() => Some((kept, bits | glob.bits)),

@@ -355,9 +355,9 @@ impl OperatorRule {
     }
 }
 
-/// Returns the first word of `said` that is not in `known`.
-fn unknown<'a>(said: &'a [String], known: &[&str]) -> Option<&'a String> {
-    said.iter().find(|word| !known.contains(&&***word))
+/// Returns the first word of `words` that is not in `known`.
+fn unknown<'a>(words: &'a [String], known: &[&str]) -> Option<&'a String> {
+    words.iter().find(|word| !known.contains(&&***word))
 }
 
 fn check_policy(what: &str, policy: &Option<String>, known: &[&str]) -> Parsed<()> {

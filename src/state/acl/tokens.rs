@@ -126,10 +126,10 @@ impl AclTables {
     }
 
     /// Builds the token to store. An existing token keeps its secret, CreateTime and CreateIndex.
-    fn written_token(&self, at: EntryPosition, asked: &AclToken) -> Result<Token, String> {
-        let mut body = asked.clone();
+    fn written_token(&self, at: EntryPosition, requested: &AclToken) -> Result<Token, String> {
+        let mut body = requested.clone();
         body.create_index = at.index.0;
-        if let Some(known) = self.tokens.row(&asked.accessor_id) {
+        if let Some(known) = self.tokens.row(&requested.accessor_id) {
             body.secret_id.clone_from(&known.body.secret_id);
             body.create_time.clone_from(&known.body.create_time);
             body.create_index = known.body.create_index;
@@ -162,9 +162,9 @@ impl AclTables {
 
     pub(in crate::state) fn upsert_policies(&mut self, at: EntryPosition, policies: &[AclPolicy]) -> Applied {
         let mut events = Vec::with_capacity(policies.len());
-        for asked in policies {
-            let mut body = asked.clone();
-            body.create_index = self.policies.row(&asked.name).map_or(at.index.0, |known| known.body.create_index);
+        for requested in policies {
+            let mut body = requested.clone();
+            body.create_index = self.policies.row(&requested.name).map_or(at.index.0, |known| known.body.create_index);
             body.modify_index = at.index.0;
             body.hash = hashes::of_policy(&body);
             let policy = Arc::new(Policy::new(body));
@@ -181,13 +181,13 @@ impl AclTables {
 
     pub(in crate::state) fn upsert_roles(&mut self, at: EntryPosition, roles: &[AclRole]) -> Applied {
         let before = self.clone();
-        for asked in roles {
-            if self.role_names.get(asked.name.as_str()).is_some_and(|id| **id != *asked.id) {
+        for requested in roles {
+            if self.role_names.get(requested.name.as_str()).is_some_and(|id| **id != *requested.id) {
                 *self = before;
-                return refused(format!("role with name {} already exists", asked.name));
+                return refused(format!("role with name {} already exists", requested.name));
             }
-            let mut role = asked.clone();
-            role.create_index = self.roles.row(&asked.id).map_or(at.index.0, |known| known.create_index);
+            let mut role = requested.clone();
+            role.create_index = self.roles.row(&requested.id).map_or(at.index.0, |known| known.create_index);
             role.modify_index = at.index.0;
             role.hash = hashes::of_role(&role);
             self.put_role(at.index, role);

@@ -27,15 +27,15 @@ impl NodePools {
         self.table.put(index, pool.name.as_str().into(), Arc::new(pool));
     }
 
-    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, asked: &[NodePool]) -> Applied {
-        for one in asked {
+    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, pools: &[NodePool]) -> Applied {
+        for one in pools {
             let mut pool = one.clone();
             pool.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
             pool.modify_index = at.index.0;
             pool.hash = hashes::of_node_pool(&pool);
             self.put(at.index, pool);
         }
-        if asked.is_empty() { Applied::default() } else { Applied::touching(WatchKey::node_pools()) }
+        if pools.is_empty() { Applied::default() } else { Applied::touching(WatchKey::node_pools()) }
     }
 
     /// Deletes all of the pools, or none.

@@ -16,7 +16,7 @@ use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::restore::Restoring;
 use crate::state::secret::conversion::Conversion;
-use crate::state::secret::{Presented, SecretIndex, same_secret};
+use crate::state::secret::{Presented, SecretIndex, same_secret_text};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::tombstones::Tombstones;
 use crate::state::watch::WatchKey;
@@ -156,7 +156,7 @@ impl Nodes {
             return refused("invalid status for node");
         }
         let node = match self.table.row(registration.id) {
-            Some(stored) if !same_secret(&stored.secret_id, registration.secret_id) => {
+            Some(stored) if !same_secret_text(&stored.secret_id, registration.secret_id) => {
                 return refused("node secret ID does not match. Not registering node.");
             }
             Some(stored) => known_node(at, &registration, stored),
@@ -234,7 +234,7 @@ impl Nodes {
             push_event(&mut node, at, at.event(DRAIN, message));
             note_drain(&mut node, at, update);
         }
-        node.drain = update.strategy.map(|asked| timed_strategy(asked, at, node.drain.as_ref()));
+        node.drain = update.strategy.map(|requested| timed_strategy(requested, at, node.drain.as_ref()));
         node.eligible = node.drain.is_none() && (node.eligible || update.mark_eligible);
         node.status_updated_at = at.unix_seconds();
         let mut applied = self.write(at, node, events::NODE_DRAIN);
@@ -438,13 +438,13 @@ fn push_event(node: &mut Node, at: EntryPosition, mut event: NodeEvent) {
 }
 
 /// Fills in a strategy's times. It starts at this entry, unless it changes a drain in progress.
-fn timed_strategy(asked: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
-    let force_deadline = match asked.deadline {
-        1.. => go_time(at.date_unix_nanos.saturating_add(asked.deadline)),
+fn timed_strategy(requested: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
+    let force_deadline = match requested.deadline {
+        1.. => go_time(at.date_unix_nanos.saturating_add(requested.deadline)),
         _ => go_zero_time(),
     };
     let started_at = running.map_or_else(|| go_time(at.date_unix_nanos), |running| running.started_at.clone());
-    DrainStrategy { force_deadline, started_at, ..asked.clone() }
+    DrainStrategy { force_deadline, started_at, ..requested.clone() }
 }
 
 /// Brings LastDrain up to date, before the strategy is changed.

@@ -84,7 +84,7 @@ pub(super) fn refusal(applied: Applied) -> String {
 }
 
 /// Topic, kind and key of each event; no event may show a secret.
-fn told(applied: &Applied) -> Vec<String> {
+fn event_summaries(applied: &Applied) -> Vec<String> {
     let event = |event: &Event| {
         assert_eq!((&*event.namespace, event.filter_keys.len()), ("", 0));
         assert!(!event.payload.json().contains("secret-of"), "{}", event.payload.json());
@@ -108,7 +108,7 @@ fn a_token_is_written_and_found() {
     let mut world = World::default();
     world.apply(Command::Noop);
     let applied = world.apply(upsert(&[token("b"), token("a")]));
-    assert_eq!(told(&applied), ["ACLToken ACLTokenUpserted b", "ACLToken ACLTokenUpserted a"]);
+    assert_eq!(event_summaries(&applied), ["ACLToken ACLTokenUpserted b", "ACLToken ACLTokenUpserted a"]);
     assert!(acl_touched(&applied));
     let state = &world.state;
     assert_eq!((accessors(state), state.tokens_index()), (vec!["a", "b"], Index(2)));
@@ -127,7 +127,7 @@ fn a_token_is_written_and_found() {
 fn token_update_keeps_its_secret_and_creation_time() {
     let mut world = World::of([upsert(&[token("a")])]);
     let first = Arc::clone(world.state.token("a").unwrap());
-    let asked = AclToken {
+    let requested = AclToken {
         secret_id: "secret-of-z".into(),
         name: "another".into(),
         create_time: go_time(1),
@@ -135,7 +135,7 @@ fn token_update_keeps_its_secret_and_creation_time() {
         hash: Raw(vec![1].into()),
         ..token("a")
     };
-    world.apply(upsert(&[asked]));
+    world.apply(upsert(&[requested]));
     let now = world.state.token("a").unwrap();
     assert_eq!((&*now.body.secret_id, &*now.body.name), ("secret-of-a", "another"));
     assert_eq!((now.body.create_index, now.body.modify_index), (1, 2));
@@ -164,7 +164,7 @@ fn tokens_are_written_all_or_none() {
 fn removed_tokens_are_gone() {
     let mut world = World::of([upsert(&[token("a"), ending("b", 9), token("c")])]);
     let applied = world.apply(delete(&["b", "x", "a", "a"]));
-    assert_eq!(told(&applied), ["ACLToken ACLTokenDeleted b", "ACLToken ACLTokenDeleted a"]);
+    assert_eq!(event_summaries(&applied), ["ACLToken ACLTokenDeleted b", "ACLToken ACLTokenDeleted a"]);
     assert!(acl_touched(&applied));
     assert_eq!((accessors(&world.state), world.state.tokens_index()), (vec!["c"], Index(2)));
     assert_eq!((world.state.token_by_secret("secret-of-b"), world.state.next_token_expiry()), (None, None));
@@ -197,7 +197,7 @@ fn tokens_end_at_their_time_and_not_before() {
     let all = ["also", "late", "m", "n", "soon", "unknown"];
     assert_eq!(world.apply(expire(&all)), Applied::default(), "the entry's time is that of index 2");
     let applied = world.apply(expire(&all));
-    assert_eq!(told(&applied), ["ACLToken ACLTokenDeleted also", "ACLToken ACLTokenDeleted soon"]);
+    assert_eq!(event_summaries(&applied), ["ACLToken ACLTokenDeleted also", "ACLToken ACLTokenDeleted soon"]);
     assert_eq!(accessors(&world.state), ["late", "m", "n"]);
     assert_eq!(world.state.next_token_expiry(), Some(time_at(9)));
     // A token that is given another end is found under that one only.
@@ -215,7 +215,7 @@ fn acl_bootstrap_repeats_only_with_the_reset_index() {
     );
     assert_eq!(world.state.acl_bootstrap_index(), Index(0));
     let applied = world.apply(bootstrap("a", 0));
-    assert_eq!((&applied.result, told(&applied).len()), (&ApplyResult::Done, 0));
+    assert_eq!((&applied.result, event_summaries(&applied).len()), (&ApplyResult::Done, 0));
     assert!(acl_touched(&applied));
     let made = world.state.token("a").unwrap();
     assert!(made.is_management() && made.body.create_index == 2 && !made.body.hash.is_nil());
@@ -243,7 +243,10 @@ fn policies_are_upserted_and_deleted() {
     let read = "namespace \"default\" { variables { path \"*\" { capabilities = [\"read\"] } } }";
     let mut world = World::of([upsert(&[token("a")])]);
     let applied = world.apply(policy("p", read));
-    assert_eq!((told(&applied), acl_touched(&applied)), (vec!["ACLPolicy ACLPolicyUpserted p".to_owned()], true));
+    assert_eq!(
+        (event_summaries(&applied), acl_touched(&applied)),
+        (vec!["ACLPolicy ACLPolicyUpserted p".to_owned()], true)
+    );
     let first = Arc::clone(world.state.policy("p").unwrap());
     let acl = Acl { management: false, policies: vec![Arc::clone(&first.rules)] };
     assert!(acl.allows_variable("default", "x", VarCapability::Read));
@@ -256,7 +259,7 @@ fn policies_are_upserted_and_deleted() {
     assert_eq!(world.state.policies_from("").map(|policy| &*policy.body.name).collect::<Vec<_>>(), ["o", "p"]);
 
     let applied = world.apply(Command::AclDeletePolicies { names: owned(&["p", "q"]) });
-    assert_eq!(told(&applied), ["ACLPolicy ACLPolicyDeleted p"]);
+    assert_eq!(event_summaries(&applied), ["ACLPolicy ACLPolicyDeleted p"]);
     assert_eq!((world.state.policy("p"), world.state.policies_index()), (None, Index(5)));
     assert_eq!(world.apply(Command::AclDeletePolicies { names: owned(&["p"]) }), Applied::default());
     assert_eq!(world.state.token("a").unwrap().body.policies, Some(owned(&["p"])), "the name stays");
@@ -471,7 +474,7 @@ proptest! {
             // Whatever changed is told to those who wait, and nothing else is.
             let changed = format!("{:?}", all(&before)) != format!("{:?}", all(&first.state));
             prop_assert_eq!(changed, !applied.touched.is_empty());
-            told(&applied);
+            event_summaries(&applied);
             for token in first.state.tokens_from("") {
                 let found: &Arc<Token> = first.state.token_by_secret(&token.body.secret_id).unwrap();
                 prop_assert_eq!(&found.body.secret_id, &token.body.secret_id);

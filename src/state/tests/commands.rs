@@ -40,10 +40,10 @@ fn a_new_node_gets_the_defaults() {
 
 #[test]
 fn new_node_keeps_the_fields_that_its_agent_sent() {
-    let said = sent("a").status("ready").with("NodePool", "gpu".to_owned()).with("NodeClass", "big".to_owned());
-    let said = said.with("SchedulingEligibility", "ineligible".to_owned());
-    let said = said.with("IdentitySigningKeyID", "k".to_owned()).with("StatusDescription", "d".to_owned());
-    let world = World::of([said.command()]);
+    let submitted = sent("a").status("ready").with("NodePool", "gpu".to_owned()).with("NodeClass", "big".to_owned());
+    let submitted = submitted.with("SchedulingEligibility", "ineligible".to_owned());
+    let submitted = submitted.with("IdentitySigningKeyID", "k".to_owned()).with("StatusDescription", "d".to_owned());
+    let world = World::of([submitted.command()]);
     let node = world.node("a");
     assert_eq!((&*node.node_pool, &*node.node_class, &*node.status_description), ("gpu", "big", "d"));
     assert_eq!((node.status, node.eligible, &*node.identity_signing_key_id), (NodeStatus::Ready, false, "k"));
@@ -51,10 +51,10 @@ fn new_node_keeps_the_fields_that_its_agent_sent() {
 
 #[test]
 fn registration_ignores_server_owned_fields() {
-    let said = sent("a").with("CreateIndex", 77u64).with("ModifyIndex", 77u64).with("StatusUpdatedAt", 7i64);
-    let said = said.with("LastMissedHeartbeatIndex", 7u64).with("Events", vec![NodeEvent::default()]);
-    let said = said.with("DrainStrategy", DrainStrategy::default()).with("ComputedClass", "mine".to_owned());
-    let world = World::of([said.command()]);
+    let submitted = sent("a").with("CreateIndex", 77u64).with("ModifyIndex", 77u64).with("StatusUpdatedAt", 7i64);
+    let submitted = submitted.with("LastMissedHeartbeatIndex", 7u64).with("Events", vec![NodeEvent::default()]);
+    let submitted = submitted.with("DrainStrategy", DrainStrategy::default()).with("ComputedClass", "mine".to_owned());
+    let world = World::of([submitted.command()]);
     assert_eq!(world.node("a"), World::of([sent("a").command()]).node("a"));
 }
 
@@ -104,10 +104,10 @@ fn only_old_agents_register_their_status() {
         ("down", "1.1.2", "ready", NodeStatus::Down),
         ("down", "2.0.5", "ready", NodeStatus::Down),
     ];
-    for (stored, version, said, then) in cases {
-        let again = sent("a").version(version).status(said).command();
+    for (stored, version, submitted, then) in cases {
+        let again = sent("a").version(version).status(submitted).command();
         let world = World::of([sent("a").command(), heartbeat("a", stored), again]);
-        assert_eq!(world.node("a").status, then, "{stored} {version:?} {said}");
+        assert_eq!(world.node("a").status, then, "{stored} {version:?} {submitted}");
     }
 }
 
@@ -150,7 +150,8 @@ fn invalid_registrations_are_refused() {
 
 #[test]
 fn computed_class_ignores_unique_attributes() {
-    let class = |said: Sent| World::of([said.command()]).state.nodes_from("").next().unwrap().computed_class.clone();
+    let class =
+        |submitted: Sent| World::of([submitted.command()]).state.nodes_from("").next().unwrap().computed_class.clone();
     let plain = class(sent("a"));
     assert_eq!(class(sent("b")), plain, "id, secret and unique attributes do not count");
     let unique = sent("a").with("Meta", texts(&[("unique.x", "1")]));

@@ -127,9 +127,10 @@ fn nothing_that_an_agent_sends_is_lost() {
 
 #[test]
 fn fields_that_are_not_known_come_last_by_name() {
-    let said = sent("a").with("Zeta", 1u64).with("Alpha", 2u64).with("Meta", texts(&[])).with("CgroupParent", 3u64);
-    let said = said.with("Alpha", 4u64).with("TLSEnabled", true);
-    let world = World::of([said.command()]);
+    let submitted =
+        sent("a").with("Zeta", 1u64).with("Alpha", 2u64).with("Meta", texts(&[])).with("CgroupParent", 3u64);
+    let submitted = submitted.with("Alpha", 4u64).with("TLSEnabled", true);
+    let world = World::of([submitted.command()]);
     let node = world.node("a");
     assert_eq!((node.rest_len, node.field("Alpha")), (6, Some(&[4][..])), "the last of two counts");
     let keys: Vec<String> = pairs(&encoded(node)).into_iter().map(|(key, _)| key).collect();

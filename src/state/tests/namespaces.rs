@@ -28,10 +28,10 @@ fn namespaces_except_default_can_be_created_and_deleted() {
     let default = world.state.namespace("default").unwrap();
     assert_eq!((default.create_index, default.modify_index, &*default.description), (1, 5, ""));
 
-    for (asked, why) in
+    for (requested, why) in
         [(&["dev", "default"][..], "can not delete default namespace"), (&["dev", "nope"], "namespace not found")]
     {
-        assert_eq!(refusal(world.apply(remove_namespaces(asked))), why);
+        assert_eq!(refusal(world.apply(remove_namespaces(requested))), why);
     }
     assert_eq!((names(&world.state), world.state.namespaces_index()), (owned(&["default", "dev", "ops"]), Index(5)));
     let applied = world.apply(remove_namespaces(&["dev", "ops", "dev"]));
@@ -46,8 +46,8 @@ fn namespace_with_variables_cannot_be_deleted() {
     let mut world = World::of([namespace("dev"), namespace("ops")]);
     let in_dev = |op: VarOp| VarOp { namespace: "dev".into(), ..op };
     world.apply(all([in_dev(set("a"))]));
-    for asked in [&["dev"][..], &["ops", "dev"]] {
-        let why = refusal(world.apply(remove_namespaces(asked)));
+    for requested in [&["dev"][..], &["ops", "dev"]] {
+        let why = refusal(world.apply(remove_namespaces(requested)));
         assert_eq!(why, "namespace \"dev\" has variables associated with it");
     }
     world.apply(all([in_dev(delete("a"))]));

@@ -79,8 +79,8 @@ fn configurations_are_compared_and_set() {
 fn keys_can_be_deleted_except_the_active_one() {
     let mut world = World::of([signing_key("a"), root_key("b", false), root_key("c", true)]);
     let keys = |state: &State| -> Vec<_> {
-        let said = |key: &Arc<SigningKey>| (key.key_id.clone(), key.create_index, key.modify_index, key.rekey);
-        state.signing_keys().iter().map(said).collect()
+        let summary = |key: &Arc<SigningKey>| (key.key_id.clone(), key.create_index, key.modify_index, key.rekey);
+        state.signing_keys().iter().map(summary).collect()
     };
     let all = [("a".to_owned(), 1, 2, false), ("b".to_owned(), 2, 3, false), ("c".to_owned(), 3, 3, true)];
     assert_eq!(keys(&world.state), all);

@@ -18,11 +18,11 @@ fn status() -> impl Strategy<Value = &'static str> {
 fn registration() -> impl Strategy<Value = Command> {
     (id(), id(), any::<bool>(), status(), prop::sample::select(vec!["1.1.2", "2.0.5"])).prop_map(
         |(id, other, own, status, version)| {
-            let mut said = sent(id).status(status).version(version);
+            let mut submitted = sent(id).status(status).version(version);
             if !own {
-                said.secret = format!("secret-{other}");
+                submitted.secret = format!("secret-{other}");
             }
-            said.command()
+            submitted.command()
         },
     )
 }

@@ -305,27 +305,27 @@ fn variable_events_contain_no_items_or_lock_ids() {
         serde_json::from_str(&text).unwrap()
     };
     let path = "a \"b\"";
-    let told = json(&world.apply(all([set(path)])));
+    let payload = json(&world.apply(all([set(path)])));
     let mut expected = serde_json::json!({"Metadata": {
         "CreateIndex": 1, "CreateTime": time_at(1), "ModifyIndex": 1, "ModifyTime": time_at(1),
         "Namespace": "default", "Path": path}, "Deleted": false});
-    assert_eq!(told, expected);
+    assert_eq!(payload, expected);
 
-    let told = json(&world.apply(all([acquire(path, ID)])));
+    let payload = json(&world.apply(all([acquire(path, ID)])));
     expected["Metadata"]["ModifyIndex"] = 2.into();
     expected["Metadata"]["ModifyTime"] = time_at(2).into();
     expected["Metadata"]["Fence"] = 2.into();
     expected["Metadata"]["Lock"] = serde_json::json!({"ID": "", "TTL": "15s", "LockDelay": "10s"});
-    assert_eq!(told, expected);
+    assert_eq!(payload, expected);
 
-    let told = json(&world.apply(all([release(path, ID)])));
+    let payload = json(&world.apply(all([release(path, ID)])));
     expected["Metadata"]["ModifyIndex"] = 3.into();
     expected["Metadata"].as_object_mut().unwrap().remove("Lock");
-    assert_eq!(told, expected);
+    assert_eq!(payload, expected);
 
-    let told = json(&world.apply(all([delete(path)])));
+    let payload = json(&world.apply(all([delete(path)])));
     expected["Deleted"] = true.into();
-    assert_eq!(told, expected, "as it was before it went");
+    assert_eq!(payload, expected, "as it was before it went");
     let shown = format!("{:?}", world.apply(all([acquire(path, ID)])));
     assert!(!shown.contains(ID), "{shown}");
 }

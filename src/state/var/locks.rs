@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
-use crate::state::secret::same_secret;
+use crate::state::secret::same_secret_text;
 use crate::state::table::EntryPosition;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
@@ -106,7 +106,7 @@ impl VarLock {
 impl Var {
     /// Returns whether the variable is locked with this lock ID.
     pub(super) fn is_locked_by(&self, lock_id: &str) -> bool {
-        self.lock.as_ref().is_some_and(|lock| same_secret(lock_id, &lock.id))
+        self.lock.as_ref().is_some_and(|lock| same_secret_text(lock_id, &lock.id))
     }
 
     /// Returns the name of the variable's lock, if it is locked.
@@ -147,7 +147,7 @@ impl Vars {
         let key = key_of(&name.namespace, &name.path);
         let Some(var) = self.table.row(&key) else { return refused("RPC Error:: 404,variable doesn't exist") };
         let Some(lock) = &var.lock else { return refused("RPC Error:: 409,variable doesn't hold a lock") };
-        if !same_secret(&name.lock_id, &lock.id) || at.time_unix_nanos > lock.deadline {
+        if !same_secret_text(&name.lock_id, &lock.id) || at.time_unix_nanos > lock.deadline {
             return refused("RPC Error:: 409,attempting to modify locked variable");
         }
         let deadline = at.time_unix_nanos.saturating_add(lock.ttl);

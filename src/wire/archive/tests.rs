@@ -10,7 +10,7 @@ fn meta() -> Meta {
     Meta { id: "2-9".to_owned(), index: 9, term: 2, configuration, ..Meta::default() }
 }
 
-fn packed(state: &[u8]) -> Vec<u8> {
+fn archive_of(state: &[u8]) -> Vec<u8> {
     let archive = write(meta(), || state.chunks(100).map(<[u8]>::to_vec)).unwrap();
     let bytes = archive.pieces.concat();
     let mut sum = Context::new(&SHA256);
@@ -59,20 +59,20 @@ fn refused(bytes: &[u8]) -> String {
 fn archive_round_trips_and_is_deterministic() {
     for size in [0, 1, 511, 512, 513, 70_000, 3 * PIECE_BYTES] {
         let state: Vec<u8> = (0..size).map(|at| (at * at / 7) as u8).collect();
-        let bytes = packed(&state);
-        let (said, unpacked) = read(&bytes).unwrap();
+        let bytes = archive_of(&state);
+        let (read_meta, read_state) = read(&bytes).unwrap();
         // A byte in front of all, 17 in front of each chunk.
         let size = 1 + size + 17 * size.div_ceil(100);
         let expected = Meta { version: VERSION, format: FORMAT.to_owned(), size: size as u64, ..meta() };
-        assert_eq!((said, unpacked), (expected, state.clone()));
-        assert_eq!(packed(&state), bytes, "the same bytes each time");
+        assert_eq!((read_meta, read_state), (expected, state.clone()));
+        assert_eq!(archive_of(&state), bytes, "the same bytes each time");
     }
 }
 
 #[test]
 fn archive_has_the_metadata_and_checksums_that_other_tools_expect() {
     let mut plain = Vec::new();
-    GzDecoder::new(&packed(b"state")[..]).read_to_end(&mut plain).unwrap();
+    GzDecoder::new(&archive_of(b"state")[..]).read_to_end(&mut plain).unwrap();
     // The names of Raft's own snapshots, and numbers where their readers want numbers.
     let text = String::from_utf8_lossy(&plain);
     for part in ["\"Version\":4801", "\"ID\":\"2-9\"", "\"Index\":9", "\"Term\":2", "\"Peers\":null", "\"Size\":23"] {
@@ -88,7 +88,7 @@ fn archive_has_the_metadata_and_checksums_that_other_tools_expect() {
 /// zeros), so a flipped bit must either be detected or leave the contents unchanged.
 #[test]
 fn no_flipped_bit_changes_what_is_read() {
-    let bytes = packed(b"the state of something");
+    let bytes = archive_of(b"the state of something");
     let read_before = read(&bytes).unwrap();
     let mut refused = 0;
     for at in 0..8 * bytes.len() {
@@ -104,7 +104,7 @@ fn no_flipped_bit_changes_what_is_read() {
 
 #[test]
 fn every_cut_and_every_addition_is_found() {
-    let bytes = packed(b"the state of something");
+    let bytes = archive_of(b"the state of something");
     for len in 0..bytes.len() {
         assert!(read(&bytes[..len]).is_err(), "{len} bytes");
     }
@@ -190,7 +190,7 @@ fn false_header_sizes_are_refused_before_allocation() {
     bomb = header(META, MAX_SMALL_BYTES + 1).to_vec();
     assert!(refused(&gzip(&bomb)).contains("is larger than 1048576 bytes"));
     // What is there is counted too, not only what is said.
-    let many = packed(&[0; 100_000]);
+    let many = archive_of(&[0; 100_000]);
     assert!(many.len() < 5_000);
     assert_eq!(read_within(&many, 99_999).unwrap_err(), ArchiveError::TooLarge(99_999));
     // Zeros without an end.
@@ -219,6 +219,6 @@ proptest! {
 
     #[test]
     fn arbitrary_state_round_trips(state in proptest::collection::vec(any::<u8>(), 0..3000)) {
-        prop_assert_eq!(read(&packed(&state)).unwrap().1, state);
+        prop_assert_eq!(read(&archive_of(&state)).unwrap().1, state);
     }
 }

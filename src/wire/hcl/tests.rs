@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// A tree as short text: `a b{..}` for a block, `a=..` for an attribute.
-fn told(items: &[Item]) -> String {
+fn render_items(items: &[Item]) -> String {
     let item = |item: &Item| {
         let sign = if item.is_block { "" } else { "=" };
         format!("{}{sign}{}", item.keys.join(" "), value(&item.value))
@@ -19,7 +19,7 @@ fn value(value: &Value) -> String {
         Value::Bool(bool) => bool.to_string(),
         Value::Null => "null".to_owned(),
         Value::List(values) => format!("[{}]", values.iter().map(self::value).collect::<Vec<_>>().join(",")),
-        Value::Object(items) => format!("{{{}}}", told(items)),
+        Value::Object(items) => format!("{{{}}}", render_items(items)),
     }
 }
 
@@ -52,7 +52,7 @@ fn hcl_and_json_parse_to_the_expected_trees() {
             "a={b c=[\"1\",\"-2\",\"1.5\",null,\"xé/\"]} a=true",
         ),
     ] {
-        assert_eq!(read(text).map(|items| told(&items)).as_deref(), Ok(tree), "{text}");
+        assert_eq!(read(text).map(|items| render_items(&items)).as_deref(), Ok(tree), "{text}");
     }
 }
 

@@ -72,8 +72,8 @@ impl JsonBuffer {
     ) -> &mut JsonBuffer {
         let start = self.0.len();
         self.0.extend_from_slice(&[0; RESERVED_BYTES]);
-        let room = self.0.last_chunk_mut().expect("the room was just appended");
-        let len = write(&mut ReservedSpace { room, len: 0 }).len;
+        let space = self.0.last_chunk_mut().expect("the space was just appended");
+        let len = write(&mut ReservedSpace { space, len: 0 }).len;
         self.0.truncate(start + len);
         self
     }
@@ -111,7 +111,7 @@ impl JsonBuffer {
 /// The space that [`JsonBuffer::numbers`] has reserved. The methods are always inlined, so that the length stays in a
 /// register.
 pub(crate) struct ReservedSpace<'a> {
-    room: &'a mut [u8; RESERVED_BYTES],
+    space: &'a mut [u8; RESERVED_BYTES],
     len: usize,
 }
 
@@ -174,7 +174,7 @@ impl ReservedSpace<'_> {
     /// Appends the first `kept` of `bytes`. Copying a fixed length is faster than copying the exact one.
     #[inline(always)]
     fn put(&mut self, bytes: &[u8], kept: usize) -> &mut Self {
-        self.room[self.len..self.len + bytes.len()].copy_from_slice(bytes);
+        self.space[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += kept;
         self
     }

@@ -98,7 +98,7 @@ fn a_bundle_never_loses_an_authority() {
         let error = authorities(format!("{two}{}", block("TRUSTED CERTIFICATE", &bytes)).as_bytes()).unwrap_err();
         assert!(error.cause().contains("the TRUSTED CERTIFICATE block at line "), "{error}");
     }
-    for (text, said) in [
+    for (text, message) in [
         (both.replacen("-----BEGIN", "\u{2014}\u{2014}BEGIN", 1), "line 1 is not as it should be"),
         (both.replacen("-----BEGIN", "----BEGIN", 1), "line 1 is not as it should be"),
         (both.replacen("-----END CERTIFICATE-----\n", "", 1), "the CERTIFICATE block at line 1 has no end"),
@@ -112,7 +112,7 @@ fn a_bundle_never_loses_an_authority() {
         (KeyPair::generate().unwrap().serialize_pem(), "no certificate in it, but: PRIVATE KEY"),
     ] {
         let error = authorities(text.as_bytes()).unwrap_err();
-        assert!(error.cause().contains(said) && !error.remedy.is_empty(), "{said}: {error}");
+        assert!(error.cause().contains(message) && !error.remedy.is_empty(), "{message}: {error}");
     }
     // Text around blocks is nobody's loss.
     let with_text =
@@ -145,8 +145,8 @@ fn other_formats_are_refused_with_a_conversion_command() {
     ];
     for (bytes, cause, remedy) in cases {
         let error = private_key(&bytes).unwrap_err();
-        let told = error.remedy(Path::new("/k.pem"));
-        assert!(error.cause().contains(cause) && told.contains(remedy), "{cause}: {error}");
+        let advice = error.remedy(Path::new("/k.pem"));
+        assert!(error.cause().contains(cause) && advice.contains(remedy), "{cause}: {error}");
     }
     let (_, certificate) = authority("one");
     assert!(certificates(&certificate).unwrap_err().cause().contains("a certificate in DER"));
@@ -197,9 +197,9 @@ fn errors_never_quote_a_damaged_key() {
             revocations(&bytes).err(),
         ];
         for error in errors.into_iter().flatten() {
-            let said = format!("{error} {error:?} {}", error.in_file(Path::new("/k.pem")));
-            let found = pieces.iter().find(|piece| said.contains(piece.as_str()));
-            assert_eq!(found, None, "{said}");
+            let message = format!("{error} {error:?} {}", error.in_file(Path::new("/k.pem")));
+            let found = pieces.iter().find(|piece| message.contains(piece.as_str()));
+            assert_eq!(found, None, "{message}");
         }
     }
 }
@@ -208,10 +208,10 @@ fn errors_never_quote_a_damaged_key() {
 fn a_key_in_the_place_of_its_files_name_is_not_repeated() {
     let pem = KeyPair::generate().unwrap().serialize_pem();
     let error = unread(Path::new(&pem), &io::ErrorKind::InvalidFilename.into());
-    let said = error.in_file(Path::new(&pem));
+    let message = error.in_file(Path::new(&pem));
     assert!(
-        said.contains("no file's name") && pieces(&pem).iter().all(|piece| !said.contains(piece.as_str())),
-        "{said}"
+        message.contains("no file's name") && pieces(&pem).iter().all(|piece| !message.contains(piece.as_str())),
+        "{message}"
     );
     let error = unread(Path::new("/k.pem"), &io::ErrorKind::PermissionDenied.into());
     assert!(error.in_file(Path::new("/k.pem")).contains("chmod 0640 /k.pem"), "{error}");

@@ -131,7 +131,7 @@ fn any_header() -> impl Strategy<Value = Vec<u8>> {
 
 #[test]
 fn a_header_that_is_made_is_read() {
-    for (client, told) in [
+    for (client, expected) in [
         (Some("192.0.2.7:8080"), Some("192.0.2.7:8080")),
         (Some("[2001:db8::7]:1"), Some("[2001:db8::7]:1")),
         (Some("[::ffff:192.0.2.7]:2"), Some("192.0.2.7:2")),
@@ -141,7 +141,7 @@ fn a_header_that_is_made_is_read() {
             let made = super::header(client.map(|text| text.parse().unwrap()), to.parse().unwrap());
             let read = ProxyReader::default().take(&mut made.as_slice()).unwrap().unwrap();
             let client = read.client.map(|client| SocketAddr::new(client.ip().to_canonical(), client.port()));
-            assert_eq!(client, told.map(|text| text.parse().unwrap()), "{to}");
+            assert_eq!(client, expected.map(|text| text.parse().unwrap()), "{to}");
         }
     }
 }

@@ -124,8 +124,8 @@ impl Frames {
         *bytes = rest;
         // Twice what is there, but never beyond the frame.
         if self.held.capacity() < self.held.len() + count {
-            let room = (self.held.len() + count).saturating_mul(2).min(wanted);
-            self.held.reserve_exact(room.saturating_sub(self.held.len()));
+            let capacity = (self.held.len() + count).saturating_mul(2).min(wanted);
+            self.held.reserve_exact(capacity.saturating_sub(self.held.len()));
         }
         self.held.extend_from_slice(taken);
     }

@@ -39,17 +39,17 @@ pub(crate) struct ConsulAgent {
 const WRITE_PARAMETERS: [&str; 5] = ["cas", "acquire", "release", "recurse", "flags"];
 
 /// A request to the Consul listener.
-struct Ask<'a> {
+struct ConsulRequest<'a> {
     request: &'a HttpRequest,
-    facts: &'a HttpInfo,
+    info: &'a HttpInfo,
     query: Query<'a>,
     /// Whether the body may be read.
     reads_body: bool,
 }
 
 /// Decides how to serve a request to the Consul listener.
-pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, reads_body: bool) -> PlanResult {
-    let ask = Ask { request, facts, query: Query::parse(&request.query)?, reads_body };
+pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> PlanResult {
+    let ask = ConsulRequest { request, info, query: Query::parse(&request.query)?, reads_body };
     let path = request.path.strip_prefix("/v1/").unwrap_or_default();
     let (group, rest) = split_at_byte(path, b'/').unwrap_or((path, ""));
     let rest =
@@ -59,7 +59,7 @@ pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, reads_body: bool) ->
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
-        ("status", "leader") => super::planned(request, facts, false, reads_body),
+        ("status", "leader") => super::planned(request, info, false, reads_body),
         _ => Err(ask.not_served()),
     }
 }
@@ -74,10 +74,10 @@ fn token_in(request: &HttpRequest, query: &Query<'_>) -> String {
     query.non_empty("token").or_else(header).unwrap_or_else(|| bearer_token(request)).to_owned()
 }
 
-impl<'a> Ask<'a> {
+impl<'a> ConsulRequest<'a> {
     /// Refuses a request for data that this cluster does not have.
-    fn checked(self) -> Result<Ask<'a>, Refusal> {
-        if self.facts.fronts_nomad {
+    fn checked(self) -> Result<ConsulRequest<'a>, Refusal> {
+        if self.info.fronts_nomad {
             return Err(refusal(501, "this relay's servers are Nomad's, which store no Consul keys or sessions"));
         }
         let has_header = |name| self.request.header(name).is_some_and(|value| !value.is_empty());
@@ -86,7 +86,7 @@ impl<'a> Ask<'a> {
         {
             return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));
         }
-        let (own, region) = (self.facts.agent.datacenter.as_str(), &*self.facts.region);
+        let (own, region) = (self.info.agent.datacenter.as_str(), &*self.info.region);
         if self.query.all("dc").any(|dc| !dc.is_empty() && dc != own && dc != region) {
             return Err(refusal(500, "No path to datacenter"));
         }
@@ -119,7 +119,7 @@ impl<'a> Ask<'a> {
         }
         let index = self.query.non_empty("index").map_or(Ok(0), parse_uint);
         Ok(QueryOptions {
-            region: self.facts.region.to_string(),
+            region: self.info.region.to_string(),
             auth_token: self.token(),
             allow_stale,
             min_query_index: index.map_err(|_| refusal(400, "Invalid index: write the number in X-Consul-Index"))?,
@@ -129,7 +129,7 @@ impl<'a> Ask<'a> {
     }
 
     fn write(&self) -> WriteRequest {
-        WriteRequest { region: self.facts.region.to_string(), auth_token: self.token(), ..WriteRequest::default() }
+        WriteRequest { region: self.info.region.to_string(), auth_token: self.token(), ..WriteRequest::default() }
     }
 
     /// Plans a call. Responses are not compressed: Go's client always offers gzip, which would cost more than the call.
@@ -247,7 +247,7 @@ impl<'a> Ask<'a> {
             ("renew" | "destroy" | "info", "") => Err(refusal(400, "Missing session")),
             ("create", "") => {
                 self.only("PUT")?;
-                let arguments = bodies::session(&self.request.body, &self.facts.agent.name, self.write())?;
+                let arguments = bodies::session(&self.request.body, &self.info.agent.name, self.write())?;
                 self.call("Holdfast.KVSessionCreate", &arguments, ConsulRendering::SessionId)
             }
             ("renew", _) => {
@@ -274,7 +274,7 @@ impl<'a> Ask<'a> {
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, and Patroni the least TTL.
     fn agent_self(&self) -> PlanResult {
         self.only("GET")?;
-        let ConsulAgent { name, datacenter } = &*self.facts.agent;
+        let ConsulAgent { name, datacenter } = &*self.info.agent;
         let config = serde_json::json!({ "NodeName": name, "Datacenter": datacenter, "SessionTTLMin": nanos(MIN_TTL) });
         let json = serde_json::json!({ "Config": config }).to_string();
         Ok(Plan::Reply(json_reply(200, json, self.query.has("pretty"))))

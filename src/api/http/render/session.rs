@@ -28,14 +28,14 @@ pub(in crate::api::http) fn session(body: &[u8], pretty: bool) -> Result<HttpRep
 
 /// Session.Outcome.
 pub(in crate::api::http) fn outcome(body: &[u8], pretty: bool) -> Result<HttpReply> {
-    let told = SessionOutcomeReply::from_bytes(body)?;
+    let reply = SessionOutcomeReply::from_bytes(body)?;
     let mut e = Encoder::new();
     e.map(3);
-    for (name, text) in [("Outcome", &told.outcome), ("Error", &told.error)] {
+    for (name, text) in [("Outcome", &reply.outcome), ("Error", &reply.error)] {
         e.str(name);
         e.str(text);
     }
     e.str("WriteIndex");
-    e.u64(told.write_index);
-    Ok(json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty).with_headers(read_headers(&told.meta)))
+    e.u64(reply.write_index);
+    Ok(json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty).with_headers(read_headers(&reply.meta)))
 }

@@ -64,8 +64,8 @@ pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn health(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let asked = |role: &str| ask.query.all("type").any(|value| value == role);
-    let (server, client) = (asked("server"), asked("client"));
+    let is_requested = |role: &str| ask.query.all("type").any(|value| value == role);
+    let (server, client) = (is_requested("server"), is_requested("client"));
     if client && !server {
         // There is no such role here; Show::Health says the same beside a server.
         return Err(refusal(500, "{\"client\":{\"ok\":false,\"message\":\"client not enabled\"}}"));

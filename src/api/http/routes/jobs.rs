@@ -91,7 +91,7 @@ wire_structs! {
 
 /// Returns the query options of a list. Any method but GET gets 501, since Nomad accepts writes on these paths.
 fn options(ask: &RouteRequest<'_>) -> Result<QueryOptions, Refusal> {
-    if ask.method() == "GET" { ask.read() } else { Err(not_served(ask.request, ask.facts).into()) }
+    if ask.method() == "GET" { ask.read() } else { Err(not_served(ask.request, ask.info).into()) }
 }
 
 fn plain_list(ask: &RouteRequest<'_>, method: &str, field: &'static str) -> PlanResult {

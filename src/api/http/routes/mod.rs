@@ -223,7 +223,7 @@ pub(super) struct RouteRequest<'a> {
     /// The request.
     pub(super) request: &'a HttpRequest,
     /// Facts about the server.
-    pub(super) facts: &'a HttpInfo,
+    pub(super) info: &'a HttpInfo,
     /// The query parameters.
     pub(super) query: Query<'a>,
     /// The decoded values of the pattern's `:` and `*`.
@@ -269,14 +269,14 @@ impl RouteRequest<'_> {
     /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
     pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
         match self.method() {
-            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.facts).into()),
+            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.info).into()),
             _ => self.get_only(),
         }
     }
 
     /// Refuses a request in front of Nomad servers, for a path whose answer only a Nomad agent knows.
     pub(super) fn not_for_nomad(&self) -> Result<(), Refusal> {
-        if self.facts.fronts_nomad { Err(not_served(self.request, self.facts).into()) } else { Ok(()) }
+        if self.info.fronts_nomad { Err(not_served(self.request, self.info).into()) } else { Ok(()) }
     }
 
     /// Returns the value of a boolean parameter that selects fields of a list, or `None` if it is absent.
@@ -298,24 +298,24 @@ impl RouteRequest<'_> {
 
     /// Like [`RouteRequest::read`], without copies.
     pub(super) fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
-        self.query.read_options(self.request, &self.facts.region)
+        self.query.read_options(self.request, &self.info.region)
     }
 
     /// Returns the query options for a read that never blocks.
     pub(super) fn non_blocking(&self) -> Result<QueryOptions, Refusal> {
-        self.query.non_blocking_options(self.request, &self.facts.region).map(QueryOptions::from)
+        self.query.non_blocking_options(self.request, &self.info.region).map(QueryOptions::from)
     }
 
     /// Returns the query options for a read that this server answers itself, whichever region the request names.
     pub(super) fn local(&self) -> Result<QueryOptions, Refusal> {
         let mut options = self.read()?;
-        options.region = self.facts.region.as_ref().to_owned();
+        options.region = self.info.region.as_ref().to_owned();
         Ok(options)
     }
 
     /// Returns the options for a write.
     pub(super) fn write(&self) -> WriteRequest {
-        self.query.write_request(self.request, &self.facts.region)
+        self.query.write_request(self.request, &self.info.region)
     }
 
     /// Returns the body, which holds arguments for the method `name`. Ends the route if the body must not be read.

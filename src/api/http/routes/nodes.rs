@@ -73,7 +73,7 @@ fn one(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 /// GET `/v1/holdfast/heartbeat/:node`.
-pub(super) fn heard(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn last_heartbeat(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     ask.call("Holdfast.NodeHeard", &of_node(ask, ask.part(0))?, Rendering::Only(&["LastHeartbeat"]))
 }

@@ -185,7 +185,7 @@ fn rotate(ask: &RouteRequest<'_>) -> PlanResult {
     };
     let arguments = KeyringRotateRequest {
         algorithm: algorithm.to_owned(),
-        full: asked_for(ask, "full")?,
+        full: flag(ask, "full")?,
         publish_time,
         write: ask.write(),
     };
@@ -193,7 +193,7 @@ fn rotate(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 /// Reads a boolean parameter that is true if present, unless its value says otherwise.
-fn asked_for(ask: &RouteRequest<'_>, name: &str) -> Result<bool, Refusal> {
+fn flag(ask: &RouteRequest<'_>, name: &str) -> Result<bool, Refusal> {
     let given = ask.query.bool(name).map_err(|error| refusal(400, &format!("invalid {name}: {error}")))?;
     Ok(given.unwrap_or(ask.query.has(name)))
 }

@@ -20,7 +20,7 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "fences", plan: vars::fences },
     Route { pattern: "locks", plan: |ask| ask.get("Holdfast.LockList", Rendering::List("Locks")) },
     Route { pattern: "lock/*", plan: vars::lock },
-    Route { pattern: "heartbeat/:", plan: nodes::heard },
+    Route { pattern: "heartbeat/:", plan: nodes::last_heartbeat },
     Route { pattern: "txn", plan: vars::txn },
     Route { pattern: "policy/:", plan: check_and_set::policy },
     Route { pattern: "role", plan: check_and_set::role },
@@ -85,7 +85,7 @@ fn alive(ask: &RouteRequest<'_>) -> PlanResult {
 fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["GET", "HEAD"])?;
     // `nomad ui` opens this URL: redirect to the web UI, with the one-time token.
-    if ask.facts.ui && ask.query.get("ott").is_some() {
+    if ask.info.ui && ask.query.get("ott").is_some() {
         return Ok(Plan::Reply(moved(&format!("/ui/?{}", ask.request.query))));
     }
     let headers = vec![
@@ -98,7 +98,7 @@ fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
 /// The web page, unless it is switched off.
 fn page(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.request.path.as_str() {
-        _ if !ask.facts.ui => Err(refusal(404, "the web page is switched off: listen.ui")),
+        _ if !ask.info.ui => Err(refusal(404, "the web page is switched off: listen.ui")),
         // Browsers ask for it unasked.
         "/favicon.ico" => Ok(Plan::Reply(moved("/ui/icon.svg"))),
         "/ui" if ask.request.query.is_empty() => Ok(Plan::Reply(moved("/ui/"))),

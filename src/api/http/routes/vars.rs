@@ -67,7 +67,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     }
     // Clients send a lock's whole reply back for a lock operation, without meaning its fence.
     let body_fence = if operation.is_none() { body_fence } else { 0 };
-    if body_fence > 0 && ask.facts.fronts_nomad {
+    if body_fence > 0 && ask.info.fronts_nomad {
         return Err(ignored_by_nomad("Fence"));
     }
     var.path = path.to_owned();

@@ -118,8 +118,8 @@ fn the_web_page_is_there_unless_it_is_switched_off() {
         assert!(matches!(reply.status, 200 | 307), "{path}");
     }
     let request = request("GET /ui/", "");
-    let facts = HttpInfo { visitors: Arc::default(), ui: false, ..local_server() };
-    let Plan::Reply(reply) = plan(&request, &facts) else { panic!("a reply") };
+    let info = HttpInfo { visitors: Arc::default(), ui: false, ..local_server() };
+    let Plan::Reply(reply) = plan(&request, &info) else { panic!("a reply") };
     assert_eq!(reply.status, 404);
 }
 
@@ -255,7 +255,7 @@ fn stream_errors_are_whole_answers() {
 
 #[test]
 fn replies_are_compressed_or_pretty_printed_on_request() {
-    for (value, packed) in [
+    for (value, is_compressed) in [
         ("gzip", true),
         ("deflate, gzip;q=0.5", true),
         ("GZIP", true),
@@ -268,7 +268,7 @@ fn replies_are_compressed_or_pretty_printed_on_request() {
         let mut request = request("GET /v1/vars", "");
         request.headers.push(("accept-encoding".to_owned(), value.to_owned()));
         let Plan::Call { view, .. } = planned_for(&request) else { panic!("{value}") };
-        assert_eq!(view.gzip, packed, "{value}");
+        assert_eq!(view.gzip, is_compressed, "{value}");
     }
     for (query, pretty) in [("pretty", true), ("pretty=", true), ("pretty=1", true), ("pretty=0", false), ("", false)] {
         assert_eq!(view_of(&format!("GET /v1/vars?{query}"), "").pretty, pretty, "{query}");

@@ -256,10 +256,10 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
 
 #[test]
 fn a_route_names_its_method_without_reading_its_body() {
-    let facts = local_server();
+    let info = local_server();
     let mut deferred = 0;
     for (line, body, method, _) in ALL_CALLS.iter().copied().flatten() {
-        let (plan, needs_body) = plan_without_body(&request(line, if body.is_empty() { "" } else { "[" }), &facts);
+        let (plan, needs_body) = plan_without_body(&request(line, if body.is_empty() { "" } else { "[" }), &info);
         let (name, arguments) = called(&plan);
         assert_eq!((name, &arguments["AuthToken"]), (*method, &Value::from("secret")), "{line}");
         deferred += usize::from(needs_body);

@@ -134,8 +134,8 @@ fn invalid_node_requests_get_their_status_and_message() {
 #[test]
 fn node_list_omits_unrequested_fields() {
     let node = NodeListItem { id: "abc".to_owned(), name: "n".to_owned(), ..NodeListItem::default() };
-    let asked = NodeListItem { attributes: Some([("os.name".to_owned(), "x".to_owned())].into()), ..node.clone() };
-    let response = NodeListResponse { nodes: vec![node, asked], meta: meta() };
+    let with_os = NodeListItem { attributes: Some([("os.name".to_owned(), "x".to_owned())].into()), ..node.clone() };
+    let response = NodeListResponse { nodes: vec![node, with_os], meta: meta() };
     let shown = answered("GET /v1/nodes", "", &response);
     let item = r#"{"Address":"","CreateIndex":0,"Datacenter":"","Drain":false,"Drivers":null,"HostVolumes":null,"ID":"abc","LastDrain":null,"ModifyIndex":0,"Name":"n","NodeClass":"","NodePool":"","SchedulingEligibility":"","Status":"","StatusDescription":"","Version":""}"#;
     let other = item.replace(r#""CreateIndex""#, r#""Attributes":{"os.name":"x"},"CreateIndex""#);

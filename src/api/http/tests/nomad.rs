@@ -8,20 +8,20 @@ use crate::wire::body::node::go_zero_time;
 use crate::wire::msgpack::{Bytes, Encoder};
 
 /// Encodes JSON as msgpack. The string `zero time` stands for Go's zero time.
-fn pack(value: &Value, e: &mut Encoder) {
+fn encode_json(value: &Value, e: &mut Encoder) {
     match value {
         Value::Null => e.nil(),
         Value::String(text) if text == "zero time" => e.bytes(&go_zero_time().0),
         Value::String(text) => e.str(text),
         Value::Array(items) => {
             e.array(items.len());
-            items.iter().for_each(|item| pack(item, e));
+            items.iter().for_each(|item| encode_json(item, e));
         }
         Value::Object(fields) => {
             e.map(fields.len());
             for (key, value) in fields {
                 e.str(key);
-                pack(value, e);
+                encode_json(value, e);
             }
         }
         other => panic!("{other}"),
@@ -34,7 +34,7 @@ fn rendered(line: &str, body: Vec<u8>) -> Value {
 
 fn rendered_json(line: &str, reply: &Value) -> Value {
     let mut e = Encoder::new();
-    pack(reply, &mut e);
+    encode_json(reply, &mut e);
     rendered(line, e.out)
 }
 
@@ -91,7 +91,7 @@ fn lists_pass_their_parameters_on() {
 
 #[test]
 fn unsupported_requests_get_501() {
-    let facts = HttpInfo { visitors: Arc::default(), is_loopback: false, fronts_nomad: true, ..local_server() };
+    let info = HttpInfo { visitors: Arc::default(), is_loopback: false, fronts_nomad: true, ..local_server() };
     for (line, hint) in [
         ("GET /v1/job/web", "local Nomad agent"),
         ("POST /v1/jobs", "local Nomad agent"),
@@ -103,10 +103,10 @@ fn unsupported_requests_get_501() {
         ("DELETE /v1/var/a?fence=7", "ignore fence"),
         ("PUT /v1/holdfast/session/1", "nothing was sent"),
     ] {
-        let Plan::Reply(reply) = plan(&request(line, ""), &facts) else { panic!("{line}") };
+        let Plan::Reply(reply) = plan(&request(line, ""), &info) else { panic!("{line}") };
         assert!(reply.status == 501 && String::from_utf8_lossy(&reply.body).contains(hint), "{line}: {reply:?}");
     }
-    let fenced = plan(&request("PUT /v1/var/a", r#"{"Items":{"k":"v"},"Fence":7}"#), &facts);
+    let fenced = plan(&request("PUT /v1/var/a", r#"{"Items":{"k":"v"},"Fence":7}"#), &info);
     assert!(matches!(&fenced, Plan::Reply(reply) if reply.status == 501), "{fenced:?}");
     let unknown = ReplyResult::Error("rpc error: rpc: can't find service Holdfast.LockList".to_owned());
     assert_eq!(render(&view_of("GET /v1/holdfast/locks", ""), &unknown).status, 501);

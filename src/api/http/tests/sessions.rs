@@ -193,21 +193,21 @@ fn sessions_are_shown_and_their_keys_once() {
     let list = SessionListReply { sessions: vec![stub], meta: meta() };
     let json = r#"[{"AccessorID":"","AcknowledgedBelow":4,"Deadline":6,"ID":7,"Name":"web","Opened":5,"Replies":2,"ReplyBytes":300,"ServerID":"","TTL":"1m30s"}]"#;
     assert_eq!(answered("GET /v1/holdfast/sessions", "", &list), json_shown(200, json, &READ));
-    let told = SessionOutcomeReply {
+    let outcome = SessionOutcomeReply {
         outcome: "refused".to_owned(),
         write_index: 8,
         error: "no \"b\"".to_owned(),
         meta: meta(),
     };
     let json = r#"{"Error":"no \"b\"","Outcome":"refused","WriteIndex":8}"#;
-    assert_eq!(answered("GET /v1/holdfast/session/7/outcome/1", "", &told), json_shown(200, json, &READ));
+    assert_eq!(answered("GET /v1/holdfast/session/7/outcome/1", "", &outcome), json_shown(200, json, &READ));
 }
 
 // R2.12, R2.28
 #[test]
 fn the_end_of_a_session_and_an_unknown_outcome_have_a_status_of_their_own() {
     let put = ("PUT /v1/var/a", r#"{"Items":{"k":"v"}}"#);
-    for (text, status, code, told) in [
+    for (text, status, code, message) in [
         ("session expired", 410, "session_expired", "session expired"),
         ("rpc error: rpc error: session expired", 410, "session_expired", "session expired"),
         ("outcome unknown: x: session expired", 504, "outcome_unknown", "outcome unknown: x: session expired"),
@@ -218,7 +218,7 @@ fn the_end_of_a_session_and_an_unknown_outcome_have_a_status_of_their_own() {
             "leadership lost while committing log",
         ),
     ] {
-        let json = format!(r#"{{"Code":"{code}","Error":"{told}"}}"#);
+        let json = format!(r#"{{"Code":"{code}","Error":"{message}"}}"#);
         assert_eq!(failed(put.0, put.1, text), json_shown(status, &json, &[]), "{text}");
     }
     assert_eq!(failed(put.0, put.1, "session key is wrong"), text_shown(403, "session key is wrong", &[]));

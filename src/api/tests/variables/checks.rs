@@ -149,8 +149,8 @@ fn valid_edge_case_writes_are_accepted() {
 fn limits_are_those_of_the_configuration() {
     let mut world = world();
     let limits = |world: &mut World, bytes, ttl| {
-        let facts = ServerInfo { variables_max_bytes: bytes, locks_min_ttl: ttl, ..(*world.ctx.server).clone() };
-        world.ctx.server = Arc::new(facts);
+        let info = ServerInfo { variables_max_bytes: bytes, locks_min_ttl: ttl, ..(*world.ctx.server).clone() };
+        world.ctx.server = Arc::new(info);
     };
     let value = "x".repeat(512 * 1024);
     let large = changed(write("set", "p"), |var| var.items = items(&[("k", &value)]));

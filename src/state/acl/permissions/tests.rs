@@ -229,12 +229,12 @@ const VERDICTS: &str = include_str!("../../../../tests/vectors/acl_verdicts.json
 #[test]
 fn no_policy_grants_more_than_in_nomad() {
     let recorded: Value = serde_json::from_str(VERDICTS).unwrap();
-    let (mut asked, mut stricter) = (0, 0);
+    let (mut checked, mut stricter) = (0, 0);
     for case in recorded["cases"].as_array().unwrap() {
         let texts: Vec<&str> = case["policies"].as_array().unwrap().iter().map(|text| text.as_str().unwrap()).collect();
         let acl = acl(&texts);
-        for (question, verdict) in case["verdicts"].as_object().unwrap() {
-            let (namespace, path) = question.split_once(' ').unwrap();
+        for (request, verdict) in case["verdicts"].as_object().unwrap() {
+            let (namespace, path) = request.split_once(' ').unwrap();
             let variable = |what| acl.allows_variable(namespace, path, what);
             let allowed = [
                 ('r', variable(VarCapability::Read)),
@@ -244,17 +244,17 @@ fn no_policy_grants_more_than_in_nomad() {
                 ('n', acl.sees_namespace(namespace)),
             ];
             let ours: String = allowed.iter().map(|(letter, allows)| if *allows { *letter } else { '-' }).collect();
-            asked += 1;
+            checked += 1;
             if ours != verdict.as_str().unwrap() {
                 // The peer adds up a path's rules of several policies, `deny` too, and then allows what the others say.
                 let denied = format!("----{}", &verdict.as_str().unwrap()[4..]);
                 let says_deny = texts.iter().any(|text| text.contains("\"deny\"]") || text.contains("\"deny\","));
-                assert!(ours == denied && says_deny, "{question}: {ours}, not {verdict}: {texts:#?}");
+                assert!(ours == denied && says_deny, "{request}: {ours}, not {verdict}: {texts:#?}");
                 stricter += 1;
             }
         }
     }
-    assert_eq!((asked, stricter), (4500, 19));
+    assert_eq!((checked, stricter), (4500, 19));
 }
 
 /// Matches a pattern by exhaustive search, as a reference for short texts.

@@ -238,7 +238,7 @@ pub struct Request<'a> {
     pub last_run: bool,
 }
 
-/// Facts about the connection that a request arrived on.
+/// Information about the connection that a request arrived on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The remote address.

@@ -1,4 +1,4 @@
-//! The RPC methods as the protocol defines them: the facts that the client and the server must agree on.
+//! The RPC methods as the protocol defines them: the properties that the client and the server must agree on.
 //!
 //! To add a method, add a row to [`METHODS`] and one with its handler to `src/api/methods.rs`. The server does not
 //! compile with only one of the two. Streaming methods are never retried or stamped, and have no row here.

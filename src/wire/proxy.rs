@@ -112,7 +112,7 @@ impl ProxyReader {
     /// The header is invalid. This is reported as early as possible.
     pub fn take(&mut self, bytes: &mut &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
         loop {
-            // What is there may be wrong already.
+            // The bytes received so far may already be invalid.
             let missing = self.wanted()?.saturating_sub(self.held.len());
             if missing == 0 {
                 return decode(&self.held).map(Some);

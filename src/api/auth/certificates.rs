@@ -95,7 +95,7 @@ const NOMAD_USER_METHODS: &[(&str, &[&str])] = &[
     ("TaskGroupHostVolumeClaim", &["Delete", "List"]),
 ];
 
-/// The facts about a caller beside its address and names.
+/// Information about a caller beside its address and names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Provenance {
     /// The certificates that the caller presented, to this process or to a forwarder.

@@ -1,7 +1,7 @@
 //! Generates secrets for callers: token secrets and lock IDs.
 //!
-//! They are MACs under a key from the system's random source, because the generator for ordinary IDs can be predicted
-//! from a few of its outputs.
+//! The secrets are MACs under a key from the system's random source, because the generator for ordinary IDs can be
+//! predicted from a few of its outputs.
 
 use std::fmt;
 

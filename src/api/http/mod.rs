@@ -110,7 +110,7 @@ pub struct RenderOptions {
     pub kind: Rendering,
 }
 
-/// Facts about the server and the connection that [`plan`] needs.
+/// Information about the server and the connection that [`plan`] needs.
 #[derive(Clone, Debug, Default)]
 pub struct HttpInfo {
     /// The server's own region.

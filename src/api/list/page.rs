@@ -9,7 +9,7 @@ use crate::wire::msgpack::Msg;
 use super::filter::Filter;
 use crate::api::answer::{HandlerError, coded};
 
-/// Rows for which a page has room from the start.
+/// Initial capacity of a page, in rows.
 const USUAL_ROWS: usize = 120;
 
 /// Parses the query's filter expression, if it has one.

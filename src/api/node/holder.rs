@@ -39,7 +39,7 @@ pub(super) fn check_registration(stored: &Node, node: &[u8], request: &Request<'
     Ok(!agent.boot_id.is_empty() && stored.is_registered_as(node))
 }
 
-/// Holdfast.NodeHolder: passes a machine's question on to the agent that holds its node.
+/// Holdfast.NodeHolder: passes a machine's request on to the agent that holds its node.
 pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeHolderRequest = arguments(request)?;
     require_tls_name(request, ctx)?;

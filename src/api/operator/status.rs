@@ -143,7 +143,7 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
-    // The state of a follower without its database stands still, although its links work. While nobody leads, that is
+    // The state of a follower without its database is stalled, although its links work. While nobody leads, that is
     // true of every server, and stale reads are the best that callers can get.
     let leader = &*ctx.leader_rpc_addr;
     let is_cut_off = |server: &ServerEntry| server.lacks_database() && !leader.is_empty() && server.rpc_addr != leader;

@@ -30,7 +30,7 @@ fn tokens_resolve_to_their_caller_identities() {
     for (known, secret) in [(&known, token.as_str()), (&root, ROOT), (&node, SECRET)] {
         assert!(!format!("{known:?}").contains(secret), "{known:?}");
     }
-    // What is taken away counts at once.
+    // The loss of a policy or role takes effect at once.
     world.write(Command::AclDeletePolicies { names: vec!["own".to_owned()] });
     assert!(!who(&world, &token).unwrap().acl.node_read());
     world.write(Command::AclDeleteRoles { ids: vec!["r1".to_owned()] });

@@ -253,7 +253,7 @@ fn identities_are_renewed_in_their_last_third() {
         assert_eq!(reply.meta.index, 0);
     }
     later(&mut world, 60);
-    // It has been given an identity of this key and goes on with its secret: no other one each time.
+    // A node that has an identity under this key but keeps presenting its secret gets no further one.
     assert!(beat(&mut world, SECRET).signed_identity.is_none());
     let mut forced = heartbeat(NODE, "ready", &first);
     forced.push(("ForceIdentityRenewal", boolean(true)));

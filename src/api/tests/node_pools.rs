@@ -60,7 +60,7 @@ fn node_pool_with_nodes_cannot_be_deleted() {
         world.call_as("", "NodePool.UpsertNodePools", &named("gpu"));
     }
     assert_eq!(one(&mut world, "gpu").unwrap().description, "with cards");
-    // Its nodes gone, it stays until it is removed.
+    // The pool outlives its nodes until it is deleted.
     world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
     assert_eq!(names(&mut world, ""), ["all", "default", "gpu"]);
     world.call_as("", "NodePool.DeleteNodePools", &[("Names", list_of(&["gpu"]))]).body::<GenericResponse>();

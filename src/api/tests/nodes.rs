@@ -357,7 +357,7 @@ fn calls_for_a_node_are_checked_and_passed_on() {
         };
         assert_eq!(world.call_bytes(method, &body), CallResult::ToNode(expected));
     }
-    // What looks into a machine, for a token.
+    // Methods that expose a host's internals need a token.
     let mut tokens = World::with_acls();
     tokens.call("Node.Register", &[("Node", node_map("v-old", SECRET, "0.7.1"))]);
     for (method, id, error) in [

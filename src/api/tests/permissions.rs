@@ -33,7 +33,7 @@ fn wants(name: &str) -> Requirement {
         "filtered" => Requirement::CutDown,
         "management" | "own, or management" => Requirement::Management,
         _ => match right.split(':').next() {
-            // They stand in the rules of a namespace.
+            // Rules for variables are part of a namespace's rules.
             Some("variables") => Requirement::Rule("namespace"),
             Some(rule) => Requirement::Rule(rule),
             None => panic!("{name}: {right}"),
@@ -289,7 +289,7 @@ fn streams_are_refused_without_permission() {
     }
 }
 
-/// Only callers that could see jobs and pools are told that there are none.
+/// Only callers that could see jobs and pools learn that there are none.
 #[test]
 fn empty_lists_require_the_same_permissions_as_in_nomad() {
     let mut world = planted();

@@ -21,7 +21,7 @@ fn namespace_variable_count_quota_is_enforced() {
     let full = "RPC Error:: 400,namespace default may have 3 variables (limits.variables_per_namespace)";
     assert_eq!(apply(&mut world, &write("set", "d")).error(), full);
     assert_eq!(apply(&mut world, &write("lock-acquire", "d")).error(), full);
-    // What adds nothing goes on, and so does what makes room first.
+    // A write that adds nothing is accepted, and so is one that frees space first.
     assert_eq!(applied(&mut world, &write("set", "a")).result, "ok");
     let op = |op: &str, path: &str| {
         let VariablesApplyRequest { op, var, fence, .. } = write(op, path);

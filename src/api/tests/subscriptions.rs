@@ -108,7 +108,7 @@ fn subscription_ends_when_its_permission_is_revoked() {
     world.write_policy("policy-1", APP);
     world.write_policy("policy-9", "");
     assert_eq!(ends(&world, &filter), Ok(()));
-    // It must not go on with the rights of yesterday.
+    // A subscription must not continue with outdated permissions.
     world.write_policy("policy-1", &APP.replace("app", "web"));
     assert_eq!(ends(&world, &filter), Err(RESUBSCRIBE.to_owned()));
     assert_eq!(ends(&world, &root), Ok(()));

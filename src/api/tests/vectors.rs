@@ -215,7 +215,7 @@ fn an_unreadable_body_is_refused_as_recorded() {
 
 #[test]
 fn errors_are_as_recorded() {
-    // Both lines are told `node not found`, so that both register again.
+    // Agents of both versions get `node not found`, so that both register again.
     let recover = |method: &str, _: &str| (method == "Node.UpdateStatus").then_some("node not found");
     replay(&mut World::new(), vector!("error_from_method"), true, recover);
     replay(&mut World::new(), vector!("error_from_method__v112"), false, nothing);
@@ -262,7 +262,7 @@ fn an_agent_of_1_1_boots() {
     assert_eq!(world.written.len(), 3);
     assert_eq!(world.state.nodes_from("").next().unwrap().status.as_str(), "ready");
 
-    // It comes back on another connection, and its heartbeat is the first thing there.
+    // The agent returns on another connection, and sends a heartbeat first.
     world.caller = World::connection();
     let calls = exchanges(vector!("client_boot_v112"));
     let beat = calls.iter().rev().find(|call| call.method == "Node.UpdateStatus").unwrap();

@@ -32,7 +32,7 @@ impl Status {
     }
 }
 
-/// The facts about a node that its instances depend on.
+/// The properties of a node that its instances depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeView {
     pub(crate) id: Arc<str>,

@@ -381,7 +381,7 @@ fn acl_tables_survive_a_snapshot() {
     assert_eq!(all(&again), all(&world.state));
     assert_eq!(again.token_by_secret("secret-of-b"), world.state.token("b"));
     assert_eq!(again.role_by_name("two").unwrap().id, "2");
-    // What was removed leaves the tables' indexes.
+    // The tables keep their indexes after their rows are deleted.
     world.apply(delete(&["a", "b", "c", "m"]));
     world.apply(Command::AclDeletePolicies { names: owned(&["p", "unreadable"]) });
     world.apply(Command::AclDeleteRoles { ids: owned(&["1", "2"]) });
@@ -471,7 +471,7 @@ proptest! {
             let applied = first.apply(entry.command);
             prop_assert_eq!(&applied, &second.apply(copy.command));
             first.state.acl.check_invariants();
-            // Whatever changed is told to those who wait, and nothing else is.
+            // Every change wakes its watchers, and nothing else does.
             let changed = format!("{:?}", all(&before)) != format!("{:?}", all(&first.state));
             prop_assert_eq!(changed, !applied.touched.is_empty());
             event_summaries(&applied);

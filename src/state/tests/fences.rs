@@ -41,7 +41,7 @@ fn a_fence_outlives_its_variable() {
     world.ok(fenced(9, delete("b")));
     assert_eq!(world.state.vars_index().0, world.state.index().0 - 1);
     assert_eq!(world.write(fenced(8, set("b"))), VarOutcome::Conflict(None));
-    // What is not done changes no fence.
+    // A refused write changes no fence.
     assert_eq!(world.write(fenced(99, cas("b", 7))), VarOutcome::Conflict(None));
     world.ok(fenced(9, set("b")));
     let applied = world.apply(all([fenced(1000, set("b")), cas("b", 1)]));

@@ -102,7 +102,7 @@ fn holder_reacquires_its_lock_with_the_same_fence() {
     // The peers do not restart the time.
     assert_eq!((lock.since, lock.deadline), (START + SECOND, START + 29 * SECOND));
     assert_eq!((lock.ttl, &*lock.owner), (20 * SECOND, "me"));
-    // Its delay runs: nobody took it, so it is still its own.
+    // During the lock delay, the lock still belongs to its holder.
     world.after(35, all([acquire("a", ID)]));
     assert_eq!((world.lock("a").unwrap().deadline, world.var("a").fence), (START + 50 * SECOND, 1));
 }
@@ -210,7 +210,7 @@ fn an_operator_breaks_a_lock() {
     let applied = world.after(3, break_lock("a"));
     assert_eq!((applied.result, applied.touched.vars.len(), applied.events.len()), (ApplyResult::Done, 1, 1));
     assert_eq!((world.lock("a"), world.var("a").fence, world.var("a").modify_index), (None, 2, 5));
-    // No delay: it can be taken at once; the old holder is told that it is gone.
+    // No delay applies: the lock can be taken at once, and the old holder learns that it is gone.
     assert_eq!(world.write(under(ID, set("a"))), VarOutcome::Conflict(None));
     world.ok(acquire("a", OTHER));
     assert_eq!(world.var("a").fence, 7);

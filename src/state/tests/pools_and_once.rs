@@ -82,7 +82,7 @@ fn a_one_time_token_is_taken_once_and_before_its_end() {
     world.apply(once("t", "again", 17));
     world.apply(Command::Noop);
     assert_eq!(refusal(world.apply(take("again"))), "Permission denied", "its time is over");
-    // It goes when another one is made, or when somebody asks for it.
+    // An expired one-time token is removed when another is created, or on request.
     world.apply(Command::OneTimeTokensExpire);
     assert!(world.state.one_time_token("t").is_none() && world.state.one_time_token("u").is_some());
     world.apply(Command::AclDeleteTokens { accessor_ids: owned(&["u"]) });

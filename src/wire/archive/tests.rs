@@ -189,7 +189,7 @@ fn false_header_sizes_are_refused_before_allocation() {
     assert_eq!(refused(&gzip(&bomb)), format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));
     bomb = header(META, MAX_SMALL_BYTES + 1).to_vec();
     assert!(refused(&gzip(&bomb)).contains("is larger than 1048576 bytes"));
-    // What is there is counted too, not only what is said.
+    // The limit applies to the actual size, not only to the declared one.
     let many = archive_of(&[0; 100_000]);
     assert!(many.len() < 5_000);
     assert_eq!(read_within(&many, 99_999).unwrap_err(), ArchiveError::TooLarge(99_999));

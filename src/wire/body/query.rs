@@ -137,7 +137,7 @@ pub struct RouteFields {
 /// too (its fields have no names; the handler decodes it whole and reads the region there).
 ///
 /// # Errors
-/// Where a field is of another kind.
+/// A field has the wrong type.
 pub fn route_fields(body: &[u8], base: u64) -> Result<RouteFields> {
     let mut fields = RouteFields::default();
     let mut d = Decoder::with_base(body, base);
@@ -228,7 +228,7 @@ mod tests {
         for other in [&b"\x91\x01"[..], b"\xc0", b"", b"\x82\xa1a", b"\x81\xa1a"] {
             assert_eq!(without_zeros(other), None, "{other:02x?}");
         }
-        // Who asks is no part of the question.
+        // The caller is not part of the query.
         assert_eq!(without_zeros(b"\x82\xaeHoldfastCaller\x81\xa4Peer\xa1x\xa1a\x01").unwrap(), b"\x81\xa1a\x01");
     }
 

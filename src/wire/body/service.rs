@@ -73,7 +73,7 @@ wire_structs! {
     pub struct NamespaceServices {
         /// The namespace.
         namespace: String = "Namespace",
-        /// Its services, in order of name.
+        /// The namespace's services, in order of name.
         services: Vec<ServiceStub> = "Services",
     }
 

@@ -2,9 +2,10 @@
 //!
 //! The scanner reads only headers, never copies, and keeps at most one counter for each open map or array.
 //!
-//! It does not use `rmp::decode::MessageLen`, which limits each string and container but not the whole message, accepts
-//! the reserved marker, recurses, and reports neither the cause nor the position of an error. It also reads lengths
-//! itself: `rmp` has one function per type, and reports an extension's length only after the next byte has arrived.
+//! The scanner does not use `rmp::decode::MessageLen`, which limits each string and container but not the whole
+//! message, accepts the reserved marker, recurses, and reports neither the cause nor the position of an error. It also
+//! reads lengths itself: `rmp` has one function per type, and reports an extension's length only after the next byte
+//! has arrived.
 
 use rmp::Marker;
 use smallvec::SmallVec;
@@ -16,8 +17,8 @@ pub const MAX_DEPTH: usize = 1024;
 
 /// An incremental scanner that finds the end of one value.
 ///
-/// It keeps its position between calls, so each byte is examined once even if they arrive one at a time. It must not be
-/// used after an error.
+/// The scanner keeps its position between calls, so each byte is examined once even if they arrive one at a time. It
+/// must not be used after an error.
 #[derive(Clone, Debug, Default)]
 pub struct Scanner {
     /// Bytes known to belong to the value. Exceeds the input length while a string is still arriving.

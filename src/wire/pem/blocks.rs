@@ -133,7 +133,7 @@ fn take(text: &[u8], line: usize) -> Result<(Block, &[u8]), PemError> {
     };
     let inside = named.get(label.len() + DASHES.len()..).unwrap_or_default();
     let end = [END, label.as_bytes(), DASHES].concat();
-    // What ends it must come before anything else begins or ends.
+    // The block's END line must come before any other BEGIN or END line.
     let len = find(inside, b"-----").filter(|at| inside[*at..].starts_with(&end));
     let Some(len) = len else {
         return Err(PemError::new(format!("the {label} block at line {line} has no end"), again));

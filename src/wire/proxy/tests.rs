@@ -51,7 +51,7 @@ fn client_address_comes_from_the_proxy_header() {
     assert_eq!(client(&header(0x21, 0x21, &ipv6("2001:db8::7".parse().unwrap()))), some("[2001:db8::7]:8080"));
     // An IPv4-mapped address is the IPv4 one.
     assert_eq!(client(&header(0x21, 0x21, &ipv6("::ffff:192.0.2.7".parse().unwrap()))), some("192.0.2.7:8080"));
-    // What follows the addresses is passed over, and a checksum is looked at.
+    // Fields after the addresses are skipped, but a checksum is verified.
     let fields = [ipv4_block(), field(0x01, b"h2"), field(0x04, &[0; 9]), field(0xea, b"")].concat();
     assert_eq!(client(&header(0x21, 0x11, &fields)), some("192.0.2.7:8080"));
     assert_eq!(client(&summed(0x11, &fields)), some("192.0.2.7:8080"));

@@ -19,7 +19,7 @@ pub struct DiskStatus {
     pub surplus_bytes: u64,
 }
 
-/// How short of space a disk is. Each level refuses more kinds of writes than the one before.
+/// A disk's shortage of space. Each level refuses more kinds of writes than the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
     /// The reserve is not free. Writes that may enlarge the state are refused.

@@ -215,7 +215,7 @@ fn invalid_frame_error_gives_tag_and_offset() {
     assert_eq!(error.to_string(), "raft frame of tag 3, byte 127: too few fields");
 }
 
-// What a server of another kind says behind the same byte: the head of its first message, taken for a length.
+// A foreign server sends the same first byte, and the start of its first message is then read as a length.
 #[test]
 fn lengths_are_refused_as_soon_as_they_are_there() {
     for first in [b"\x00\x8b\xa9R", b"\x01\x88\xa9R", b"\x00\x04\x00\x01", b"\0\0\0\0", b"GET "] {

@@ -31,7 +31,7 @@ use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
 pub(crate) struct ConsulAgent {
     /// The name of the server or relay.
     pub(crate) name: String,
-    /// Its datacenter.
+    /// The datacenter of the server or relay.
     pub(crate) datacenter: String,
 }
 

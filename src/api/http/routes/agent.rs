@@ -67,7 +67,7 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
     let is_requested = |role: &str| ask.query.all("type").any(|value| value == role);
     let (server, client) = (is_requested("server"), is_requested("client"));
     if client && !server {
-        // There is no such role here; Show::Health says the same beside a server.
+        // There is no such role here; `Rendering::Health` says the same beside a server.
         return Err(refusal(500, "{\"client\":{\"ok\":false,\"message\":\"client not enabled\"}}"));
     }
     let query = ask.local()?;

@@ -1,6 +1,6 @@
 //! Routes for check-and-set of policies, roles and namespaces, below `/v1/holdfast`.
 //!
-//! They take the bodies of Nomad's routes and require `cas`. They have paths of their own because Nomad and older
+//! The routes take the bodies of Nomad's routes and require `cas`. They have paths of their own because Nomad and older
 //! servers ignore `cas` on Nomad's paths.
 
 use crate::api::check_and_set::Guard;

@@ -222,7 +222,7 @@ fn needs_cleaning(path: &str) -> bool {
 pub(super) struct RouteRequest<'a> {
     /// The request.
     pub(super) request: &'a HttpRequest,
-    /// Facts about the server.
+    /// Information about the server.
     pub(super) info: &'a HttpInfo,
     /// The query parameters.
     pub(super) query: Query<'a>,

@@ -149,7 +149,7 @@ fn transaction_with_unknown_fields_is_refused() {
         assert_eq!(refused(line, &format!(r#"{{"Ops":{ops}}}"#)), Some((400, text.to_owned())));
         assert_eq!(read_ops(ops.as_bytes()), Err(text.to_owned()));
     }
-    // What stands in the file may be a secret.
+    // The file's contents may be secret.
     for secret in ["73317", "true", "[73317]", "null"] {
         let error = read_ops(format!(r#"[{{"Op":"set","Var":{{"Path":"a","Items":{{"k":{secret}}}}}}}]"#).as_bytes());
         let error = error.unwrap_err();

@@ -84,7 +84,7 @@ fn pages_of_other_origins_get_no_permission_without_acls() {
         let headers = [host, ("origin", origin)];
         let Plan::Call { view, .. } = answer(false, true, "GET /v1/var/a", &headers) else { panic!("{origin}") };
         assert_eq!(view.cors, is_trusted, "{origin}");
-        // What a browser sends without asking first is a write all the same.
+        // A request that a browser sends without a preflight is still a write.
         for line in ["POST /v1/var/a", "PUT /v1/var/a", "DELETE /v1/var/a", "POST /v1/system/gc"] {
             assert_eq!(status(&answer(false, true, line, &headers)) == 403, !is_trusted && !is_own, "{line} {origin}");
         }

@@ -139,7 +139,7 @@ fn a_page_begins_where_the_one_before_ended() {
         (paths(&reply), reply.meta.next_token.as_str()),
         (vec!["default.a".into(), "default.b".into()], "default.c")
     );
-    // What the token names is gone: the next page begins behind it.
+    // If the row that the token names is gone, the page begins after it.
     applied(&mut world, &write("delete", "c"));
     let reply: VariablesListResponse = list(&mut world, &page("default.c", false)).body();
     assert_eq!((paths(&reply), reply.meta.next_token.as_str()), (vec!["default.d".into(), "default.e".into()], ""));

@@ -85,7 +85,7 @@ pub(super) fn get(world: &mut World, path: &str, min_query_index: u64) -> CallRe
     world.call_bytes("Variables.Read", &VariablesReadRequest { path: path.to_owned(), query }.to_bytes())
 }
 
-/// The finish of a write as the server goes on with it, for a caller with fewer rights.
+/// The finish of a write as the server goes on with it, for a caller with fewer permissions.
 pub(super) fn finish_as(
     world: &mut World,
     request: &VariablesApplyRequest,
@@ -181,7 +181,7 @@ fn without_keys_nothing_is_written_or_read_and_the_rest_works() {
     let listed: VariablesListResponse = list(&mut world, &QueryOptions::default()).body();
     assert_eq!(listed.data.len(), 1);
     assert_eq!(applied(&mut world, &write("delete", "gone")).result, "ok");
-    // A conflict is told all the same.
+    // A conflict is still reported.
     let refused = applied(&mut world, &changed(write("delete-cas", "p"), |var| var.modify_index = 77));
     assert_eq!((refused.result.as_str(), refused.conflict.unwrap().items), ("conflict-redacted", None));
 

@@ -121,7 +121,7 @@ fn each_variable_method_requires_its_permission() {
     assert_eq!(allowed(&mut world, lock_break), ["app", "de"]);
 }
 
-/// Rights are asked for before anything is said of the variable or of the arguments.
+/// Permissions are checked before a reply reveals anything about the variable or the arguments.
 #[test]
 fn permission_is_checked_before_arguments_and_existence() {
     let mut world = guarded();
@@ -189,13 +189,13 @@ fn items_and_lock_ids_are_redacted_by_permission() {
     let reply = refused(&mut world, MANAGER, "wo/x");
     assert_eq!(reply.conflict.unwrap().lock.unwrap().id, ID);
 
-    // Its own write is shown to a writer that may not read, and the lock to whoever shows its id.
+    // A writer that may not read sees its own write, and sees the lock if it presents the lock's ID.
     let under = changed(write("set", "wo/x"), |var| var.lock = lock(ID));
     let output = applied(&mut world, &by(TOKEN, under)).output.unwrap();
     assert_eq!((output.items.is_some(), output.lock.unwrap().id.as_str()), (true, ID));
 }
 
-/// People are told an accessor, never a secret.
+/// A lock's owner is shown as an accessor, never as a secret.
 #[test]
 fn lock_owner_is_the_token_accessor() {
     let mut world = guarded();

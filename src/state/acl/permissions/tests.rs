@@ -89,7 +89,7 @@ fn most_specific_rule_alone_applies() {
         (&[("default", "p read"), ("default", "p write")], "p", "lrwL"),
         (&[("default", "p/* read"), ("default", "p/* destroy; q write")], "p/x", "lrdL"),
         (&[("default", "p/* read; p/* write")], "p/x", "lrwL"),
-        // What is denied stays denied, in either order.
+        // A denial wins, in either order.
         (&[("default", "p deny"), ("default", "p write")], "p", ""),
         (&[("default", "p write"), ("default", "p deny")], "p", ""),
         (&[("default", "p/* write"), ("default", "p/* deny")], "p/x", ""),

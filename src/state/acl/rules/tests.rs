@@ -254,7 +254,7 @@ fn a_stored_policy_is_read_as_far_as_it_can_be() {
     let nothing = Rules::parse_stored("node {");
     assert!(nothing.refused().is_some());
     assert_eq!(Rules { refused: None, ..nothing }, Rules { raw: "node {".into(), ..Rules::default() });
-    // What was passed over when it was written takes nothing from the rest.
+    // A key that was skipped when the policy was written does not invalidate the other rules.
     let rules = Rules::parse_stored("node { policy = \"read\" Policy = \"fly\" }");
     assert_eq!((rules.node.as_deref(), rules.refused()), (Some("read"), Some("Invalid node policy: \"fly\"")));
     assert_eq!(Rules::parse_stored(&" ".repeat(1000)).refused().map(str::len), Some(MAX_REASON_CHARS));

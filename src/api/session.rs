@@ -39,7 +39,7 @@ pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOpenRequest = arguments(request)?;
     let accessor_id = if args.server_id.is_empty() {
-        let access = access(&args.write.auth_token, request, state, ctx)?;
+        let access = access(&args.write.auth_token, state, ctx)?;
         access.require(!matches!(access.identity, Identity::Anonymous))?;
         let owner = if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) };
         if state.sessions_of(&owner) >= MAX_SESSIONS_OF_ONE {
@@ -112,7 +112,7 @@ pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> HandlerResul
 pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionRequest = arguments(request)?;
     if args.key.0.is_empty() {
-        let access = access(&args.write.auth_token, request, state, ctx)?;
+        let access = access(&args.write.auth_token, state, ctx)?;
         access.require(access.acl.operator_write())?;
         state.session(args.id).ok_or(SESSION_EXPIRED)?;
     } else {
@@ -125,22 +125,22 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
 pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOutcomeRequest = arguments(request)?;
     let meta = query_meta(ctx, state.api_index().0.max(1));
-    let told = |outcome: &str, write_index, error: String| {
+    let reply = |outcome: &str, write_index, error: String| {
         Ok(body(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
     };
     let session = match owned(args.id, &args.key, state) {
-        Err(SESSION_EXPIRED) => return told("expired", 0, String::new()),
+        Err(SESSION_EXPIRED) => return reply("expired", 0, String::new()),
         session => session.map_err(stored)?,
     };
     if args.sequence > 0 && args.sequence < session.acknowledged_below {
-        return told("acknowledged", 0, String::new());
+        return reply("acknowledged", 0, String::new());
     }
     match session.place(args.sequence, None) {
-        SequenceStatus::Free => told("not-applied", 0, String::new()),
+        SequenceStatus::Free => reply("not-applied", 0, String::new()),
         SequenceStatus::Refused(text) => Err(coded(400, text)),
         SequenceStatus::Answered(answered) => match refusal(&replay::result_of(&answered)) {
-            None => told("applied", answered.index.0, String::new()),
-            Some(text) => told("refused", answered.index.0, text),
+            None => reply("applied", answered.index.0, String::new()),
+            Some(text) => reply("refused", answered.index.0, text),
         },
     }
 }
@@ -164,7 +164,7 @@ fn refusal(result: &ApplyResult) -> Option<String> {
 /// Session.List.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let meta = query_meta(ctx, state.sessions_index().0.max(1));
     Ok(body(&SessionListReply { sessions: state.sessions().map(|session| stub(session, state)).collect(), meta }))

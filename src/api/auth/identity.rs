@@ -58,9 +58,7 @@ impl Signer {
     pub fn new(key_id: &str, pkcs8: &[u8]) -> Result<Signer, String> {
         let key = Ed25519KeyPair::from_pkcs8(pkcs8).map_err(|e| format!("not an Ed25519 key in PKCS#8 v2: {e}"))?;
         let header = Header { alg: "EdDSA".to_owned(), kid: key_id.to_owned(), typ: "JWT".to_owned() };
-        let mut text = String::new();
-        push_base64url(&mut text, &json(&header));
-        Ok(Signer { key_id: key_id.to_owned(), key, header: text })
+        Ok(Signer { key_id: key_id.to_owned(), key, header: base64url(&json(&header)) })
     }
 
     /// The key's id.
@@ -89,8 +87,8 @@ impl Signer {
         claims.registered = ctx.has_older_members.then_some(node.create_index);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
-            let said = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
-            cache::remember(TokenDigest::of(&token), (said, key), state.node_count());
+            let claims = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
+            cache::remember(TokenDigest::of(&token), (claims, key), state.node_count());
         }
         token
     }
@@ -143,10 +141,10 @@ impl Signer {
         let mut token = String::with_capacity(self.header.len() + claims.len() * 4 / 3 + SIGNATURE_CHARS + 4);
         token.push_str(&self.header);
         token.push('.');
-        push_base64url(&mut token, &claims);
+        URL_SAFE_NO_PAD.encode_string(&claims, &mut token);
         let signature = self.key.sign(token.as_bytes());
         token.push('.');
-        push_base64url(&mut token, signature.as_ref());
+        URL_SAFE_NO_PAD.encode_string(signature.as_ref(), &mut token);
         token
     }
 }
@@ -254,9 +252,7 @@ impl<'a, C: DeserializeOwned> Token<'a, C> {
         let claims: C = serde_json::from_slice(&from_base64url(claims)?).ok()?;
         Some(Token { header, claims, signed, signature: from_base64url(signature)? })
     }
-}
 
-impl<C> Token<'_, C> {
     /// Returns the ID of the key that the header names, or `None` for an algorithm other than EdDSA.
     fn key_id(&self) -> Option<&str> {
         (self.header.alg == "EdDSA").then_some(self.header.kid.as_str())
@@ -366,7 +362,7 @@ impl IdentityClaims {
 pub(in crate::api) struct Identity<'a> {
     token: &'a str,
     mark: TokenDigest,
-    said: Arc<IdentityClaims>,
+    claims: Arc<IdentityClaims>,
     /// The key that was found to have signed it.
     signed_by: Cell<Option<PublicKey>>,
 }
@@ -378,16 +374,16 @@ impl<'a> Identity<'a> {
             return None;
         }
         let mark = TokenDigest::of(token);
-        if let Some((said, key)) = cache::recall(&mark) {
-            return Some(Identity { token, mark, said, signed_by: Cell::new(Some(key)) });
+        if let Some((claims, key)) = cache::recall(&mark) {
+            return Some(Identity { token, mark, claims, signed_by: Cell::new(Some(key)) });
         }
-        let said = Arc::new(IdentityClaims::of(Token::parse(token)?));
-        Some(Identity { token, mark, said, signed_by: Cell::default() })
+        let claims = Arc::new(IdentityClaims::of(Token::parse(token)?));
+        Some(Identity { token, mark, claims, signed_by: Cell::default() })
     }
 
     /// Returns the ID of the node that the identity names.
     pub(in crate::api) fn node_id(&self) -> &str {
-        &self.said.node_id
+        &self.claims.node_id
     }
 
     /// Verifies the signature and the validity period.
@@ -403,12 +399,12 @@ impl<'a> Identity<'a> {
         signer: Option<&Signer>,
         now: WallTime,
     ) -> Verification {
-        let Some(key) = self.said.key(state, signer) else { return Verification::UnknownKey };
+        let Some(key) = self.claims.key(state, signer) else { return Verification::UnknownKey };
         let holds = self.is_signed_by(key, state);
-        let (said, now) = (&self.said, now.unix_seconds());
-        if !holds || !said.is_of_node {
+        let (claims, now) = (&self.claims, now.unix_seconds());
+        if !holds || !claims.is_of_node {
             Verification::Forged
-        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now
+        } else if claims.exp.saturating_add(LEEWAY_SECONDS) < now
             || self.is_postdated(now)
             || self.is_for_old_registration(node)
         {
@@ -433,18 +429,18 @@ impl<'a> Identity<'a> {
     pub(super) fn remember(&self, key: &[u8], state: &State) {
         if let Ok(key) = key.try_into() {
             self.signed_by.set(Some(key));
-            cache::remember(self.mark, (Arc::clone(&self.said), key), state.node_count());
+            cache::remember(self.mark, (Arc::clone(&self.claims), key), state.node_count());
         }
     }
 
     /// Whether the identity was issued by a server whose clock was ahead. Its node must be able to get another.
     fn is_postdated(&self, unix_seconds: i64) -> bool {
-        self.said.nbf > unix_seconds.saturating_add(LEEWAY_SECONDS)
+        self.claims.nbf > unix_seconds.saturating_add(LEEWAY_SECONDS)
     }
 
     /// Whether the registration that the identity was issued for is gone, even if its ID has been registered again.
     fn is_for_old_registration(&self, node: Option<&Node>) -> bool {
-        let registered = self.said.registered;
+        let registered = self.claims.registered;
         registered != 0 && node.is_none_or(|node| node.create_index != registered)
     }
 
@@ -458,18 +454,18 @@ impl<'a> Identity<'a> {
         signer: Option<&Signer>,
         now: WallTime,
     ) -> bool {
-        let left = self.said.exp.saturating_sub(now.unix_seconds());
-        let whole = self.said.exp.saturating_sub(self.said.iat);
+        let left = self.claims.exp.saturating_sub(now.unix_seconds());
+        let whole = self.claims.exp.saturating_sub(self.claims.iat);
         left < whole / 3
             || whole <= 0
             || self.is_postdated(now.unix_seconds())
             || self.is_for_old_registration(node)
-            || self.said.key(state, signer).is_none()
+            || self.claims.key(state, signer).is_none()
     }
 
     /// Whether the claims still match the node. An agent whose pool, class or datacenter changed needs a new identity.
     pub(in crate::api) fn describes(&self, pool: &str, class: &str, datacenter: &str) -> bool {
-        let IdentityClaims { node_pool, node_class, node_datacenter, .. } = &*self.said;
+        let IdentityClaims { node_pool, node_class, node_datacenter, .. } = &*self.claims;
         **node_pool == *pool && **node_class == *class && **node_datacenter == *datacenter
     }
 }
@@ -477,10 +473,6 @@ impl<'a> Identity<'a> {
 /// Base64 with the URL alphabet, without padding (RFC 4648, section 5).
 pub(crate) fn base64url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
-}
-
-fn push_base64url(text: &mut String, bytes: &[u8]) {
-    URL_SAFE_NO_PAD.encode_string(bytes, text);
 }
 
 /// Decodes unpadded URL-safe Base64. Returns `None` for any other text.

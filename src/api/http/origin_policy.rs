@@ -10,7 +10,6 @@ use crate::api::methods;
 use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
 
-use super::reply::{Refusal, refusal};
 use super::{HttpInfo, Plan, consul, query};
 
 /// Names for the local host in the hosts files of common systems.
@@ -32,8 +31,8 @@ impl OriginPolicy {
     /// response; false if it has no Origin.
     ///
     /// # Errors
-    /// The response for a rejected request.
-    pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, Refusal> {
+    /// The text of the 403 for a rejected request.
+    pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, &'static str> {
         let origin = request.header("origin");
         // HTTP/1.0 may leave it out, and no browser speaks that.
         let host = request.header("host");
@@ -47,8 +46,7 @@ impl OriginPolicy {
             && is_loopback
             && !self.is_own_name(host)
         {
-            let text = "Host is not a name of this server; send a token, or add the name to listen.http_origins";
-            return Err(refusal(403, text));
+            return Err("Host is not a name of this server; send a token, or add the name to listen.http_origins");
         }
         let Some(origin) = origin else { return Ok(false) };
         let page = Origin::parse(origin);
@@ -60,9 +58,7 @@ impl OriginPolicy {
         if is_own || matches!(&*request.method, "GET" | "HEAD") {
             return Ok(false);
         }
-        let text =
-            "pages of other origins may not write here without a token; listen.http_origins lists those that may";
-        Err(refusal(403, text))
+        Err("pages of other origins may not write here without a token; listen.http_origins lists those that may")
     }
 
     /// Whether `host` is a valid name for this server on its own host.
@@ -77,8 +73,8 @@ impl OriginPolicy {
 }
 
 /// Whether ACLs are on and the request has a token, or is the preflight of one that may have a token.
-pub(super) fn may_have_token(request: &HttpRequest, facts: &HttpInfo) -> bool {
-    facts.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, facts).is_empty())
+pub(super) fn may_have_token(request: &HttpRequest, info: &HttpInfo) -> bool {
+    info.visitors.acl_enabled && (request.method == "OPTIONS" || !token_of(request, info).is_empty())
 }
 
 /// Whether a request bootstraps the ACLs, which no token exempts from the policy.
@@ -86,20 +82,19 @@ pub(super) fn is_bootstrap(plan: &Plan) -> bool {
     matches!(plan, Plan::Call { method, .. } if method.row().bootstraps)
 }
 
-/// Returns the response for a bootstrap that [`OriginPolicy::admit`] has refused.
-pub(super) fn bootstrap_refusal() -> Refusal {
-    refusal(403, "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists")
-}
+/// Text of the 403 for a bootstrap that [`OriginPolicy::admit`] has refused.
+pub(super) const BOOTSTRAP_REFUSED: &str =
+    "a bootstrap needs a Host and an Origin that name this server, or that listen.http_origins lists";
 
 /// Whether a request is served although [`OriginPolicy::admit`] has refused it.
-pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) -> bool {
-    if !may_have_token(request, facts) {
-        return facts.visitors.acl_enabled && is_health_check(request);
+pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, info: &HttpInfo) -> bool {
+    if !may_have_token(request, info) {
+        return info.visitors.acl_enabled && is_health_check(request);
     }
     let checks_token = |method| methods::row(method).is_some_and(|row| row.checks_token());
-    let refuses_invalid_token = |method| checks_token(method) && !token_of(request, facts).is_empty();
+    let refuses_invalid_token = |method| checks_token(method) && !token_of(request, info).is_empty();
     match plan {
-        _ if facts.has_valid_token || is_health_check(request) => true,
+        _ if info.has_valid_token || is_health_check(request) => true,
         Plan::Call { method, .. } => refuses_invalid_token(method.name),
         Plan::Stream { method, .. } | Plan::Upload { method, .. } => refuses_invalid_token(method.name),
         // Errors and the answers to preflights show no data.
@@ -110,14 +105,14 @@ pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, facts: &HttpInfo) ->
 
 /// Returns the request's token if the request depends on it to pass the origin policy. The server then checks the token
 /// for [`HttpInfo::has_valid_token`].
-pub(crate) fn token_to_verify(request: &HttpRequest, facts: &HttpInfo) -> Option<String> {
-    let is_refused = facts.visitors.acl_enabled && facts.visitors.admit(request, facts.is_loopback).is_err();
-    is_refused.then(|| token_of(request, facts))
+pub(crate) fn token_to_verify(request: &HttpRequest, info: &HttpInfo) -> Option<String> {
+    let is_refused = info.visitors.acl_enabled && info.visitors.admit(request, info.is_loopback).is_err();
+    is_refused.then(|| token_of(request, info))
 }
 
 /// Returns the token that the request's call carries.
-fn token_of(request: &HttpRequest, facts: &HttpInfo) -> String {
-    if facts.is_consul { consul::token(request) } else { query::token(request).to_owned() }
+fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
+    if info.is_consul { consul::token(request) } else { query::token(request).to_owned() }
 }
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.

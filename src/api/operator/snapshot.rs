@@ -28,34 +28,34 @@ pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 
 /// Operator.SnapshotSave.
 pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
-    match pack(request, state, ctx) {
+    match archive_messages(request, state, ctx) {
         Ok(messages) => StreamOutcome::Send(messages),
         Err(failure) => refuse(&failure),
     }
 }
 
-fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
+fn archive_messages(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
     let args: GenericRequest = arguments(request)?;
     check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
-    may_save(&args.query.auth_token, request, state, ctx)?;
-    let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
-    let packed = packed.map_err(|error| error.to_string())?;
-    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
+    may_save(&args.query.auth_token, state, ctx)?;
+    let archive = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
+    let archive = archive.map_err(|error| error.to_string())?;
+    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(archive.sha256));
     let meta = query_meta(ctx, state.api_index().0);
     let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
-    Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())
+    Ok([Arc::from(first.to_bytes())].into_iter().chain(archive.pieces).collect())
 }
 
 /// Requires the operator capability `snapshot-save`.
-fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let access = access(auth_token, request, state, ctx)?;
+fn may_save(auth_token: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let access = access(auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::SnapshotSave))
 }
 
 /// Whether the caller of a download in progress is still authorized.
 pub(in crate::api) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     let args = arguments::<GenericRequest>(request);
-    args.is_ok_and(|args| may_save(&args.query.auth_token, request, state, ctx).is_ok())
+    args.is_ok_and(|args| may_save(&args.query.auth_token, state, ctx).is_ok())
 }
 
 /// Returns the metadata for an archive of this state.
@@ -80,7 +80,7 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let allowed = || -> Result<(), HandlerError> {
         let args: SnapshotRestoreRequest = arguments(request)?;
         check_served_here(&args.write.region, false, ctx)?;
-        may_restore(&args, request, state, ctx)
+        may_restore(&args, state, ctx)
     };
     match allowed() {
         Ok(()) => StreamOutcome::Restore,
@@ -89,18 +89,13 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
 }
 
 /// Requires a management token.
-fn may_restore(
-    args: &SnapshotRestoreRequest,
-    request: &Request<'_>,
-    state: &State,
-    ctx: &Ctx,
-) -> Result<(), HandlerError> {
-    access(&args.write.auth_token, request, state, ctx)?.require_management()
+fn may_restore(args: &SnapshotRestoreRequest, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    access(&args.write.auth_token, state, ctx)?.require_management()
 }
 
 /// Whether the caller of an upload in progress is still authorized.
 pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
-    arguments::<SnapshotRestoreRequest>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
+    arguments::<SnapshotRestoreRequest>(request).is_ok_and(|args| may_restore(&args, state, ctx).is_ok())
 }
 
 /// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::base::time::format_duration;
-use crate::state::State;
+use crate::state::{State, fnv};
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
@@ -15,12 +15,11 @@ use crate::wire::body::status::{
     Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
 use crate::wire::msgpack::{Bytes, Msg};
-use crate::wire::rpc::EMPTY_BODY;
 
-use super::raft::members as members_of;
+use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
 use crate::api::auth::access::access;
-use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
+use crate::api::outcome::{Outcome, Park, Reply};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
 /// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
@@ -29,7 +28,7 @@ pub const NOMAD_BUILD: &str = "2.0.5";
 /// Status.Ping.
 pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
-    Ok(Outcome::Reply(Reply::of(ReplyResult::Body(EMPTY_BODY.into()))))
+    Ok(Outcome::Reply(Reply::default()))
 }
 
 /// Status.Leader: `ip:port`, empty when nobody is known to lead.
@@ -47,7 +46,7 @@ pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Hand
 /// Status.Members.
 pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, request, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     Ok(body(&ServerMembersResponse {
         server_name: ctx.server.name.clone(),
@@ -88,7 +87,7 @@ fn member(server: &ServerEntry, ctx: &Ctx) -> Member {
         tags.insert("nonvoter".to_owned(), "1".to_owned());
     }
     Member {
-        name: format!("{}.{}", server.name, ctx.server.region),
+        name: full_name(server, ctx),
         addr: Bytes(match addr.map(|addr| addr.ip()) {
             Some(IpAddr::V4(ip)) => ip.octets().to_vec(),
             Some(IpAddr::V6(ip)) => ip.octets().to_vec(),
@@ -144,7 +143,7 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
-    // The state of a follower without its database stands still, although its links work. While nobody leads, that is
+    // The state of a follower without its database is stalled, although its links work. While nobody leads, that is
     // true of every server, and stale reads are the best that callers can get.
     let leader = &*ctx.leader_rpc_addr;
     let is_cut_off = |server: &ServerEntry| server.lacks_database() && !leader.is_empty() && server.rpc_addr != leader;
@@ -162,10 +161,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Ha
             })
             .collect(),
     };
-    let bytes = reply.to_bytes();
-    reply.mark = bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |mark: u64, byte| (mark ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3));
+    reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
     if reply.mark == args.known && !request.last_run {
         let max_query_time = Duration::from_nanos(u64::try_from(args.query.max_query_time).unwrap_or(0));
         return Ok(Outcome::Park(Park { keys: Vec::new(), max_query_time, effects: Vec::new() }));

@@ -43,34 +43,15 @@ const REDACTED: &str = "conflict-redacted";
 /// Result of a valid write that was not applied because another write of the same call was refused.
 const SKIPPED: &str = "skipped";
 
-/// A variable write as the caller requested it.
-struct RequestedWrite {
-    /// The operation's name.
-    op: String,
-    var: Option<Variable>,
-    fence: u64,
-    /// Label of the lock's holder; empty selects the caller's accessor.
-    owner: String,
-    /// Maximum time for which a lock-acquire queues.
-    wait: Duration,
-    /// Whether a lock-acquire leaves the items as they are.
-    keep_items: bool,
-}
-
 /// Variables.Apply.
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: VariablesApplyRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
-    let wait = Duration::from_nanos(u64::try_from(args.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
-    let asked = RequestedWrite {
-        op: args.op,
-        var: args.var,
-        fence: args.fence,
-        owner: args.owner,
-        wait: if request.last_run { Duration::ZERO } else { wait },
-        keep_items: args.keep_items,
-    };
-    let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
+    let mut args: VariablesApplyRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
+    if request.last_run {
+        args.wait_time = 0;
+    }
+    let namespace = std::mem::take(&mut args.write.namespace);
+    let (op, finish) = prepare(args, &namespace, &access, ctx)?;
     ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
@@ -81,19 +62,20 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     })
 }
 
-/// Validates a write, and builds the operation to propose and the continuation for its reply.
+/// Validates a write, and builds the operation to propose and the continuation for its reply. `namespace` is that of
+/// the whole call; `requested.write` is not read.
 fn prepare(
-    asked: RequestedWrite,
+    requested: VariablesApplyRequest,
     namespace: &str,
     access: &Authorization,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
-    let mut var = asked.var.ok_or("variable must not be nil")?;
+    let mut var = requested.var.ok_or("variable must not be nil")?;
     if var.namespace.is_empty() {
         var.namespace = namespace_or_default(namespace).to_owned();
     }
-    let unknown = || malformed(format_args!("svPreApply: unexpected VarOp received: {:?}", asked.op));
-    let kind = VarOpKind::from_word(&asked.op).ok_or_else(unknown)?;
+    let unknown = || malformed(format_args!("svPreApply: unexpected VarOp received: {:?}", requested.op));
+    let kind = VarOpKind::from_word(&requested.op).ok_or_else(unknown)?;
     let capability = match kind {
         VarOpKind::Delete | VarOpKind::DeleteCas => VarCapability::Destroy,
         _ => VarCapability::Write,
@@ -102,7 +84,7 @@ fn prepare(
     access.require(allows(capability))?;
     let may_read = allows(VarCapability::Read);
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
-    let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
+    let owner = if kind == VarOpKind::LockAcquire { owner(requested.owner, access)? } else { String::new() };
     let generates_lock_id = kind == VarOpKind::LockAcquire && var.lock.as_ref().is_none_or(|lock| lock.id.is_empty());
     fill_lock(kind, &mut var, || lock_id(ctx));
 
@@ -112,21 +94,22 @@ fn prepare(
     let sealed = match (&ctx.sealer, items.is_empty()) {
         (_, true) => None,
         (None, false) => return Err(NO_KEY_RING),
-        (Some(sealer), false) => Some(sealer.seal(&namespace, &path, ctx.seed, &items)?),
+        (Some(cipher), false) => Some(cipher.seal(&namespace, &path, ctx.seed, &items)?),
     };
+    let wait = Duration::from_nanos(u64::try_from(requested.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
     let finish = VarFinish {
         kind,
         namespace: Arc::clone(&namespace),
         path: Arc::clone(&path),
         input: var.to_shared(),
         items,
-        keep_items: kind == VarOpKind::LockAcquire && asked.keep_items,
+        keep_items: kind == VarOpKind::LockAcquire && requested.keep_items,
         may_read,
         management: access.acl.management,
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
         generates_lock_id,
-        fence: asked.fence,
-        wait: if kind == VarOpKind::LockAcquire { asked.wait } else { Duration::ZERO },
+        fence: requested.fence,
+        wait: if kind == VarOpKind::LockAcquire { wait } else { Duration::ZERO },
     };
     // A delete never carries a lock: whoever holds it gives it back first.
     let lock = var.lock.filter(|_| capability == VarCapability::Write).unwrap_or_default();
@@ -140,21 +123,21 @@ fn prepare(
         ttl: lock.ttl,
         lock_delay: lock.lock_delay,
         owner,
-        fence: asked.fence,
+        fence: requested.fence,
         keep_items: finish.keep_items,
     };
     Ok((op, finish))
 }
 
 /// Returns the label of a lock's holder: the requested one, or the caller's accessor.
-fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> {
-    if asked.is_empty() {
+fn owner(requested: String, access: &Authorization) -> Result<String, HandlerError> {
+    if requested.is_empty() {
         return Ok(access.owner().to_string());
     }
-    if asked.len() > MAX_OWNER_BYTES {
+    if requested.len() > MAX_OWNER_BYTES {
         return Err(coded(400, format_args!("lock owner is limited to {MAX_OWNER_BYTES} bytes")));
     }
-    Ok(asked)
+    Ok(requested)
 }
 
 /// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
@@ -296,7 +279,7 @@ fn conflict(outcome: &VarOutcome, finish: &VarFinish, state: &State, ctx: &Ctx) 
 /// Holdfast.VariablesTxn (R8.29).
 pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: TxnRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
     if args.ops.is_empty() {
         return Err(coded(400, "no writes were given"));
     }
@@ -306,15 +289,11 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     }
     let (mut ops, mut finishes, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (nth, op) in (0..).zip(args.ops) {
-        let asked = RequestedWrite {
-            op: op.op,
-            var: op.var,
-            fence: op.fence,
-            owner: String::new(),
-            wait: Duration::ZERO,
-            keep_items: false,
-        };
-        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, ctx);
+        if matches!(VarOpKind::from_word(&op.op), Some(VarOpKind::LockAcquire | VarOpKind::LockRelease)) {
+            return Err(numbered(nth, coded(400, format_args!("{} cannot be one write of several", op.op))));
+        }
+        let requested = VariablesApplyRequest { op: op.op, var: op.var, fence: op.fence, ..Default::default() };
+        let prepared = prepare(requested, &args.write.namespace, &access, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);
@@ -328,20 +307,6 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         command: Command::VarApply(VarApply { ops }),
         finish: Finish::VarTxn(finishes.into_boxed_slice()),
     })
-}
-
-fn prepare_of_txn(
-    asked: RequestedWrite,
-    namespace: &str,
-    access: &Authorization,
-    ctx: &Ctx,
-) -> Result<(VarOp, VarFinish), HandlerError> {
-    match VarOpKind::from_word(&asked.op) {
-        Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
-            Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
-        }
-        _ => prepare(asked, namespace, access, ctx),
-    }
 }
 
 /// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.

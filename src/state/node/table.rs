@@ -16,11 +16,11 @@ use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::restore::Restoring;
 use crate::state::secret::conversion::Conversion;
-use crate::state::secret::{Presented, SecretIndex, same_secret};
+use crate::state::secret::{Presented, SecretIndex, same_secret_text};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::tombstones::Tombstones;
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, ApplyResult, refused};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
 use crate::wire::msgpack::Bytes;
 
@@ -156,7 +156,7 @@ impl Nodes {
             return refused("invalid status for node");
         }
         let node = match self.table.row(registration.id) {
-            Some(stored) if !same_secret(&stored.secret_id, registration.secret_id) => {
+            Some(stored) if !same_secret_text(&stored.secret_id, registration.secret_id) => {
                 return refused("node secret ID does not match. Not registering node.");
             }
             Some(stored) => known_node(at, &registration, stored),
@@ -207,7 +207,7 @@ impl Nodes {
         if ids.iter().any(|id| self.table.row(id).is_none()) {
             return refused(NOT_FOUND);
         }
-        let mut applied = Applied { touched: [WatchKey::nodes()].into(), ..Applied::default() };
+        let mut applied = Applied::touching(WatchKey::nodes());
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
@@ -234,7 +234,7 @@ impl Nodes {
             push_event(&mut node, at, at.event(DRAIN, message));
             note_drain(&mut node, at, update);
         }
-        node.drain = update.strategy.map(|asked| timed_strategy(asked, at, node.drain.as_ref()));
+        node.drain = update.strategy.map(|requested| timed_strategy(requested, at, node.drain.as_ref()));
         node.eligible = node.drain.is_none() && (node.eligible || update.mark_eligible);
         node.status_updated_at = at.unix_seconds();
         let mut applied = self.write(at, node, events::NODE_DRAIN);
@@ -306,7 +306,7 @@ impl Nodes {
             }
             changed.push(Arc::new(node));
         }
-        let mut applied = Applied { touched: [WatchKey::nodes()].into(), ..Applied::default() };
+        let mut applied = Applied::touching(WatchKey::nodes());
         for node in changed {
             applied.events.push(Event::of_node(events::NODE_STREAM_EVENT, &node));
             self.store(at.index, node);
@@ -350,10 +350,6 @@ impl Nodes {
             assert!(!(node.eligible && node.drain.is_some()));
         }
     }
-}
-
-fn refused(why: impl Into<String>) -> Applied {
-    Applied { result: ApplyResult::Refused(why.into()), ..Applied::default() }
 }
 
 /// Returns the name of the first required field that is empty.
@@ -442,13 +438,13 @@ fn push_event(node: &mut Node, at: EntryPosition, mut event: NodeEvent) {
 }
 
 /// Fills in a strategy's times. It starts at this entry, unless it changes a drain in progress.
-fn timed_strategy(asked: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
-    let force_deadline = match asked.deadline {
-        1.. => go_time(at.date_unix_nanos.saturating_add(asked.deadline)),
+fn timed_strategy(requested: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
+    let force_deadline = match requested.deadline {
+        1.. => go_time(at.date_unix_nanos.saturating_add(requested.deadline)),
         _ => go_zero_time(),
     };
     let started_at = running.map_or_else(|| go_time(at.date_unix_nanos), |running| running.started_at.clone());
-    DrainStrategy { force_deadline, started_at, ..asked.clone() }
+    DrainStrategy { force_deadline, started_at, ..requested.clone() }
 }
 
 /// Brings LastDrain up to date, before the strategy is changed.

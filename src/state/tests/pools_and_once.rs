@@ -1,6 +1,6 @@
 //! Tests of node pools and one-time tokens, and of the rows exported for Nomad's tools.
 
-use super::acl::{namespace, owned, policy, refusal, role, token, upsert};
+use super::acl::{namespace, owned, policy, refusal, restored, role, token, upsert};
 use super::vars::{all, set};
 use super::*;
 use crate::state::snapshot::{self, nomad_rows};
@@ -27,14 +27,6 @@ fn once(accessor: &str, secret: &str, index: u64) -> Command {
 
 fn take(secret: &str) -> Command {
     Command::OneTimeTokenTake { secret_id: secret.into() }
-}
-
-fn restored(state: &State) -> State {
-    let bytes: Vec<u8> = snapshot::write(state).flatten().collect();
-    let again = snapshot::read(&bytes).unwrap();
-    again.acl.check_invariants();
-    assert_eq!(again.digest(), state.digest());
-    again
 }
 
 /// With some of everything.
@@ -90,7 +82,7 @@ fn a_one_time_token_is_taken_once_and_before_its_end() {
     world.apply(once("t", "again", 17));
     world.apply(Command::Noop);
     assert_eq!(refusal(world.apply(take("again"))), "Permission denied", "its time is over");
-    // It goes when another one is made, or when somebody asks for it.
+    // An expired one-time token is removed when another is created, or on request.
     world.apply(Command::OneTimeTokensExpire);
     assert!(world.state.one_time_token("t").is_none() && world.state.one_time_token("u").is_some());
     world.apply(Command::AclDeleteTokens { accessor_ids: owned(&["u"]) });

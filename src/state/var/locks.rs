@@ -8,11 +8,11 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
-use crate::state::secret::same_secret;
+use crate::state::secret::same_secret_text;
 use crate::state::table::EntryPosition;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, refused};
 use crate::wire::entry::var::{LockName, ReencryptedVar};
 
 /// Error text for releasing the lock of a variable that does not exist.
@@ -106,7 +106,7 @@ impl VarLock {
 impl Var {
     /// Returns whether the variable is locked with this lock ID.
     pub(super) fn is_locked_by(&self, lock_id: &str) -> bool {
-        self.lock.as_ref().is_some_and(|lock| same_secret(lock_id, &lock.id))
+        self.lock.as_ref().is_some_and(|lock| same_secret_text(lock_id, &lock.id))
     }
 
     /// Returns the name of the variable's lock, if it is locked.
@@ -147,7 +147,7 @@ impl Vars {
         let key = key_of(&name.namespace, &name.path);
         let Some(var) = self.table.row(&key) else { return refused("RPC Error:: 404,variable doesn't exist") };
         let Some(lock) = &var.lock else { return refused("RPC Error:: 409,variable doesn't hold a lock") };
-        if !same_secret(&name.lock_id, &lock.id) || at.time_unix_nanos > lock.deadline {
+        if !same_secret_text(&name.lock_id, &lock.id) || at.time_unix_nanos > lock.deadline {
             return refused("RPC Error:: 409,attempting to modify locked variable");
         }
         let deadline = at.time_unix_nanos.saturating_add(lock.ttl);
@@ -204,7 +204,7 @@ impl Vars {
             let key = key_of(&item.namespace, &item.path);
             let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };
             let var = Arc::clone(var);
-            let sealed = self.replace_items(var.sealed.as_ref(), Some(&item.sealed));
+            let sealed = self.key_uses.replace(var.sealed.as_ref(), Some(&item.sealed));
             self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
         }
         Applied::default()
@@ -228,10 +228,6 @@ impl Vars {
             Arc::make_mut(row).lock = lock;
         }
     }
-}
-
-fn refused(why: &str) -> Applied {
-    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
 }
 
 /// Clones a variable without its items, which may be large.

@@ -51,7 +51,7 @@ fn client_address_comes_from_the_proxy_header() {
     assert_eq!(client(&header(0x21, 0x21, &ipv6("2001:db8::7".parse().unwrap()))), some("[2001:db8::7]:8080"));
     // An IPv4-mapped address is the IPv4 one.
     assert_eq!(client(&header(0x21, 0x21, &ipv6("::ffff:192.0.2.7".parse().unwrap()))), some("192.0.2.7:8080"));
-    // What follows the addresses is passed over, and a checksum is looked at.
+    // Fields after the addresses are skipped, but a checksum is verified.
     let fields = [ipv4_block(), field(0x01, b"h2"), field(0x04, &[0; 9]), field(0xea, b"")].concat();
     assert_eq!(client(&header(0x21, 0x11, &fields)), some("192.0.2.7:8080"));
     assert_eq!(client(&summed(0x11, &fields)), some("192.0.2.7:8080"));
@@ -131,7 +131,7 @@ fn any_header() -> impl Strategy<Value = Vec<u8>> {
 
 #[test]
 fn a_header_that_is_made_is_read() {
-    for (client, told) in [
+    for (client, expected) in [
         (Some("192.0.2.7:8080"), Some("192.0.2.7:8080")),
         (Some("[2001:db8::7]:1"), Some("[2001:db8::7]:1")),
         (Some("[::ffff:192.0.2.7]:2"), Some("192.0.2.7:2")),
@@ -141,7 +141,7 @@ fn a_header_that_is_made_is_read() {
             let made = super::header(client.map(|text| text.parse().unwrap()), to.parse().unwrap());
             let read = ProxyReader::default().take(&mut made.as_slice()).unwrap().unwrap();
             let client = read.client.map(|client| SocketAddr::new(client.ip().to_canonical(), client.port()));
-            assert_eq!(client, told.map(|text| text.parse().unwrap()), "{to}");
+            assert_eq!(client, expected.map(|text| text.parse().unwrap()), "{to}");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::wire::body::keyring::{ListPublicResponse, PublicKey};
 use crate::wire::body::operator::{AgentSelfResponse, AutopilotConfig, OperatorHealthReply, ServerHealth};
 use crate::wire::body::status::{Member, ServerMembersResponse};
 use crate::wire::http::HttpReply;
-use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string};
+use crate::wire::json::{JsonStyle, go_duration_text, go_time_text, push_json_string};
 use crate::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Result};
 use crate::wire::pem::rsa_numbers;
 
@@ -22,12 +22,6 @@ use crate::api::http::reply::{json_reply, read_headers, text_reply};
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     push_json_string(text, &mut out);
-    out
-}
-
-fn duration(nanos: i64) -> String {
-    let mut out = String::new();
-    push_go_duration(nanos, &mut out);
     out
 }
 
@@ -162,12 +156,11 @@ fn jwk(key: &PublicKey) -> String {
 /// Node.GetNode: without its secret, and with whether it is drained.
 pub(in crate::api::http) fn node(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([node], meta) = split(body, ["Node"])?;
-    let mut reply = match node.filter(|_| !is_nil(node)) {
+    let reply = match node.filter(|_| !is_nil(node)) {
         Some(node) => json_reply(200, json_of(&with_drain(&nomad::public_form(node)?)?, JsonStyle::PUBLIC)?, pretty),
         None => text_reply(404, "node not found"),
     };
-    reply.headers.extend(read_headers(&meta));
-    Ok(reply)
+    Ok(reply.with_headers(read_headers(&meta)))
 }
 
 /// Adds the field `Drain` to an encoded node: true if it has a DrainStrategy.
@@ -200,8 +193,8 @@ pub(in crate::api::http) fn autopilot(body: &[u8], pretty: bool) -> Result<HttpR
         "{{\"LastContactThreshold\":\"{}\",\"ServerStabilizationTime\":\"{}\",\"CleanupDeadServers\":{},\
          \"MaxTrailingLogs\":{},\"MinQuorum\":{},\"EnableRedundancyZones\":{},\"DisableUpgradeMigration\":{},\
          \"EnableCustomUpgrades\":{},\"CreateIndex\":{},\"ModifyIndex\":{}}}",
-        duration(config.last_contact_threshold),
-        duration(config.server_stabilization_time),
+        go_duration_text(config.last_contact_threshold),
+        go_duration_text(config.server_stabilization_time),
         config.cleanup_dead_servers,
         config.max_trailing_logs,
         config.min_quorum,
@@ -243,7 +236,7 @@ fn one_server(server: &ServerHealth) -> String {
         "{{\"LastContact\":\"{}\",\"ID\":{},\"Name\":{},\"Address\":{},\"SerfStatus\":\"{status}\",\"Version\":{},\
          \"Leader\":{},\"LastTerm\":{},\"LastIndex\":{},\"Healthy\":{},\"Voter\":{},\"StableSince\":\"{since}\",\
          \"RefusesWrites\":{},\"FreeBytes\":{},\"MinFreeBytes\":{}}}",
-        duration(server.last_contact),
+        go_duration_text(server.last_contact),
         quoted(&server.id),
         quoted(&server.name),
         quoted(&server.address),

@@ -17,13 +17,12 @@ mod sessions;
 mod vars;
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
 
 use smallvec::SmallVec;
 
 use crate::api::{self, UnknownMethod};
 use crate::base::ascii::split_at_byte;
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
@@ -223,16 +222,16 @@ fn needs_cleaning(path: &str) -> bool {
 pub(super) struct RouteRequest<'a> {
     /// The request.
     pub(super) request: &'a HttpRequest,
-    /// Facts about the server.
-    pub(super) facts: &'a HttpInfo,
+    /// Information about the server.
+    pub(super) info: &'a HttpInfo,
     /// The query parameters.
     pub(super) query: Query<'a>,
     /// The decoded values of the pattern's `:` and `*`.
     pub(super) parts: Parts<Cow<'a, str>>,
     /// Rendering options; the route sets `kind`.
     pub(super) view: RenderOptions,
-    /// Set if the body must not be read. Receives the outline of the call if the route asks for the body.
-    pub(super) outline: Option<&'a OnceCell<Plan>>,
+    /// Whether the body may be read.
+    pub(super) reads_body: bool,
 }
 
 impl RouteRequest<'_> {
@@ -246,22 +245,38 @@ impl RouteRequest<'_> {
         self.parts.get(nth).map_or("", |part| part)
     }
 
+    /// Returns the value of the pattern's `*`, or refuses the request with the text `missing` if it is empty.
+    pub(super) fn required_name(&self, missing: &str) -> Result<&str, Refusal> {
+        if self.part(0).is_empty() { Err(refusal(400, missing)) } else { Ok(self.part(0)) }
+    }
+
+    /// Refuses a body whose `field` names another object than the path, if the path names one.
+    pub(super) fn check_name(&self, field: &str, name: &str) -> Result<(), Refusal> {
+        let agrees = self.part(0).is_empty() || self.part(0) == name;
+        if agrees { Ok(()) } else { Err(refusal(400, &format!("{field} does not match request path"))) }
+    }
+
+    /// Refuses any HTTP method but these.
+    pub(super) fn only(&self, methods: &[&str]) -> Result<(), Refusal> {
+        if methods.contains(&self.method()) { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+    }
+
     /// Refuses any method but GET.
     pub(super) fn get_only(&self) -> Result<(), Refusal> {
-        if self.method() == "GET" { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+        self.only(&["GET"])
     }
 
     /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
     pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
         match self.method() {
-            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.facts).into()),
+            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.info).into()),
             _ => self.get_only(),
         }
     }
 
     /// Refuses a request in front of Nomad servers, for a path whose answer only a Nomad agent knows.
     pub(super) fn not_for_nomad(&self) -> Result<(), Refusal> {
-        if self.facts.fronts_nomad { Err(not_served(self.request, self.facts).into()) } else { Ok(()) }
+        if self.info.fronts_nomad { Err(not_served(self.request, self.info).into()) } else { Ok(()) }
     }
 
     /// Returns the value of a boolean parameter that selects fields of a list, or `None` if it is absent.
@@ -273,7 +288,7 @@ impl RouteRequest<'_> {
 
     /// Refuses any method but PUT and POST, which mean the same.
     pub(super) fn put_only(&self) -> Result<(), Refusal> {
-        if matches!(self.method(), "PUT" | "POST") { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+        self.only(&["PUT", "POST"])
     }
 
     /// Returns the query options for a read.
@@ -283,34 +298,34 @@ impl RouteRequest<'_> {
 
     /// Like [`RouteRequest::read`], without copies.
     pub(super) fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
-        self.query.read_options(self.request, &self.facts.region)
+        self.query.read_options(self.request, &self.info.region)
     }
 
     /// Returns the query options for a read that never blocks.
     pub(super) fn non_blocking(&self) -> Result<QueryOptions, Refusal> {
-        self.query.non_blocking_options(self.request, &self.facts.region).map(QueryOptions::from)
+        self.query.non_blocking_options(self.request, &self.info.region).map(QueryOptions::from)
     }
 
     /// Returns the query options for a read that this server answers itself, whichever region the request names.
     pub(super) fn local(&self) -> Result<QueryOptions, Refusal> {
         let mut options = self.read()?;
-        options.region = self.facts.region.as_ref().to_owned();
+        options.region = self.info.region.as_ref().to_owned();
         Ok(options)
     }
 
     /// Returns the options for a write.
     pub(super) fn write(&self) -> WriteRequest {
-        self.query.write_request(self.request, &self.facts.region)
+        self.query.write_request(self.request, &self.info.region)
     }
 
     /// Returns the body, which holds arguments for the method `name`. Ends the route if the body must not be read.
     pub(super) fn raw_body(&self, name: &str) -> Result<&[u8], Refusal> {
-        let Some(outline) = self.outline else { return Ok(&self.request.body) };
+        if self.reads_body {
+            return Ok(&self.request.body);
+        }
         // The audit log reads `Path` as the name of the object, whatever the method is.
         let arguments = LockBreakRequest { path: self.part(0).to_owned(), write: self.write() };
-        let call = self.call(name, &arguments, self.view.kind)?;
-        outline.get_or_init(|| call);
-        Err(Refusal::default())
+        Err(Refusal::NeedsBody(Box::new(self.call(name, &arguments, self.view.kind)?)))
     }
 
     /// Decodes the JSON body, which holds arguments for the method `name`.
@@ -326,6 +341,12 @@ impl RouteRequest<'_> {
     /// Plans a call of the named method.
     pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Rendering) -> PlanResult {
         self.call_with_body(name, arguments.to_bytes(), kind)
+    }
+
+    /// Plans a GET as a call whose only arguments are the query options.
+    pub(super) fn get(&self, name: &str, kind: Rendering) -> PlanResult {
+        self.get_only()?;
+        self.call(name, &GenericRequest { query: self.read()? }, kind)
     }
 
     /// Like [`RouteRequest::call`], with the arguments that `write` adds.

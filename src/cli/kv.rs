@@ -128,6 +128,9 @@ fn pages(
         if page.meta.next_token.is_empty() {
             return Ok(());
         }
+        if page.meta.next_token == request.query.next_token {
+            return Err(Failure::Other("the server keeps returning the same page".to_owned()));
+        }
         request.query.next_token = page.meta.next_token;
     }
 }

@@ -67,7 +67,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     let bytes = bundle.into_archive(u64::try_from(began.unix_seconds()).unwrap_or(0)).map_err(Failure::Other)?;
     to.write_and_keep(&bytes)?;
     if context.json {
-        output::json(out, &json!({ "file": file, "bytes": bytes.len(), "files": files, "missing": missing }))?;
+        output::json(
+            out,
+            &json!({ "file": file.to_string_lossy(), "bytes": bytes.len(), "files": files, "missing": missing }),
+        )?;
     } else {
         writeln!(
             out,

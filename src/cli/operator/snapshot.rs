@@ -78,7 +78,7 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     let Some(to) = to else { return Ok(Exit::Done) };
     to.keep()?;
     if context.json {
-        let value = json!({"file": file, "bytes": bytes, "index": head.meta.index, "checksum": text});
+        let value = json!({"file": file.to_string_lossy(), "bytes": bytes, "index": head.meta.index, "checksum": text});
         output::json(out, &value)?;
     } else {
         writeln!(out, "Saved {bytes} bytes, index {}, to {}", head.meta.index, file.display())?;

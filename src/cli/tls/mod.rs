@@ -174,7 +174,7 @@ fn crl(context: &Context, out: &mut dyn Write, args: &CrlArgs) -> Result<Exit, F
     PrivateFile::create_readable(&args.out)?.write_and_keep(list.text.as_bytes())?;
     let next = format_rfc3339(list.next_update, 0);
     if context.json {
-        output::json(out, &json!({ "file": args.out, "revoked": list.count, "next_update": next }))?;
+        output::json(out, &json!({ "file": name, "revoked": list.count, "next_update": next }))?;
         return Ok(Exit::Done);
     }
     writeln!(out, "{name}  certificates revoked: {}; a newer one by {next}", list.count)?;

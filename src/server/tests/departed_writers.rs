@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::operators::write;
-use super::rig::{Log, Rig, node_id, registration};
+use super::rig::{Log, Rig, node_id, registration, write};
 use crate::server::io::Input;
 use crate::state::node::NodeStatus;
 use crate::wire::body::node::DrainStrategy;

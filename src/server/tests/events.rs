@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rig::Rig;
+use super::rig::{Rig, query_options};
 use crate::base::id::Index;
 use crate::consensus::Notice;
 use crate::forward::patch::{Patch, patched};
@@ -12,7 +12,7 @@ use crate::state::events::Events;
 use crate::state::watch::Touched;
 use crate::wire::body::acl::AclPolicy;
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::{CallerInfo, QueryOptions};
+use crate::wire::body::query::CallerInfo;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Msg, Raw};
 
@@ -35,7 +35,7 @@ fn subscriber_between_a_snapshot_and_its_notice_gets_a_gap() {
     let cases =
         [(0, gap(first)), (old.0 as i64, gap(first)), (last as i64, gap(last)), (last as i64 + 1, None), (-1, None)];
     let subscribers = cases.map(|(index, gap)| {
-        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let query = query_options();
         let topics = BTreeMap::from([("*".to_owned(), vec!["*".to_owned()])]);
         (index, gap, rig.stream("Event.Stream", &EventStreamRequest { topics, index, query }))
     });

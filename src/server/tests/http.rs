@@ -210,9 +210,7 @@ fn a_stopping_server_ends_its_replies_in_order() {
     let answer = heard(&mut rig, parked);
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.contains("\r\nConnection: close\r\n"), "{answer}");
     // Whoever was not told that its connection ends may still use it.
-    for _ in 0..3 {
-        rig.wait(Duration::from_secs(1));
-    }
+    rig.wait_in_steps(3, Duration::from_secs(1));
     assert_eq!(rig.server.conns.table.len(), 0);
 }
 

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use super::operators::write;
 use super::restores::{force, leader};
-use super::rig::{Log, Rig};
+use super::rig::{Log, Rig, query_options, write};
 use crate::base::id::ReplicaId;
 use crate::consensus::{Membership, Notice};
 use crate::server::io::Input;
 use crate::state::{State, snapshot};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringListResponse};
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
+use crate::wire::body::query::{GenericRequest, GenericResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::key::RootKey;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
@@ -26,8 +25,7 @@ impl Rig {
 
     /// Returns the state of each key, newest first.
     fn key_states(&mut self) -> Vec<String> {
-        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
-        let conn = self.call("Keyring.List", &GenericRequest { query });
+        let conn = self.call("Keyring.List", &GenericRequest { query: query_options() });
         self.answer::<KeyringListResponse>(conn).unwrap().keys.into_iter().map(|key| key.state).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rig::{Rig, node_id, registration, settings};
+use super::rig::{self, Rig, node_id, query_options, registration, settings};
 use crate::api;
 use crate::base::id::ConnId;
 use crate::server::io::{Input, Settings, Work};
@@ -62,11 +62,11 @@ fn call(rig: &mut Rig, method: &str, body: &impl Msg) -> (Vec<&'static str>, Con
 }
 
 fn write() -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), auth_token: ROOT.to_owned(), ..WriteRequest::default() }
+    WriteRequest { auth_token: ROOT.to_owned(), ..rig::write() }
 }
 
 fn query() -> QueryOptions {
-    QueryOptions { region: "global".to_owned(), auth_token: ROOT.to_owned(), ..QueryOptions::default() }
+    QueryOptions { auth_token: ROOT.to_owned(), ..query_options() }
 }
 
 fn variable(path: String, bytes: usize) -> Option<Variable> {

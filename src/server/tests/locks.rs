@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::rig::{Log, Rig, settings};
+use super::rig::{Log, Rig, query_options, settings, write};
 use crate::base::id::{ConnId, Index, ReplicaId, Term};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -14,7 +14,7 @@ use crate::state::events::Events;
 use crate::wire::body::acl::{AclPolicy, AclToken};
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{
     LockReadRequest, LockReadResponse, Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse,
     VariablesListResponse, VariablesRenewLockRequest, VariablesRenewLockResponse,
@@ -30,10 +30,6 @@ const DELAY: Duration = Duration::from_secs(2);
 
 fn nanos(time: Duration) -> i64 {
     i64::try_from(time.as_nanos()).unwrap()
-}
-
-fn write() -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
 }
 
 fn apply(op: &str, lock_id: &str, wait: Duration) -> VariablesApplyRequest {
@@ -114,9 +110,7 @@ fn new_leader_grants_grace_then_expires_locks_in_bounded_batches() {
     assert!(matches!(rig.proposed.first(), Some(Command::LocksGrace { grace: 10_000_000_000 })));
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 1);
     rig.wait(Duration::from_secs(3600));
-    for _ in 0..20 {
-        rig.wait(Duration::from_millis(25));
-    }
+    rig.wait_in_steps(20, Duration::from_millis(25));
     assert_eq!((rig.root.load().lock_count(), expiries(&rig)), (0, vec![256, 256, 256, 256, 256, 220]));
 }
 
@@ -179,10 +173,7 @@ fn lock_waiters_acquire_in_arrival_order() {
     assert_eq!(result(&mut rig, first).as_deref(), Some("ok"));
     let waiting: Vec<ConnId> = (1..=5).map(|n| acquire(&mut rig, &n.to_string(), 250)).collect();
     let entries = rig.proposed.len();
-    let request = LockReadRequest {
-        path: "lock".to_owned(),
-        query: QueryOptions { region: "global".to_owned(), ..QueryOptions::default() },
-    };
+    let request = LockReadRequest { path: "lock".to_owned(), query: query_options() };
     let conn = rig.call("Holdfast.LockRead", &request);
     assert_eq!(rig.answer::<LockReadResponse>(conn).unwrap().lock.unwrap().waiters, 5);
     let conn = rig.call("Holdfast.LockList", &GenericRequest { query: request.query });
@@ -297,10 +288,9 @@ fn a_list_waits_for_its_prefix() {
     result(&mut rig, conn);
     let list = |rig: &mut Rig, prefix: &str| {
         let query = QueryOptions {
-            region: "global".to_owned(),
             prefix: prefix.to_owned(),
             min_query_index: rig.root.load().vars_index().0,
-            ..QueryOptions::default()
+            ..query_options()
         };
         rig.call("Variables.List", &GenericRequest { query })
     };
@@ -326,11 +316,7 @@ fn with_acl() -> Rig {
 }
 
 fn subscribe(rig: &mut Rig) -> ConnId {
-    let query = QueryOptions {
-        region: "global".to_owned(),
-        auth_token: "5ec2e700-0000-4000-8000-000000000001".to_owned(),
-        ..QueryOptions::default()
-    };
+    let query = QueryOptions { auth_token: "5ec2e700-0000-4000-8000-000000000001".to_owned(), ..query_options() };
     let topics = BTreeMap::from([("*".to_owned(), vec!["*".to_owned()])]);
     let conn = rig.stream("Event.Stream", &EventStreamRequest { topics, index: -1, query });
     let first = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap();
@@ -343,18 +329,14 @@ fn subscribe(rig: &mut Rig) -> ConnId {
 fn subscriptions_end_on_token_deletion_and_on_restore() {
     let mut rig = with_acl();
     let conn = subscribe(&mut rig);
-    let told = |rig: &mut Rig, command: Command| {
-        let (index, applied) = rig.apply(command);
-        rig.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
-    };
     let closed = "subscription closed by server, client should resubscribe";
     let error = |rig: &mut Rig| EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap().error.unwrap();
     let other = AclToken { accessor_id: "other".to_owned(), kind: "client".to_owned(), ..AclToken::default() };
-    told(&mut rig, Command::AclUpsertTokens { tokens: vec![other] });
+    rig.apply_and_notify(Command::AclUpsertTokens { tokens: vec![other] });
     let news = rig.heard(conn);
     assert!(!String::from_utf8_lossy(&news).contains(closed), "somebody else's token is no reason");
     let accessor_ids = vec!["acce5500-0000-4000-8000-000000000001".to_owned()];
-    told(&mut rig, Command::AclDeleteTokens { accessor_ids });
+    rig.apply_and_notify(Command::AclDeleteTokens { accessor_ids });
     let said = error(&mut rig);
     assert_eq!((said.message.as_str(), said.code), (closed, Some(500)));
 
@@ -368,7 +350,7 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
     let index = rig.root.load().index().0;
     replaced(&mut rig, index);
     let policy = AclPolicy { name: "news".to_owned(), ..AclPolicy::default() };
-    told(&mut rig, Command::AclUpsertPolicies { policies: vec![policy] });
+    rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
     let news = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap();
     assert!(news.error.is_none(), "{news:?}");
     replaced(&mut rig, index + 2);
@@ -405,11 +387,7 @@ fn writes_and_refusals_are_audited_and_reads_are_not() {
     allowed.write.auth_token = "5ec2e700-0000-4000-8000-000000000001".to_owned();
     let conn = rig.call("Variables.Apply", &allowed);
     assert_eq!(result(&mut rig, conn).as_deref(), Some("ok"));
-    let query = QueryOptions {
-        region: "global".to_owned(),
-        auth_token: allowed.write.auth_token.clone(),
-        ..QueryOptions::default()
-    };
+    let query = QueryOptions { auth_token: allowed.write.auth_token.clone(), ..query_options() };
     rig.call("Node.List", &GenericRequest { query });
     let lines: Vec<serde_json::Value> = rig.audited.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
     let results: Vec<_> =
@@ -423,7 +401,7 @@ fn writes_and_refusals_are_audited_and_reads_are_not() {
 // Whoever reads little would wait for them: the loop serves everybody.
 #[test]
 fn long_lists_are_read_by_handler_threads_and_not_by_the_loop() {
-    let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let options = query_options();
     for (rows, is_for_threads) in [(10, false), (300, true)] {
         let mut rig = Rig::on(locked(rows), BTreeMap::new());
         // Whatever is handed to them comes back.

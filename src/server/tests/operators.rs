@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rig::{Log, Rig};
+use super::rig::{Log, Rig, query_options, write};
 use crate::base::id::ConnId;
 use crate::server::io::Input;
 use crate::state::State;
@@ -46,7 +46,7 @@ impl Rig {
 
     /// Saves a snapshot.
     pub(super) fn save(&mut self) -> Vec<u8> {
-        let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let options = query_options();
         let conn = self.stream("Operator.SnapshotSave", &options);
         let bytes = self.heard(conn);
         let mut d = Decoder::new(&bytes);
@@ -76,10 +76,6 @@ impl Rig {
         self.say(conn, &last_frame("EOF"));
         self.answered(conn).unwrap()
     }
-}
-
-pub(super) fn write() -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
 }
 
 pub(super) fn frame(bytes: &[u8]) -> Vec<u8> {
@@ -392,7 +388,7 @@ fn snapshot_errors_use_the_methods_own_reply_format() {
 #[test]
 fn a_reload_whose_files_cannot_be_read_ends_with_an_error() {
     let mut rig = Rig::new();
-    let request = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let request = query_options();
     let conn = rig.call("Holdfast.Reload", &request);
     rig.wait(Duration::from_secs(29));
     assert!(rig.heard(conn).is_empty());

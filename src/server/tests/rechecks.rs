@@ -1,11 +1,9 @@
 //! Tests that monitors, parked queries and the connections of replaced hosts end when they lose their permission.
 
-use super::rig::{Rig, START, node_id, registration, settings};
+use super::rig::{Rig, START, node_id, query_options, registration, settings};
 use crate::api::ProvenNode;
 use crate::base::id::ConnId;
 use crate::base::time::WallTime;
-use crate::consensus::Notice;
-use crate::server::io::Input;
 use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclToken};
 use crate::wire::body::agent::MonitorRequest;
@@ -16,12 +14,6 @@ use crate::wire::msgpack::Raw;
 
 const SECRET: &str = "5ec0de00-0000-4000-8000-000000000001";
 const ACCESSOR: &str = "acce5500-0000-4000-8000-000000000001";
-
-/// Applies an entry, and tells the server as the log does.
-fn write(rig: &mut Rig, command: Command) {
-    let (index, applied) = rig.apply(command);
-    rig.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
-}
 
 /// A server with ACLs, and a token that may read nodes and logs.
 fn rig() -> Rig {
@@ -37,17 +29,17 @@ fn rig() -> Rig {
         policies: Some(vec!["p".to_owned()]),
         ..AclToken::default()
     };
-    write(&mut rig, Command::AclUpsertTokens { tokens: vec![token] });
+    rig.apply_and_notify(Command::AclUpsertTokens { tokens: vec![token] });
     rig
 }
 
 fn allow(rig: &mut Rig, rules: &str) {
     let policy = AclPolicy { name: "p".to_owned(), rules: rules.to_owned(), ..AclPolicy::default() };
-    write(rig, Command::AclUpsertPolicies { policies: vec![policy] });
+    rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
 }
 
 fn query() -> QueryOptions {
-    QueryOptions { region: "global".to_owned(), auth_token: SECRET.to_owned(), ..QueryOptions::default() }
+    QueryOptions { auth_token: SECRET.to_owned(), ..query_options() }
 }
 
 fn is_denied(rig: &mut Rig, conn: ConnId) -> bool {
@@ -63,7 +55,7 @@ fn monitor_ends_when_its_permission_is_revoked() {
         allow(&mut rig, "agent {\n policy = \"read\"\n}\n");
         assert!(!is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_some(), "it goes on");
         match change {
-            Some(gone) => write(&mut rig, gone),
+            Some(gone) => rig.apply_and_notify(gone),
             None => allow(&mut rig, ""),
         }
         assert!(is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_none());
@@ -84,10 +76,10 @@ fn parked_query_ends_when_its_permission_is_revoked() {
 /// Gives the token an expiration time `seconds` from now, and returns a query that is parked with it.
 fn park_until_expiry(rig: &mut Rig, seconds: i64) -> ConnId {
     let known = rig.root.load().tokens_from("").next().unwrap().body.clone();
-    write(rig, Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] });
+    rig.apply_and_notify(Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] });
     let expiration_time =
         Some(crate::wire::body::node::go_time(rig.server.ctx.wall.unix_nanos() + seconds * 1_000_000_000));
-    write(rig, Command::AclUpsertTokens { tokens: vec![AclToken { expiration_time, ..known }] });
+    rig.apply_and_notify(Command::AclUpsertTokens { tokens: vec![AclToken { expiration_time, ..known }] });
     let query = QueryOptions { min_query_index: 1 << 40, allow_stale: true, ..query() };
     rig.call("Node.List", &NodeListRequest { query, ..NodeListRequest::default() })
 }
@@ -97,8 +89,8 @@ fn a_query_ends_with_its_token_although_the_deletion_is_deferred() {
     let mut rig = rig();
     let conn = park_until_expiry(&mut rig, 10);
     // The calendar has just been corrected from a year behind.
-    write(&mut rig, Command::CalendarSet { offset: -365 * 86_400 * 1_000_000_000 });
-    write(&mut rig, Command::CalendarSet { offset: 0 });
+    rig.apply_and_notify(Command::CalendarSet { offset: -365 * 86_400 * 1_000_000_000 });
+    rig.apply_and_notify(Command::CalendarSet { offset: 0 });
     rig.wait(std::time::Duration::from_secs(9));
     assert!(rig.heard(conn).is_empty());
     rig.wait(std::time::Duration::from_secs(100));
@@ -128,20 +120,20 @@ fn node_connection_is_unbound_when_another_machine_takes_the_id() {
         Command::NodeRegister { node: Raw(bytes.into()) }
     };
     let other = "5ec0de00-0000-4000-8000-000000000009";
-    write(&mut rig, register(&id));
+    rig.apply_and_notify(register(&id));
     let conn = rig.dial(6);
     let proven = ProvenNode::of(rig.root.load().node(&id).unwrap());
     rig.server.conns.prove_node(conn, proven);
     rig.server.conns.bind_node(conn, &id.as_str().into(), WallTime::from_unix_nanos(START));
-    write(&mut rig, register(&id));
+    rig.apply_and_notify(register(&id));
     assert_eq!(rig.server.conns.nodes.of(&id).count(), 1, "registered again by the same machine");
-    write(&mut rig, Command::NodeDeregister { node_ids: vec![id.clone()] });
+    rig.apply_and_notify(Command::NodeDeregister { node_ids: vec![id.clone()] });
     assert_eq!(rig.server.conns.nodes.of(&id).count(), 0);
     // A purge and a registration that come together.
-    write(&mut rig, register(&id));
+    rig.apply_and_notify(register(&id));
     rig.server.conns.bind_node(conn, &id.as_str().into(), WallTime::from_unix_nanos(START));
     assert_eq!(rig.server.conns.nodes.of(&id).count(), 1);
     rig.apply(Command::NodeDeregister { node_ids: vec![id.clone()] });
-    write(&mut rig, register(other));
+    rig.apply_and_notify(register(other));
     assert_eq!(rig.server.conns.nodes.of(&id).count(), 0);
 }

@@ -31,9 +31,7 @@ fn relay() -> (Rig, ConnId) {
 
 /// Sends a command over the Unix socket, as a user who is neither root nor the relay's.
 fn command(rig: &mut Rig, method: &str) -> ConnId {
-    rig.conns += 1;
-    let conn = ConnId(rig.conns);
-    rig.feed(Input::Accepted { conn, listener: Listener::Local, peer: ([127, 0, 0, 1], 0).into() });
+    let conn = rig.accept(Listener::Local, "127.0.0.1:0");
     let query = QueryOptions { auth_token: "s3cret".to_owned(), ..QueryOptions::default() };
     let head = RequestHead { seq: 1, service_method: method.to_owned() };
     rig.say(conn, &[vec![1], head.to_bytes(), GenericRequest { query }.to_bytes()].concat());

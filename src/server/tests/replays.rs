@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rig::{Rig, settings};
+use super::rig::{Rig, settings, write};
 use super::sessions::{manager, stamped};
 use crate::server::io::Settings;
 use crate::state::State;
@@ -31,7 +31,7 @@ struct Fixture {
 }
 
 fn with(token: &str) -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), auth_token: token.to_owned(), ..WriteRequest::default() }
+    WriteRequest { auth_token: token.to_owned(), ..write() }
 }
 
 fn apply(token: &str, op: &str, path: &str, value: &str) -> VariablesApplyRequest {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::operators::{frame, last_frame, write};
-use super::rig::Rig;
+use super::operators::{frame, last_frame};
+use super::rig::{Rig, query_options, write};
 use crate::base::id::ReplicaId;
 use crate::consensus::{Leadership, Membership, Notice};
 use crate::server::io::Input;
@@ -108,7 +108,7 @@ fn a_restore_wakes_the_watcher_of_a_variable_that_goes_back() {
     let archive = rig.save();
     rig.put("a", &rig.newest(), NO_ITEMS);
     let min_query_index = rig.root.load().api_index().0;
-    let query = QueryOptions { region: "global".to_owned(), min_query_index, ..QueryOptions::default() };
+    let query = QueryOptions { min_query_index, ..query_options() };
     let watcher = rig.call("Variables.Read", &VariablesReadRequest { path: "a".to_owned(), query });
     assert!(rig.heard(watcher).is_empty());
     assert!(rig.restore(&archive, 1000).meta.index > 1 << 32);

@@ -13,7 +13,7 @@ use crate::server::io::ClusterOutput;
 use crate::server::io::{Input, Job, JobOutcome, Listener, Output, Settings};
 use crate::state::State;
 use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
-use crate::wire::body::query::WriteRequest;
+use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
@@ -26,6 +26,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(in crate::server) const START: i64 = 1_795_261_300_000_000_000;
+
+/// Returns the options of a read in the rig's region.
+pub(in crate::server) fn query_options() -> QueryOptions {
+    QueryOptions { region: "global".to_owned(), ..QueryOptions::default() }
+}
+
+/// Returns the options of a write in the rig's region.
+pub(in crate::server) fn write() -> WriteRequest {
+    WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
+}
 
 /// The id of a node.
 pub(in crate::server) fn node_id(number: u64) -> String {
@@ -47,7 +57,7 @@ pub(in crate::server) fn registration(number: u64, name: &str) -> NodeRegisterRe
     e.map(1);
     e.str("nomad.version");
     e.str("2.0.5");
-    let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
+    let write = write();
     NodeRegisterRequest { node: NodeArgument { head: None, raw: Raw(e.out.into()) }, write, ..Default::default() }
 }
 
@@ -181,62 +191,44 @@ impl Rig {
 
     fn perform(&mut self, output: Output) -> Vec<Input<'static>> {
         match output {
-            Output::Propose(proposals) => vec![Input::Notices(self.propose(proposals))],
-            Output::Run(job) if self.held_jobs.is_some() => {
-                self.held_jobs.get_or_insert_default().push(job);
-                Vec::new()
-            }
+            Output::Propose(proposals) => return vec![Input::Notices(self.propose(proposals))],
+            Output::Run(job) if self.held_jobs.is_some() => self.held_jobs.get_or_insert_default().push(job),
             Output::Run(job) if self.runs => {
-                vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.root.load()) }]
+                return vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.root.load()) }];
             }
-            Output::Run(job) => vec![Input::Ran { job: job.id, outcome: JobOutcome::Overloaded }],
+            Output::Run(job) => return vec![Input::Ran { job: job.id, outcome: JobOutcome::Overloaded }],
             Output::MakeSigningKey { key_id, fresh } => {
                 self.wanted.push_back((key_id, fresh));
-                match self.disk {
-                    Ok(true) => self.answer_keys(),
-                    _ => Vec::new(),
+                if self.disk == Ok(true) {
+                    return self.answer_keys();
                 }
             }
             Output::Cluster(ClusterOutput::ReadKeys(key_ids)) => {
                 let file = |id: String| self.keys.get(&id).map(|seed| (id, KeyFile(pkcs8(seed))));
-                vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())]
+                return vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())];
             }
-            Output::Cluster(ClusterOutput::Dial { ticket, .. }) => {
-                self.dials.push(ticket);
-                Vec::new()
-            }
+            Output::Cluster(ClusterOutput::Dial { ticket, .. }) => self.dials.push(ticket),
             Output::ForgetKey { key_id } => {
                 if !self.is_read_only {
                     self.set_aside.extend(self.keys.remove_entry(&key_id));
                 }
                 self.forgotten.push(key_id);
-                Vec::new()
             }
             Output::Cluster(ClusterOutput::PutBackKeys(key_ids)) => {
-                self.keys.extend(key_ids.iter().filter_map(|key_id| self.set_aside.remove_entry(key_id)));
-                Vec::new()
+                self.keys.extend(key_ids.iter().filter_map(|key_id| self.set_aside.remove_entry(key_id)))
             }
-            Output::Flush(conn) if self.deaf == Some(conn) => Vec::new(),
+            Output::Flush(conn) if self.deaf == Some(conn) => {}
             Output::Flush(conn) => {
                 let bytes = self.server.to_send(conn).to_vec();
                 self.heard.entry(conn).or_default().extend(&bytes);
                 self.server.sent(self.now, conn, bytes.len());
-                Vec::new()
             }
-            Output::Cluster(ClusterOutput::Consensus(inputs)) => {
-                self.inputs.extend(inputs);
-                Vec::new()
-            }
-            Output::Audit(line) => {
-                self.audited.push(line);
-                Vec::new()
-            }
-            Output::Log { text, .. } => {
-                self.lines.push(text);
-                Vec::new()
-            }
-            _ => Vec::new(),
+            Output::Cluster(ClusterOutput::Consensus(inputs)) => self.inputs.extend(inputs),
+            Output::Audit(line) => self.audited.push(line),
+            Output::Log { text, .. } => self.lines.push(text),
+            _ => {}
         }
+        Vec::new()
     }
 
     /// Runs the held jobs, and returns them. The jobs that follow from them are held.
@@ -280,6 +272,12 @@ impl Rig {
 
     pub(in crate::server) fn apply(&mut self, command: Command) -> (Index, crate::state::Applied) {
         self.apply_in(None, command)
+    }
+
+    /// Applies a command, and notifies the server of its entry.
+    pub(in crate::server) fn apply_and_notify(&mut self, command: Command) {
+        let (index, applied) = self.apply(command);
+        self.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
     }
 
     pub(super) fn apply_in(
@@ -341,23 +339,29 @@ impl Rig {
         self.feed(Input::Timeout);
     }
 
-    /// A connection that said its first byte.
-    pub(in crate::server) fn dial(&mut self, first: u8) -> ConnId {
+    /// Waits for `step`, `count` times.
+    pub(in crate::server) fn wait_in_steps(&mut self, count: usize, step: Duration) {
+        (0..count).for_each(|_| self.wait(step));
+    }
+
+    /// Opens a connection from `peer` to a listener.
+    pub(in crate::server) fn accept(&mut self, listener: Listener, peer: &str) -> ConnId {
         self.conns += 1;
         let conn = ConnId(self.conns);
-        let peer = "192.0.2.7:4000".parse().unwrap();
-        self.feed(Input::Accepted { conn, listener: Listener::Rpc, peer });
+        self.feed(Input::Accepted { conn, listener, peer: peer.parse().unwrap() });
+        conn
+    }
+
+    /// Opens an RPC connection and sends its first byte.
+    pub(in crate::server) fn dial(&mut self, first: u8) -> ConnId {
+        let conn = self.accept(Listener::Rpc, "192.0.2.7:4000");
         self.feed(Input::Received { conn, bytes: &[first] });
         conn
     }
 
     /// A connection to the HTTP port.
     pub(in crate::server) fn dial_http(&mut self) -> ConnId {
-        self.conns += 1;
-        let conn = ConnId(self.conns);
-        let peer = "192.0.2.7:4000".parse().unwrap();
-        self.feed(Input::Accepted { conn, listener: Listener::Http, peer });
-        conn
+        self.accept(Listener::Http, "192.0.2.7:4000")
     }
 
     pub(in crate::server) fn say(&mut self, conn: ConnId, bytes: &[u8]) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::rig::{Log, Rig, node_id, registration, settings};
+use super::rig::{Log, Rig, node_id, query_options, registration, settings, write};
 use crate::base::id::{ConnId, Term};
 use crate::base::metric::Id;
 use crate::consensus::{Leadership, Notice};
@@ -14,7 +14,7 @@ use crate::state::State;
 use crate::state::session::MAX_SESSIONS_OF_ONE;
 use crate::wire::body::acl::{AclToken, AclTokenUpsertRequest, AclTokenUpsertResponse};
 use crate::wire::body::node_call::{NodeDeregisterRequest, NodeUpdateEligibilityRequest};
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::WriteRequest;
 use crate::wire::body::session::{
     SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply, SessionRequest,
     WriteStamp,
@@ -25,10 +25,6 @@ use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Msg, Raw};
 use crate::wire::rpc::ReplyHead;
-
-fn write() -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
-}
 
 fn open(rig: &mut Rig, ttl: Duration) -> SessionReply {
     let ttl = i64::try_from(ttl.as_nanos()).unwrap();
@@ -155,7 +151,7 @@ fn a_late_attempt_is_not_applied_after_a_resent_one_was_refused() {
     }
     assert!(rig.root.load().node(&node_id(1)).is_some());
 
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let query = query_options();
     let conn =
         rig.call("Session.Outcome", &SessionOutcomeRequest { id: session.id, key: session.key, sequence: 1, query });
     let outcome: SessionOutcomeReply = rig.answer(conn).unwrap();
@@ -237,9 +233,7 @@ fn a_stamped_write_outlives_the_loss_of_leadership() {
     let conn = rig.call("Variables.Apply", &stamped(&session, 2, &set("a", "two")));
     let nobody = Leadership { term: Term(4), ..Leadership::default() };
     rig.feed(Input::Notices(vec![Notice::Leadership(nobody)]));
-    for _ in 0..80 {
-        rig.wait(Duration::from_millis(100));
-    }
+    rig.wait_in_steps(80, Duration::from_millis(100));
     let (class, error) = class_of(&mut rig, conn);
     assert_eq!(class, Class::OutcomeUnknown, "{error}");
     assert!(error.contains(&format!("(session {}, write 2)", session.id)), "{error}");
@@ -293,7 +287,7 @@ fn outcome_of_a_write_can_be_queried() {
     let body = stamped(&session, 1, &set("a", "one"));
     let _ = bytes(&mut rig, "Variables.Apply", &body);
     let mut ask = |session: &SessionReply, sequence| {
-        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let query = query_options();
         let request = SessionOutcomeRequest { id: session.id, key: session.key.clone(), sequence, query };
         let conn = rig.call("Session.Outcome", &request);
         rig.answer::<SessionOutcomeReply>(conn).map(|reply| (reply.outcome, reply.write_index > 0))
@@ -311,9 +305,7 @@ fn a_short_session_ends_before_a_long_one() {
     let long = open(&mut rig, Duration::from_secs(3_600));
     rig.wait(Duration::from_secs(1));
     let short = open(&mut rig, Duration::from_secs(20));
-    for _ in 0..100 {
-        rig.wait(Duration::from_millis(500));
-    }
+    rig.wait_in_steps(100, Duration::from_millis(500));
     let state = rig.root.load();
     assert!(state.session(short.id).is_none() && state.session(long.id).is_some());
 }
@@ -360,9 +352,7 @@ fn thousands_of_sessions_end_together_in_a_few_entries() {
     // Somebody tells the server that there is news.
     rig.lead(3);
     rig.wait(Duration::from_secs(6));
-    for _ in 0..40 {
-        rig.wait(Duration::from_millis(500));
-    }
+    rig.wait_in_steps(40, Duration::from_millis(500));
     assert_eq!(rig.root.load().session_count(), 0);
     let ends = rig.proposed.iter().filter_map(|command| match command {
         Command::SessionsExpire { ids } => Some(ids.len()),

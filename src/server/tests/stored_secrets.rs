@@ -116,6 +116,14 @@ fn bootstrap(rig: &mut Rig) -> String {
     text_at(ask(rig, "POST /v1/acl/bootstrap", "", &json!({})), "/SecretID")
 }
 
+/// Returns a leader that has not converted its secrets, its management token, and one secret of every kind.
+fn unconverted() -> (Rig, String, Secrets) {
+    let mut rig = leader_on(State::new(), None);
+    let root = bootstrap(&mut rig);
+    let old = Secrets::create(&mut rig, &root, "old");
+    (rig, root, old)
+}
+
 fn logged(rig: &Rig) -> Vec<u8> {
     let encode = |command: &Command| Entry { time_unix_nanos: 0, session: None, command: command.clone() }.encode();
     rig.proposed.iter().flat_map(encode).collect()
@@ -136,9 +144,7 @@ fn without_keys(rig: &Rig) -> Rig {
 
 #[test]
 fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_entry() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, root, old) = unconverted();
     assert_eq!(old.found_in(&saved(&rig)), 4);
     assert!(rig.lines.iter().any(|line| line.contains("secrets stay readable")), "{:?}", rig.lines);
     rig.proposed.clear();
@@ -160,9 +166,7 @@ fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_e
 
 #[test]
 fn a_session_from_before_the_conversion_hands_out_no_more_secrets() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, _, old) = unconverted();
     convert(&mut rig);
     for (line, body) in [
         ("PUT /v1/var/later?lock-acquire", json!({})),
@@ -179,9 +183,7 @@ fn a_session_from_before_the_conversion_hands_out_no_more_secrets() {
 
 #[test]
 fn a_write_with_a_secret_waits_for_the_conversion() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, root, old) = unconverted();
     rig.log = Log::Waits;
     convert(&mut rig);
     let (conn, body) = (rig.dial_http(), json!({ "Lock": { "ID": old.lock } }).to_string());
@@ -194,9 +196,7 @@ fn a_write_with_a_secret_waits_for_the_conversion() {
 
 #[test]
 fn secrets_are_encrypted_although_a_variable_cannot_be() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, _, old) = unconverted();
     let sealed = Some(EncryptedItems { key_id: "lost".into(), ..EncryptedItems::default() });
     let ops = vec![VarOp { namespace: "default".into(), path: "lost".into(), sealed, ..VarOp::default() }];
     rig.apply(Command::VarApply(VarApply { ops }));
@@ -229,9 +229,7 @@ fn a_full_rotation_frees_the_old_key_and_a_server_without_the_key_still_authenti
 
 #[test]
 fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (rig, root, old) = unconverted();
     let mut target = Rig::on(State::new(), rig.keys.clone());
     convert(&mut target);
     let archive = Rig::on(State::clone(&rig.root.load()), rig.keys.clone()).save();
@@ -274,9 +272,7 @@ fn another_write_of_the_same_object_under_a_used_number_is_refused() {
 
 #[test]
 fn a_session_from_before_the_conversion_refuses_another_write_under_a_used_number() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, _, old) = unconverted();
     convert(&mut rig);
     let put = |rig: &mut Rig, value: &str| old.numbered(rig, 3, "PUT /v1/var/a", &json!({ "Items": { "k": value } }));
     assert_eq!(["one", "one", "two"].map(|value| put(&mut rig, value).0), [200, 200, 400]);
@@ -287,9 +283,7 @@ fn a_session_from_before_the_conversion_refuses_another_write_under_a_used_numbe
 
 #[test]
 fn a_session_key_from_a_backup_replays_no_exchange() {
-    let mut rig = leader_on(State::new(), None);
-    let root = bootstrap(&mut rig);
-    let mut old = Secrets::create(&mut rig, &root, "old");
+    let (mut rig, _, mut old) = unconverted();
     let token = std::mem::take(&mut old.token);
     let exchange = |rig: &mut Rig, secret: &str| {
         old.numbered(rig, 3, "POST /v1/acl/token/onetime/exchange", &json!({ "OneTimeSecretID": secret }))

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use super::pair::{ALL, Pair, Via};
 use crate::base::id::ConnId;
-use crate::server::tests::rig::{node_id, registration};
+use crate::server::tests::rig::{node_id, query_options, registration};
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::QueryOptions;
 
 /// Subscribes over RPC and over HTTP between the registrations of two nodes. Returns what each subscriber has received
 /// after `time`.
 fn received(via: Via, index: i64, time: Duration) -> [String; 2] {
     let mut pair = Pair::new(via);
     pair.leader.call("Node.Register", &registration(1, "before"));
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let query = query_options();
     let rpc = pair.entry().stream("Event.Stream", &EventStreamRequest { topics: BTreeMap::new(), index, query });
     let http = pair.entry().dial_http();
     pair.entry().say(http, format!("GET /v1/event/stream?index={index} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes());

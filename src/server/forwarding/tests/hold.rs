@@ -7,8 +7,9 @@ use super::{SECOND, answer, connect, follow, follower, in_flight};
 use crate::base::id::ConnId;
 use crate::consensus::Notice;
 use crate::server::io::Input;
+use crate::server::tests::rig::{query_options, write};
 use crate::wire::body::operator::SchedulerConfiguration;
-use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::patch::{Patch, patched};
@@ -18,8 +19,7 @@ const STEP: Duration = Duration::from_millis(100);
 
 fn send_write(pair: &mut Pair) -> ConnId {
     let conn = pair.entry().dial(1);
-    let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
-    pair.send(conn, "Operator.SchedulerSetConfiguration", &write);
+    pair.send(conn, "Operator.SchedulerSetConfiguration", &write());
     conn
 }
 
@@ -69,7 +69,7 @@ fn a_blocking_query_fails_one_hold_timeout_after_the_leader_is_lost() {
     for via in ALL {
         let mut pair = Pair::new(via);
         let conn = pair.entry().dial(1);
-        let query = QueryOptions { region: "global".to_owned(), min_query_index: 1_000, ..QueryOptions::default() };
+        let query = QueryOptions { min_query_index: 1_000, ..query_options() };
         pair.send(conn, "Node.List", &GenericRequest { query });
         pair.wait(HOLD * 2);
         lose_leader(&mut pair, via);
@@ -80,7 +80,7 @@ fn a_blocking_query_fails_one_hold_timeout_after_the_leader_is_lost() {
 #[test]
 fn a_forwarder_without_time_left_does_not_cut_a_consistent_read_short() {
     let mut rig = follower(2);
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let query = query_options();
     let patch = Patch { consistent: true, forwarded: true, hold_left: Some(0), ..Patch::default() };
     let conn = rig.call("Status.Peers", &Raw(patched(&GenericRequest { query }.to_bytes(), &patch).unwrap().into()));
     let id = rig.server.calls.ids().next().expect("the read waits");
@@ -95,7 +95,7 @@ fn a_lock_waiter_behind_a_relay_outlasts_a_handover_at_any_time() {
         let acquire = |pair: &mut Pair| {
             let conn = pair.entry().dial(1);
             let var = Some(Variable { path: "lock".to_owned(), ..Variable::default() });
-            let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
+            let write = write();
             let (op, wait_time) = ("lock-acquire".to_owned(), 60_000_000_000);
             pair.send(
                 conn,
@@ -121,7 +121,7 @@ fn a_lock_waiter_behind_a_relay_outlasts_a_handover_at_any_time() {
 fn a_follower_that_stays_behind_forwards_a_consistent_read() {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let query = query_options();
     let patch = Patch { consistent: true, ..Default::default() };
     let body = patched(&GenericRequest { query }.to_bytes(), &patch).unwrap();
     let conn = rig.call("Status.Peers", &Raw(body.into()));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{SECOND, THIRD, answer, connect, follow, follower, in_flight, lose, read};
 use crate::base::metric::Id;
 use crate::server::io::Input;
-use crate::server::tests::rig::Rig;
-use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::server::tests::rig::{Rig, query_options, write};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::msgpack::Decoder;
 
@@ -22,7 +22,7 @@ fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
     for _ in 0..2 {
         lose(&mut rig, true);
         // It waits a little, and looks again.
-        (0..4).for_each(|_| rig.wait(Duration::from_millis(100)));
+        rig.wait_in_steps(4, Duration::from_millis(100));
     }
     assert!(in_flight(&rig.server.forwarding).is_empty());
     assert_eq!((rig.server.forwarding.outbound.connections().0, rig.server.forwarding.outbound.waiting()), (0, 1));
@@ -39,12 +39,7 @@ fn blocking_query_survives_repeated_server_losses() {
     // R1.99, R4.14: one that ends each server as soon as it comes is given up.
     for (stay, rounds, is_told) in [(Duration::from_secs(2), 8, false), (Duration::from_millis(5), 100, true)] {
         let mut rig = follower(2);
-        let query = QueryOptions {
-            region: "global".to_owned(),
-            min_query_index: 1 << 40,
-            max_query_time: 600_000_000_000,
-            ..QueryOptions::default()
-        };
+        let query = QueryOptions { min_query_index: 1 << 40, max_query_time: 600_000_000_000, ..query_options() };
         let conn = rig.call("Namespace.ListNamespaces", &GenericRequest { query });
         for _ in 0..rounds {
             let there = loop {
@@ -103,7 +98,7 @@ fn leader_change_does_not_extend_a_lock_wait() {
         op: "lock-acquire".to_owned(),
         var: Some(Variable { path: "lock".to_owned(), ..Variable::default() }),
         wait_time: 10_000_000_000,
-        write: WriteRequest { region: "global".to_owned(), ..WriteRequest::default() },
+        write: write(),
         ..VariablesApplyRequest::default()
     };
     rig.call("Variables.Apply", &request);

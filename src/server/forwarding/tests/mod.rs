@@ -29,12 +29,12 @@ use crate::forward::retry::LOST_AFTER_SENT;
 use crate::server::calls::handlers;
 use crate::server::context::context;
 use crate::server::io::{Input, Settings};
-use crate::server::tests::rig::{Rig, settings};
+use crate::server::tests::rig::{self, Rig, query_options, settings};
 use crate::state::State;
 use crate::wire::body::node::go_time;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::operator::{SchedulerConfiguration, SnapshotSaveResponse};
-use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::NodeConnQueryResponse;
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
@@ -102,8 +102,12 @@ pub(super) fn answer(rig: &mut Rig, result: Result<Vec<u8>, &str>) {
     let flights = in_flight(&rig.server.forwarding);
     let [(_, conn, stream)] = flights.as_slice() else { panic!("one call under way: {flights:?}") };
     let result = result.map(Vec::into_boxed_slice).map_err(Refusal::from);
-    let now = rig.now;
-    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, *conn, *stream, result));
+    answer_on(rig, *conn, *stream, result);
+}
+
+/// Answers the call on a stream.
+fn answer_on(rig: &mut Rig, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
+    rig.server.with_outbound(rig.now, |calls, _| calls.on_answer(rig.now, conn, stream, result));
     rig.feed(Input::Timeout);
 }
 
@@ -122,7 +126,7 @@ pub(super) fn read(rig: &mut Rig, region: &str, stale: bool) -> ConnId {
 
 /// A write without much of a body.
 pub(super) fn write(rig: &mut Rig) -> ConnId {
-    let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
+    let write = rig::write();
     rig.call("Operator.SchedulerSetConfiguration", &write)
 }
 
@@ -136,10 +140,8 @@ fn a_follower_passes_calls_on_and_gives_answers_back_as_they_came() {
     connect(&mut rig, SECOND);
     assert_eq!(in_flight(&rig.server.forwarding).len(), 2);
     for (nth, (_, conn, stream)) in in_flight(&rig.server.forwarding).into_iter().enumerate() {
-        let now = rig.now;
         let result = if nth == 0 { Ok(b"\xa3abc".as_slice().into()) } else { Err("Permission denied".into()) };
-        rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
-        rig.feed(Input::Timeout);
+        answer_on(&mut rig, conn, stream, result);
     }
     assert_eq!(rig.answer::<String>(first), Ok("abc".to_owned()));
     assert_eq!(rig.answer::<SchedulerConfiguration>(second).unwrap_err(), "rpc error: Permission denied");
@@ -253,11 +255,10 @@ fn queries_parked_at_a_deposed_leader_go_to_the_new_one() {
     // R1.89, R1.99
     let mut rig = rig_with(settings());
     let ask = |stale: bool| QueryOptions {
-        region: "global".to_owned(),
         min_query_index: 1 << 40,
         max_query_time: 60_000_000_000,
         allow_stale: stale,
-        ..QueryOptions::default()
+        ..query_options()
     };
     let consistent = rig.call("Namespace.ListNamespaces", &GenericRequest { query: ask(false) });
     let stale = rig.call("Namespace.ListNamespaces", &GenericRequest { query: ask(true) });
@@ -273,12 +274,7 @@ fn queries_parked_at_a_deposed_leader_go_to_the_new_one() {
 #[test]
 fn paused_leader_does_not_answer_queries_from_its_old_state() {
     let mut rig = rig_with(settings());
-    let query = QueryOptions {
-        region: "global".to_owned(),
-        min_query_index: 1,
-        max_query_time: 60_000_000_000,
-        ..QueryOptions::default()
-    };
+    let query = QueryOptions { min_query_index: 1, max_query_time: 60_000_000_000, ..query_options() };
     let conn = rig.call("Namespace.ListNamespaces", &GenericRequest { query });
     assert_eq!(rig.server.parking.parked.waiters(), 1);
     let command = crate::wire::entry::Command::NamespaceUpsert { namespaces: vec![Default::default()] };
@@ -338,7 +334,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
     // R1.61
     let mut rig = rig_with(settings());
     let call = |rig: &mut Rig| {
-        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let query = query_options();
         let node_id = "00000000-0000-4000-8000-0000000000aa".to_owned();
         let request = NodeSpecificRequest { node_id, query, ..NodeSpecificRequest::default() };
         let conn = rig.dial(1);
@@ -388,8 +384,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
 #[test]
 fn a_consistent_read_waits_until_this_replica_has_caught_up() {
     let mut rig = follower(2);
-    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
-    let body = GenericRequest { query }.to_bytes();
+    let body = GenericRequest { query: query_options() }.to_bytes();
     let patch = crate::forward::patch::Patch { consistent: true, ..Default::default() };
     let body = crate::forward::patch::patched(&body, &patch).unwrap();
     let conn = rig.call("Status.Peers", &crate::wire::msgpack::Raw(body.into()));
@@ -406,7 +401,7 @@ fn a_consistent_read_waits_until_this_replica_has_caught_up() {
 fn read_with_a_missing_key_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
-    let query = QueryOptions { region: "global".to_owned(), allow_stale: true, ..QueryOptions::default() };
+    let query = QueryOptions { allow_stale: true, ..query_options() };
     for (text, asked) in [("key ring is not ready", true), ("variable not found", false)] {
         let body: Arc<[u8]> = GenericRequest { query: query.clone() }.to_bytes().into();
         let conn = rig.dial(1);
@@ -439,7 +434,7 @@ fn idle_outbound_connections_are_closed() {
 #[test]
 fn snapshot_request_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
-    let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let options = query_options();
     let conn = rig.stream("Operator.SnapshotSave", &options);
     assert!(rig.heard(conn).is_empty(), "it waits for the dial");
     let far = connect(&mut rig, SECOND);
@@ -459,9 +454,7 @@ fn snapshot_request_is_forwarded_to_the_leader() {
     // Nobody leads.
     follow(&mut rig, None);
     let conn = rig.stream("Operator.SnapshotSave", &options);
-    for _ in 0..20 {
-        rig.wait(Duration::from_millis(300));
-    }
+    rig.wait_in_steps(20, Duration::from_millis(300));
     let reply = SnapshotSaveResponse::from_bytes(&rig.heard(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "No cluster leader"));
 }
@@ -471,7 +464,7 @@ fn a_forwarded_snapshot_waits_until_the_new_leader_is_ready() {
     let mut rig = follower(2);
     let elected = Leadership { term: Term(10), leader: Some(ReplicaId(1)), is_self: true, ..Leadership::default() };
     rig.feed(Input::Notices(vec![Notice::Leadership(elected)]));
-    let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let options = query_options();
     let hop = crate::wire::patch::Patch { hop: true, ..crate::wire::patch::Patch::default() };
     let argument = crate::wire::msgpack::Raw(crate::wire::patch::patched(&options.to_bytes(), &hop).unwrap().into());
     let conn = rig.stream("Operator.SnapshotSave", &argument);

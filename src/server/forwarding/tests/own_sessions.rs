@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{SECOND, THIRD, answer, connect, follow, in_flight, lose, rig_with, stamping_follower, write};
+use super::{SECOND, THIRD, answer, answer_on, connect, follow, in_flight, lose, rig_with, stamping_follower, write};
 use crate::base::id::{ConnId, ReplicaId};
 use crate::base::metric::Id;
 use crate::consensus::{Membership, Notice};
@@ -112,9 +112,7 @@ fn failed_retry_of_a_possibly_applied_write_has_an_unknown_outcome() {
     let conn = write(&mut rig);
     lose(&mut rig, true);
     follow(&mut rig, None);
-    for _ in 0..100 {
-        rig.wait(Duration::from_millis(100));
-    }
+    rig.wait_in_steps(100, Duration::from_millis(100));
     let error = rig.answer::<SchedulerConfiguration>(conn).unwrap_err();
     assert!(error.starts_with("outcome unknown: ") && error.contains("(session 70, write 2)"), "{error}");
 
@@ -309,9 +307,7 @@ fn write_in_a_full_session_is_stamped_in_a_new_one() {
     answer(&mut rig, Err("session 70 has unacknowledged answers of 1048600 bytes"));
     let calls = rig.server.forwarding.outbound.under_way();
     let (at, stream) = calls.filter(|call| *call.0 == Purpose::Session).find_map(|call| call.2).unwrap();
-    let now = rig.now;
-    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, at, stream, Ok(session(90).into())));
-    rig.feed(Input::Timeout);
+    answer_on(&mut rig, at, stream, Ok(session(90).into()));
     assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
     assert!(rig.heard(conn).is_empty());
 }

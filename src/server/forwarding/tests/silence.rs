@@ -6,6 +6,7 @@ use super::*;
 use crate::server::io::Relay;
 use crate::server::relay::calls::table;
 use crate::wire::body::node_call::{NodeUpdateResponse, NodeUpdateStatusRequest};
+use crate::wire::body::query::WriteRequest;
 use crate::wire::body::status::{ServerRow, ServersResponse};
 
 const SERVERS: [&str; 3] = ["10.0.0.1:4647", SECOND, THIRD];

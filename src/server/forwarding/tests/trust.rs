@@ -12,7 +12,7 @@ use crate::forward::patch::Patch;
 use crate::forward::servers::Neighbour;
 use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
-use crate::server::tests::rig::{node_id, registration};
+use crate::server::tests::rig::{node_id, query_options, registration};
 use crate::wire::msgpack::Raw;
 use crate::wire::proxy;
 use crate::wire::rpc::RequestHead;
@@ -51,16 +51,9 @@ fn trusting(verify_tls_names: bool) -> Settings {
     Settings { verify_tls_names, certificates, proxy_protocol_from, ..settings() }
 }
 
-fn accept(rig: &mut Rig, listener: Listener, peer: &str) -> ConnId {
-    rig.conns += 1;
-    let conn = ConnId(rig.conns);
-    rig.feed(Input::Accepted { conn, listener, peer: peer.parse().unwrap() });
-    conn
-}
-
 /// Sends a call on a new connection from `peer`, with a PROXY header if that is the listed relay.
 fn send(rig: &mut Rig, peer: &str, method: &str, body: &[u8]) -> ConnId {
-    let conn = accept(rig, Listener::Rpc, peer);
+    let conn = rig.accept(Listener::Rpc, peer);
     if peer.starts_with("10.0.0.8:") {
         rig.say(conn, &proxy::header(None, SECOND.parse().unwrap()));
     }
@@ -151,7 +144,7 @@ fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
 #[test]
 fn audit_lines_name_the_caller_and_its_relay_whatever_else_the_caller_sends() {
     let mut rig = rig_with(Settings { audit: true, acl_enabled: true, ..trusting(false) });
-    let region = GenericRequest { query: QueryOptions { region: "global".to_owned(), ..Default::default() } };
+    let region = GenericRequest { query: query_options() };
     for (method, body) in [
         ("Node.List", region.to_bytes()),
         ("Node.List", b"\x81\xacHoldfastSeen\xa1x".to_vec()),
@@ -215,7 +208,7 @@ fn a_relay_admits_many_local_programs_and_limits_other_machines() {
     for (peer, admitted) in [("127.0.0.1:9", 200), ("[::1]:9", 200), ("192.0.2.7:9", 100)] {
         let mut rig = rig_with(Settings { http_max_conns_per_client: 100, ..relay_settings() });
         let is_admitted = |_: &u32| {
-            let conn = accept(&mut rig, Listener::Http, peer);
+            let conn = rig.accept(Listener::Http, peer);
             rig.say(conn, b"GET /v1/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n");
             !rig.heard(conn).starts_with(b"HTTP/1.1 429") && rig.server.conns.is_busy(conn)
         };

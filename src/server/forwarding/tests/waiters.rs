@@ -4,16 +4,12 @@ use std::collections::BTreeMap;
 
 use super::pair::{ALL, Pair};
 use crate::base::id::ConnId;
-use crate::wire::body::query::WriteRequest;
+use crate::server::tests::rig::write;
 use crate::wire::body::var::{
     TxnOp, TxnRequest, TxnResponse, Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse,
 };
 
 const SECOND_NANOS: i64 = 1_000_000_000;
-
-fn write() -> WriteRequest {
-    WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
-}
 
 fn variable(path: &str, bytes: usize) -> Variable {
     let items = Some(BTreeMap::from([("k".to_owned(), "v".repeat(bytes))]));

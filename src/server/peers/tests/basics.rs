@@ -38,12 +38,9 @@ fn another_leads_after_a_death_and_the_dead_is_removed() {
 #[test]
 fn a_server_that_joins_gets_a_snapshot_and_then_its_vote() {
     let mut world = World::new(4, 3);
-    (0..3).for_each(|n| world.start(n, 200));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 200, Duration::from_secs(5));
     world.write(leader, 3_000);
-    world.give_secret(leader, 3);
-    world.start(3, 200);
+    world.join(leader, 3, 200);
     world.run(Duration::from_secs(20));
     let members = world.server(leader).peers.members.clone().unwrap();
     assert_eq!(members.voters.len(), 4, "{:#?} {:#?}", world.hosts[leader].lines, world.hosts[3].lines);
@@ -76,9 +73,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     // R8.18
     let mut world = World::new(3, 3);
     (0..3).for_each(|n| world.hosts[n].settings.digest_entries = 100);
-    (0..3).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 1 << 40, Duration::from_secs(5));
     world.write(leader, 300);
     world.run(Duration::from_secs(2));
     assert!((0..3).all(|n| !world.server(n).leader.diverged), "all the same");

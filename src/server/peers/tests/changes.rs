@@ -89,12 +89,9 @@ fn an_unknown_member_is_refused() {
 #[test]
 fn a_server_joins_while_writes_go_on() {
     let mut world = World::new(4, 3);
-    (0..3).for_each(|n| world.start(n, 200));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 200, Duration::from_secs(5));
     world.write(leader, 1_000);
-    world.give_secret(leader, 3);
-    world.start(3, 200);
+    world.join(leader, 3, 200);
     let mut was_learner = false;
     for _ in 0..60 {
         world.write(leader, 40);
@@ -145,8 +142,7 @@ fn a_replaced_server_joins_and_the_old_one_goes() {
     let address = world.hosts[old].settings.advertise_rpc.clone();
     let settings = &mut world.hosts[3].settings;
     (settings.name, settings.advertise_rpc) = (name.clone(), address.clone());
-    world.give_secret(leader, 3);
-    world.start(3, 1 << 40);
+    world.join(leader, 3, 1 << 40);
     world.run(Duration::from_secs(30));
     assert!(voters(&world, leader).contains(&103), "{:#?}", world.hosts[leader].lines);
     world.run(Duration::from_secs(60));
@@ -165,8 +161,7 @@ fn a_replaced_server_joins_and_the_old_one_goes() {
 fn a_change_that_is_refused_is_tried_again_later() {
     let (mut world, leader) = cluster();
     world.refuse_changes = true;
-    world.give_secret(leader, 3);
-    world.start(3, 1 << 40);
+    world.join(leader, 3, 1 << 40);
     world.run(Duration::from_secs(20));
     let refused = world.hosts[leader].lines.iter().filter(|line| line.contains("cluster not changed")).count();
     assert!((5..=20).contains(&refused), "{refused} {:#?}", world.hosts[leader].lines);

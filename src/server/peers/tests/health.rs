@@ -9,9 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster() -> (World, usize) {
     let mut world = World::new(3, 3);
-    (0..3).for_each(|n| world.start(n, 1 << 40));
-    world.run(5 * SECOND);
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 1 << 40, 5 * SECOND);
     (world, leader)
 }
 

@@ -20,9 +20,7 @@ fn address(n: usize) -> String {
 /// Starts three servers among `hosts` hosts. Returns the leader and the two followers.
 fn started(hosts: usize) -> (World, [usize; 3]) {
     let mut world = World::new(hosts, 3);
-    (0..3).for_each(|n| world.start(n, NO_SNAPSHOTS));
-    world.run(seconds(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, NO_SNAPSHOTS, seconds(5));
     (world, [leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
@@ -295,9 +293,7 @@ fn new_server_at_the_address_of_a_down_member_does_not_replace_it() {
 fn rolled_back_follower_catches_up_under_the_same_leader() {
     for snapshot_entries in [NO_SNAPSHOTS, 10] {
         let mut world = World::new(3, 3);
-        (0..3).for_each(|n| world.start(n, snapshot_entries));
-        world.run(seconds(5));
-        let leader = world.leader().unwrap();
+        let leader = world.elect(3, snapshot_entries, seconds(5));
         let follower = (leader + 1) % 3;
         let earlier = world.hosts[follower].disk.clone();
         world.write(leader, 100);

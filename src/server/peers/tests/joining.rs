@@ -22,8 +22,7 @@ fn server_without_the_secret_is_refused_and_logs_the_remedy() {
         assert!(lines.clone().count() < 60, "{:#?}", lines.collect::<Vec<_>>());
     }
     world.kill(3);
-    world.give_secret(leader, 3);
-    world.start(3, 1 << 40);
+    world.join(leader, 3, 1 << 40);
     world.run(Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 4, "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.hosts[3].settings.belonging.kept, world.hosts[leader].settings.belonging.kept);
@@ -51,9 +50,7 @@ fn single_server_admits_another_only_with_its_secret() {
 #[test]
 fn witnessing_a_bootstrap_does_not_make_a_server_a_member() {
     let mut world = World::new(4, 3);
-    (0..4).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(30));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(4, 1 << 40, Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
     let members: Vec<usize> = (0..4).filter(|n| !world.hosts[*n].keys.is_empty()).collect();
     assert_eq!(members.len(), 3);
@@ -68,9 +65,7 @@ fn bootstrap_uses_a_configured_secret_and_requires_it_for_joins() {
     (1..4).for_each(|n| world.give_secret(0, n));
     world.hosts[0].settings.belonging = world.hosts[1].settings.belonging.clone();
     world.hosts[3].settings.belonging = Default::default();
-    (0..4).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(20));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(4, 1 << 40, Duration::from_secs(20));
     assert!(leader < 3 && voters(&world, leader) == 3, "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.hosts[leader].settings.belonging.kept.secret.0, [9; 32]);
     // One more, set up as they were.

@@ -92,6 +92,7 @@ enum Event {
     Persisted(u64),
 }
 
+#[derive(Default)]
 struct World {
     now: Instant,
     hosts: Vec<Host>,
@@ -168,23 +169,7 @@ impl World {
             exited: false,
             disk: Disk::default(),
         };
-        World {
-            now: Instant::ZERO + Duration::from_secs(1),
-            hosts: (0..count).map(host).collect(),
-            events: BTreeMap::new(),
-            posted: 0,
-            conns: 0,
-            ends: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            heard: BTreeMap::new(),
-            slow: None,
-            slow_until: BTreeMap::new(),
-            flushes: BTreeSet::new(),
-            chunks: Vec::new(),
-            refuse_changes: false,
-            refuse_dials: false,
-            hung_disks: BTreeSet::new(),
-        }
+        World { now: Instant::ZERO + Duration::from_secs(1), hosts: (0..count).map(host).collect(), ..World::default() }
     }
 
     fn wall(&self) -> WallTime {
@@ -204,6 +189,19 @@ impl World {
         host.server = Some(Server::new(host.settings.clone(), Arc::clone(&host.root), now, wall));
         host.replica = Some(replica);
         self.drain(n);
+    }
+
+    /// Starts the first `count` servers, and returns their leader after `time`.
+    fn elect(&mut self, count: usize, snapshot_entries: u64, time: Duration) -> usize {
+        (0..count).for_each(|n| self.start(n, snapshot_entries));
+        self.run(time);
+        self.leader().unwrap_or_else(|| panic!("no leader: {:#?}", self.hosts[0].lines))
+    }
+
+    /// Starts a server with the secret of `member`.
+    fn join(&mut self, member: usize, n: usize, snapshot_entries: u64) {
+        self.give_secret(member, n);
+        self.start(n, snapshot_entries);
     }
 
     /// Kills a server's process and closes its connections.
@@ -585,9 +583,6 @@ impl World {
 
 fn cluster() -> (World, usize) {
     let mut world = World::new(4, 3);
-    (0..3).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader();
-    let leader = leader.unwrap_or_else(|| panic!("no leader: {:#?}", world.hosts[0].lines));
+    let leader = world.elect(3, 1 << 40, Duration::from_secs(5));
     (world, leader)
 }

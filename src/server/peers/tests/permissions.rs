@@ -32,9 +32,7 @@ fn regions() -> (World, usize) {
     west.region = "west".to_owned();
     west.regions = vec![("global".to_owned(), servers)];
     (west.join, west.bootstrap_expect) = (Vec::new(), 1);
-    (0..4).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(4, 1 << 40, Duration::from_secs(5));
     assert_ne!(leader, ABROAD);
     let rules = "node {\n policy = \"read\"\n}\n".to_owned();
     let policy = AclPolicy { name: "narrow".to_owned(), rules, ..AclPolicy::default() };

@@ -24,9 +24,7 @@ fn status(world: &mut World, n: usize, target: &str) -> String {
 fn one_server_with_acls_off_does_not_bypass_the_clusters_acls() {
     let mut world = World::new(3, 3);
     (1..3).for_each(|n| world.hosts[n].settings.acl_enabled = true);
-    (0..3).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(8));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 1 << 40, Duration::from_secs(8));
     assert_ne!(leader, 0);
     for n in 0..3 {
         for target in [STALE, "/v1/nodes", "/v1/nodes?consistent"] {

@@ -8,13 +8,13 @@ use crate::consensus::Replica;
 use crate::server::tests::rig::registration;
 use crate::wire::entry::Command;
 
-/// A cluster whose log no longer reaches back, with enough state for several chunks, and a fourth server that joins.
+/// Returns a cluster whose leader has sent four chunks of a snapshot to a fourth server that joins.
 fn joining() -> (World, usize) {
     let mut world = World::new(4, 3);
-    (0..3).for_each(|n| world.start(n, 20));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 20, Duration::from_secs(5));
     fill(&mut world, leader);
+    world.join(leader, 3, 20);
+    world.until_chunks(4);
     (world, leader)
 }
 
@@ -46,9 +46,6 @@ impl World {
 #[test]
 fn a_snapshot_goes_on_where_a_lost_link_left_off() {
     let (mut world, leader) = joining();
-    world.give_secret(leader, 3);
-    world.start(3, 20);
-    world.until_chunks(4);
     let sent = world.chunks.iter().map(|(_, number)| *number).max().unwrap();
     world.end_conns(3);
     world.run(Duration::from_secs(10));
@@ -62,13 +59,9 @@ fn a_snapshot_goes_on_where_a_lost_link_left_off() {
 #[test]
 fn restarted_receiver_gets_the_snapshot_from_its_first_chunk() {
     let (mut world, leader) = joining();
-    world.give_secret(leader, 3);
-    world.start(3, 20);
-    world.until_chunks(4);
     world.kill(3);
     world.run(Duration::from_millis(500));
-    world.give_secret(leader, 3);
-    world.start(3, 20);
+    world.join(leader, 3, 20);
     let from = world.chunks.len();
     world.run(Duration::from_secs(15));
     assert_eq!(world.chunks[from..].iter().map(|(_, number)| *number).min(), Some(0), "{:?}", world.chunks);
@@ -78,9 +71,6 @@ fn restarted_receiver_gets_the_snapshot_from_its_first_chunk() {
 #[test]
 fn next_leader_sends_the_snapshot_after_an_interrupted_transfer() {
     let (mut world, leader) = joining();
-    world.give_secret(leader, 3);
-    world.start(3, 20);
-    world.until_chunks(4);
     let next = (leader + 1) % 3;
     let id = world.hosts[next].settings.server_id.clone();
     world.ask(leader, "PUT", &format!("/v1/operator/raft/transfer-leadership?id={id}"));
@@ -94,9 +84,6 @@ fn next_leader_sends_the_snapshot_after_an_interrupted_transfer() {
 #[test]
 fn transfer_to_an_unreachable_receiver_is_dropped_and_retried() {
     let (mut world, leader) = joining();
-    world.give_secret(leader, 3);
-    world.start(3, 20);
-    world.until_chunks(4);
     world.cut(3);
     world.run(Duration::from_secs(40));
     assert!(world.server(leader).peers.transfers.is_idle(), "{:#?}", world.hosts[leader].lines);
@@ -109,9 +96,7 @@ fn transfer_to_an_unreachable_receiver_is_dropped_and_retried() {
 #[test]
 fn a_snapshot_on_a_slow_link_causes_no_election() {
     let mut world = World::new(3, 3);
-    (0..3).for_each(|n| world.start(n, 20));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 20, Duration::from_secs(5));
     let (slow, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     world.kill(slow);
     fill(&mut world, leader);
@@ -135,9 +120,7 @@ fn a_snapshot_on_a_slow_link_causes_no_election() {
 #[test]
 fn a_leader_that_comes_back_goes_on_with_its_snapshot() {
     let mut world = World::new(3, 3);
-    (0..3).for_each(|n| world.start(n, 20));
-    world.run(Duration::from_secs(5));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 20, Duration::from_secs(5));
     let (late, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     world.kill(late);
     fill(&mut world, leader);

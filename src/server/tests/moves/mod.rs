@@ -7,6 +7,7 @@ use std::time::Duration;
 use self::fakes::{Fakes, SERVERS, Script, TRANSFER_TIMEOUT};
 use crate::base::id::ConnId;
 use crate::server::io::Input;
+use crate::server::tests::rig::query_options;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::class::NO_LEADER;
@@ -41,8 +42,7 @@ impl Fakes {
     }
 
     fn query(&mut self, min_query_index: u64, allow_stale: bool) -> ConnId {
-        let query =
-            QueryOptions { region: "global".to_owned(), min_query_index, allow_stale, ..QueryOptions::default() };
+        let query = QueryOptions { min_query_index, allow_stale, ..query_options() };
         let head = RequestHead { seq: 1, service_method: "Node.List".to_owned() }.to_bytes();
         self.client(&[&[1], &head[..], &GenericRequest { query }.to_bytes()].concat())
     }

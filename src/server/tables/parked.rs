@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::api::auth::node::is_of_nodes;
 use crate::api::{Caller, Method};
 use crate::base::id::CallId;
@@ -54,51 +56,7 @@ impl Query {
 }
 
 /// A list that usually has one element, which it stores without allocating.
-enum SmallList<T> {
-    One(T),
-    Many(Vec<T>),
-}
-
-impl<T: Copy> SmallList<T> {
-    fn of(items: &[T]) -> SmallList<T> {
-        match items {
-            [only] => SmallList::One(*only),
-            several => SmallList::Many(several.to_vec()),
-        }
-    }
-
-    fn as_slice(&self) -> &[T] {
-        match self {
-            SmallList::One(only) => std::slice::from_ref(only),
-            SmallList::Many(several) => several,
-        }
-    }
-
-    fn push(&mut self, item: T) {
-        match self {
-            SmallList::Many(none) if none.is_empty() => *self = SmallList::One(item),
-            SmallList::Many(several) => several.push(item),
-            SmallList::One(first) => *self = SmallList::Many(vec![*first, item]),
-        }
-    }
-
-    /// Removes an element and moves the last one into its position.
-    fn swap_remove(&mut self, at: usize) {
-        match self {
-            SmallList::One(_) => *self = SmallList::Many(Vec::new()),
-            SmallList::Many(several) => {
-                several.swap_remove(at);
-            }
-        }
-    }
-
-    fn into_vec(self) -> Vec<T> {
-        match self {
-            SmallList::One(only) => vec![only],
-            SmallList::Many(several) => several,
-        }
-    }
-}
+type SmallList<T> = SmallVec<[T; 1]>;
 
 struct Group {
     query: Query,
@@ -166,8 +124,8 @@ impl Parked {
                 let group = Group {
                     query,
                     hash,
-                    keys: SmallList::of(keys),
-                    waiters: SmallList::of(&[]),
+                    keys: SmallList::from_slice(keys),
+                    waiters: SmallList::new(),
                     running: false,
                     touched: false,
                     woken: false,
@@ -181,7 +139,7 @@ impl Parked {
         let waiters = &mut self.groups.get_mut(group)?.waiters;
         waiters.push(call);
         self.waiters += 1;
-        let at = waiters.as_slice().len() as u32 - 1;
+        let at = waiters.len() as u32 - 1;
         Some(GroupPosition { group, at })
     }
 
@@ -201,13 +159,13 @@ impl Parked {
     pub fn leave(&mut self, place: GroupPosition) -> Option<CallId> {
         let group = self.groups.get_mut(place.group)?;
         let at = place.at as usize;
-        if at >= group.waiters.as_slice().len() {
+        if at >= group.waiters.len() {
             return None;
         }
         group.waiters.swap_remove(at);
         self.waiters -= 1;
-        let moved = group.waiters.as_slice().get(at).copied();
-        if group.waiters.as_slice().is_empty() && !group.running {
+        let moved = group.waiters.get(at).copied();
+        if group.waiters.is_empty() && !group.running {
             self.remove(place.group);
         }
         moved
@@ -220,7 +178,7 @@ impl Parked {
 
     /// Returns the calls that wait in a group.
     pub fn waiters_of(&self, group: Key) -> Vec<CallId> {
-        self.groups.get(group).map(|group| group.waiters.as_slice().to_vec()).unwrap_or_default()
+        self.groups.get(group).map(|group| group.waiters.to_vec()).unwrap_or_default()
     }
 
     /// Records the changes made by the entry at `index`, and returns the groups that must run.
@@ -229,13 +187,10 @@ impl Parked {
         if self.groups.is_empty() {
             return Vec::new();
         }
-        let mut to_run = BTreeSet::new();
         if touched.everything {
-            for key in self.groups.keys() {
-                self.wake(key, &mut to_run);
-            }
-            return to_run.into_iter().collect();
+            return self.recheck(|_| true);
         }
+        let mut to_run = BTreeSet::new();
         for key in &touched.keys {
             self.wake_watchers(*key, &mut to_run);
         }
@@ -333,12 +288,12 @@ impl Parked {
         let Some(group) = self.groups.get_mut(group_key) else { return false };
         group.running = false;
         let again = group.touched || touched_since;
-        if group.waiters.as_slice().is_empty() {
+        if group.waiters.is_empty() {
             self.remove(group_key);
             return false;
         }
         if group.keys.as_slice() != keys {
-            let old = std::mem::replace(&mut group.keys, SmallList::of(keys));
+            let old = std::mem::replace(&mut group.keys, SmallList::from_slice(keys));
             self.unwatch(group_key, old.as_slice());
             self.watch(group_key, keys);
         }
@@ -355,7 +310,7 @@ impl Parked {
     pub fn disband(&mut self, key: Key) -> Vec<CallId> {
         let Some(group) = self.groups.get_mut(key) else { return Vec::new() };
         group.running = false;
-        let (hash, waiters) = (group.hash, group.waiters.as_slice().to_vec());
+        let (hash, waiters) = (group.hash, group.waiters.to_vec());
         if self.by_query.get(&hash) == Some(&key) {
             self.by_query.remove(&hash);
         }
@@ -371,7 +326,7 @@ impl Parked {
         if self.by_query.get(&group.hash) == Some(&key) {
             self.by_query.remove(&group.hash);
         }
-        self.waiters -= group.waiters.as_slice().len();
+        self.waiters -= group.waiters.len();
         group.waiters.into_vec()
     }
 

@@ -15,10 +15,10 @@ use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::space;
 use crate::server::io::{ClusterOutput, Output, Work};
-use crate::server::peers::keyring::{self, KeyManager};
+use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::Step;
 use crate::server::tasks::backups::BackupRequest;
-use crate::server::tasks::{self, TaskContext, WritePurpose};
+use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
 use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
@@ -48,15 +48,15 @@ impl Server {
         let mut refused = Vec::new();
         while let Some(action) = self.tasks.poll_action() {
             match action {
-                tasks::TaskAction::Propose(command, purpose) => refused.extend(self.propose_for_task(command, purpose)),
-                tasks::TaskAction::Log(level, text) => self.outputs.log(level, text),
-                tasks::TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
-                tasks::TaskAction::RecheckPermissions => self.recheck_permissions(now),
-                tasks::TaskAction::Reseal { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reseal(run)),
-                tasks::TaskAction::BackUp { keep, take: false } => {
+                TaskAction::Propose(command, purpose) => refused.extend(self.propose_for_task(command, purpose)),
+                TaskAction::Log(level, text) => self.outputs.log(level, text),
+                TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
+                TaskAction::RecheckPermissions => self.recheck_permissions(now),
+                TaskAction::Reseal { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reseal(run)),
+                TaskAction::BackUp { keep, take: false } => {
                     self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
                 }
-                tasks::TaskAction::BackUp { keep, take: true } => {
+                TaskAction::BackUp { keep, take: true } => {
                     self.refresh_ctx(false);
                     let (state, at) = (Arc::clone(&state), self.ctx.wall);
                     let meta = snapshot::meta(&state, &self.ctx);
@@ -177,51 +177,40 @@ impl Server {
     }
 
     /// Runs `work` on the key ring, then performs its actions.
-    pub(super) fn with_keyring(
-        &mut self,
-        now: Instant,
-        work: impl FnOnce(&mut KeyManager, &keyring::KeyringContext<'_>),
-    ) {
+    pub(super) fn with_keyring(&mut self, now: Instant, work: impl FnOnce(&mut KeyManager, &KeyringContext<'_>)) {
         let state = self.current_state.load_full();
-        let facts = keyring::KeyringContext {
+        let facts = KeyringContext {
             wall: self.ctx.wall,
             state: &state,
-            replica: self.settings.replica.0,
             leads: self.leader.known.is_self,
             is_shared: self.peers.shares_keys(),
             signer: self.ctx.signer.as_deref(),
         };
         work(&mut self.keys, &facts);
-        self.apply_keyring_actions(now);
-    }
-
-    fn apply_keyring_actions(&mut self, now: Instant) {
         while let Some(action) = self.keys.poll_action() {
             match action {
-                keyring::KeyringAction::Load { key_id, fresh } => {
-                    self.outputs.output(Output::MakeSigningKey { key_id, fresh })
-                }
-                keyring::KeyringAction::Spread(fresh) => self
+                KeyringAction::Load { key_id, fresh } => self.outputs.output(Output::MakeSigningKey { key_id, fresh }),
+                KeyringAction::Spread(fresh) => self
                     .with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.spread(ring, fresh))),
-                keyring::KeyringAction::FetchMissing => {
+                KeyringAction::FetchMissing => {
                     self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.look_anew(ring)))
                 }
-                keyring::KeyringAction::Use(signer, sealer) => {
+                KeyringAction::Use(signer, sealer) => {
                     use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer)
                 }
-                keyring::KeyringAction::Serve => self.begin_to_serve(now),
-                keyring::KeyringAction::Refuse(call, text) => {
+                KeyringAction::Serve => self.begin_to_serve(now),
+                KeyringAction::Refuse(call, text) => {
                     if self.waits_for_key(call) {
                         self.answer_error(now, call, &text);
                     }
                 }
-                keyring::KeyringAction::Finish(call, finish, resolved) => {
+                KeyringAction::Finish(call, finish, resolved) => {
                     if self.waits_for_key(call) {
                         self.note_new_key(call, resolved.index);
                         self.finish(now, call, &finish, &resolved);
                     }
                 }
-                keyring::KeyringAction::Log(level, text) => self.outputs.log(level, text),
+                KeyringAction::Log(level, text) => self.outputs.log(level, text),
             }
         }
     }

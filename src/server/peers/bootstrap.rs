@@ -57,8 +57,7 @@ pub(super) enum BootstrapStep {
 }
 
 impl Bootstrap {
-    pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Bootstrap {
-        let mut kept = kept;
+    pub(super) fn new(expect: u64, own_id: &str, mut kept: ClusterFile, allowed: bool) -> Bootstrap {
         // A server that bootstraps alone needs no promise; the cluster ID derives from its own ID.
         if expect == 1 && kept.cluster_id.is_empty() {
             kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
@@ -202,7 +201,7 @@ impl Bootstrap {
     /// promised a smaller set.
     fn is_void(&self, book: &PeerTable) -> bool {
         let own = cluster_id_of(&self.kept.founders);
-        self.kept.founders.iter().filter_map(|id| book.peer(id)?.told.as_ref()).any(|told| {
+        self.kept.founders.iter().filter_map(|id| book.hello_of(id)).any(|told| {
             let gave_way = !told.founders.is_empty() && told.founders < self.kept.founders;
             gave_way || !told.cluster_id.is_empty() && told.cluster_id != own
         })
@@ -210,8 +209,7 @@ impl Bootstrap {
 
     /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
     fn fits(&self, book: &PeerTable, id: &str) -> bool {
-        let told = book.peer(id).and_then(|peer| peer.told.as_ref());
-        told.is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
+        book.hello_of(id).is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
     }
 
     /// Returns the smallest set that includes this server and that another server has promised.
@@ -256,16 +254,14 @@ impl Bootstrap {
         self.keep(file, line)
     }
 
+    /// Whether a founder has promised the same set as this server.
+    fn has_agreed(&self, book: &PeerTable, id: &str) -> bool {
+        id == self.own_id || book.hello_of(id).is_some_and(|told| told.founders == self.kept.founders)
+    }
+
     /// Assigns the cluster ID once all founders have promised the same set.
     fn conclude(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
-        let agreed = |id: &String| {
-            *id == self.own_id
-                || book
-                    .peer(id)
-                    .and_then(|peer| peer.told.as_ref())
-                    .is_some_and(|told| told.founders == self.kept.founders)
-        };
-        if !self.kept.founders.iter().all(agreed) {
+        if !self.kept.founders.iter().all(|id| self.has_agreed(book, id)) {
             return None;
         }
         let cluster_id = cluster_id_of(&self.kept.founders);
@@ -276,34 +272,20 @@ impl Bootstrap {
     /// Returns a message that tells operators what bootstrap is waiting for. `unanswered` are the addresses in
     /// `cluster.join` without a link.
     pub(super) fn missing(&self, book: &PeerTable, unanswered: &[&str]) -> String {
-        let name = |id: &str| match book.peer(id) {
-            Some(peer) => peer.server.name.clone(),
-            None => id.to_owned(),
-        };
         if !self.allowed {
             return "bootstrap_expect is not more than half of the servers that join names: nothing is founded; set it to \
                     how many of them found the cluster, alike on all"
                 .to_owned();
         }
         if self.kept.founders.is_empty() {
-            let known: Vec<&str> = book
-                .peers()
-                .filter(|(_, peer)| peer.told.is_some())
-                .map(|(_, peer)| peer.server.name.as_str())
-                .collect();
+            let known: Vec<String> = book.known().into_iter().map(|server| server.name).collect();
             let names = if known.is_empty() { "only this one".to_owned() } else { known.join(",") };
             let awaited =
                 if unanswered.is_empty() { String::new() } else { format!("; awaited: {}", unanswered.join(",")) };
             return format!("waiting for {} servers, know {}: {names}{awaited}", self.expect, known.len() + 1);
         }
-        let agreed = |id: &&String| {
-            **id != self.own_id
-                && book
-                    .peer(id)
-                    .and_then(|peer| peer.told.as_ref())
-                    .is_none_or(|told| told.founders != self.kept.founders)
-        };
-        let silent: Vec<String> = self.kept.founders.iter().filter(agreed).map(|id| name(id)).collect();
+        let silent = self.kept.founders.iter().filter(|id| !self.has_agreed(book, id));
+        let silent: Vec<&str> = silent.map(|id| book.peer(id).map_or(id, |peer| &peer.server.name).as_str()).collect();
         format!(
             "waiting for founders that have not agreed: {}; one that is lost for good, or began anew with an empty data \
              directory, never will: then stop all of them, empty their data directories and start them together",

@@ -111,10 +111,8 @@ impl Peers {
             }
         };
         let server = cx.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
-        let replica = server.map(|server| ReplicaId(server.replica));
-        let Some(replica) = replica else {
-            let text = format!("id {id:?} was not found in the Raft configuration");
-            return Next::fail(text);
+        let Some(replica) = server.map(|server| ReplicaId(server.replica)) else {
+            return Next::fail(format!("id {id:?} was not found in the Raft configuration"));
         };
         let is_self = replica == cx.settings.replica;
         match is_transfer {
@@ -144,8 +142,7 @@ impl Peers {
 
     /// Hands leadership over before this server stops. False when there is nobody to hand it to.
     pub(in crate::server) fn hand_over(&mut self, cx: &mut ServerContext<'_>) -> bool {
-        let voters = self.members.as_ref().map_or(0, |members| members.voters.len());
-        if !cx.leader.known.is_self || voters < 2 {
+        if !cx.leader.known.is_self || !self.has_other_voters() {
             return false;
         }
         let what = "handing leadership over before the stop".to_owned();

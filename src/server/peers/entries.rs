@@ -23,9 +23,7 @@ const REFUSAL_LINGER: Duration = Duration::from_secs(30);
 impl Peers {
     /// Whether no other server is known, and none is a member.
     pub(in crate::server) fn is_alone(&self) -> bool {
-        let members = self.members.as_ref();
-        let several = members.is_some_and(|members| members.voters.len() + members.learners.len() > 1);
-        !several && self.machine.links.is_empty() && self.machine.peer_table.peers().next().is_none()
+        !self.shares_keys() && self.machine.links.is_empty() && self.machine.peer_table.peers().next().is_none()
     }
 
     /// Returns an entry for every server, including this one. Cheap enough for each heartbeat, since servers are few.
@@ -34,9 +32,7 @@ impl Peers {
         let mut entries = vec![self.own_entry(cx)];
         let cluster_id = self.machine.cluster_id();
         for (id, peer) in self.machine.peer_table.peers() {
-            let is_ours = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == cluster_id);
-            let replica = peer.server.replica;
-            if self.is_member(replica) || state.server(id).is_some() || is_ours {
+            if self.is_member(peer.server.replica) || state.server(id).is_some() || peer.belongs_to(cluster_id) {
                 entries.push(self.peer_entry(cx, peer));
             }
         }

@@ -62,7 +62,7 @@ impl PeerMachine {
         }
     }
 
-    fn send_hello(&mut self, conn: ConnId) {
+    pub(super) fn send_hello(&mut self, conn: ConnId) {
         let hello = self.hello(conn);
         self.send(conn, RaftFrame::Hello(Box::new(hello)));
     }
@@ -138,11 +138,9 @@ impl PeerMachine {
     /// Admits or refuses the other side of a link.
     fn judge(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
         let is_incoming = matches!(kind, LinkKind::Incoming(_));
-        if !self.admits(conn, &hello.server) {
-            self.refuse(now, conn, is_incoming, hello, NO_PROOF.to_owned());
-            return None;
-        }
-        if let Some(why) = self.fork_objection(hello) {
+        let is_proved = self.admits(conn, &hello.server);
+        let objection = if is_proved { self.fork_objection(hello) } else { Some(NO_PROOF.to_owned()) };
+        if let Some(why) = objection {
             self.refuse(now, conn, is_incoming, hello, why);
             return None;
         }
@@ -267,12 +265,8 @@ impl PeerMachine {
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
         self.last_refusal = Some((now, LinkRefusal::of(reason) == LinkRefusal::NoProof));
-        let short = shortened(reason);
-        self.log_seldom(
-            now,
-            Level::Error,
-            format!("another server refused this one: address={address} error={short:?}"),
-        );
+        let text = format!("another server refused this one: address={address} error={:?}", shortened(reason));
+        self.log_seldom(now, Level::Error, text);
         self.links.on_refused(conn);
         self.close(conn);
     }

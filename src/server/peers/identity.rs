@@ -17,7 +17,7 @@ use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::wire::class::server::{DUPLICATE, LinkRefusal};
-use crate::wire::raft::{Beat, RaftFrame, ServerHello};
+use crate::wire::raft::ServerHello;
 
 use super::machine::{PeerAction, PeerMachine};
 
@@ -158,7 +158,7 @@ impl PeerMachine {
             if claim.probe.is_none_or(|(probed, _)| probed != link) {
                 let number = self.links.next_beat_number(link);
                 claim.probe = Some((link, number));
-                self.send(link, RaftFrame::Beat(Beat { number, ..self.own_beat.clone() }));
+                self.send_beat(link, number);
             }
         } else if !has_left && waited < MOVE_WAIT {
             self.links.dial_now(now, &claim.previous, id);

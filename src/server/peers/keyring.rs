@@ -52,8 +52,6 @@ pub(in crate::server) struct KeyringContext<'a> {
     pub(in crate::server) wall: WallTime,
     /// The replicated state, which lists the keys.
     pub(in crate::server) state: &'a State,
-    /// This server's replica ID.
-    pub(in crate::server) replica: u64,
     pub(in crate::server) leads: bool,
     /// Whether keys must be copied to other servers.
     pub(in crate::server) is_shared: bool,
@@ -133,7 +131,8 @@ impl KeyManager {
             let public_key = Bytes(signer.public_key().to_vec());
             let key = RootKey { key_id: key_id.clone(), public_key, create_time, rekey };
             making.fresh = Some((signer, sealer));
-            return self.spread(facts, key_id, Command::RootKeyAdd(key), OwnProposal::NewKey, None);
+            let (command, internal) = (Command::RootKeyAdd(key), OwnProposal::NewKey);
+            return self.actions.push_back(KeyringAction::Spread(FreshKey { key_id, command, internal, keys: None }));
         }
         if known.is_none() {
             if facts.is_shared && !facts.leads {
@@ -141,7 +140,8 @@ impl KeyManager {
             }
             let public_key = signer.public_key().to_vec();
             let command = Command::SigningKeyAdd { key_id: key_id.clone(), public_key, create_time };
-            return self.spread(facts, key_id, command, OwnProposal::Other, Some((signer, sealer)));
+            let fresh = FreshKey { key_id, command, internal: OwnProposal::Other, keys: Some((signer, sealer)) };
+            return self.actions.push_back(KeyringAction::Spread(fresh));
         }
         // The result of an earlier load may arrive after a newer key is in use.
         let held = facts.signer.and_then(|held| place(held.key_id()));
@@ -149,24 +149,6 @@ impl KeyManager {
             self.actions.push_back(KeyringAction::Use(signer, sealer));
         }
         self.actions.push_back(KeyringAction::Serve);
-    }
-
-    /// Asks for a new key to be added to the log once enough servers have it. `keys` are put to use then.
-    fn spread(
-        &mut self,
-        facts: &KeyringContext<'_>,
-        key_id: String,
-        command: Command,
-        internal: OwnProposal,
-        keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
-    ) {
-        self.actions.push_back(KeyringAction::Spread(FreshKey {
-            replica: facts.replica,
-            key_id,
-            command,
-            internal,
-            keys,
-        }));
     }
 
     /// Puts the newest shared key to use on a new leader, first generating or fetching it if necessary.

@@ -38,7 +38,7 @@ const KEYS_MAX: usize = 256;
 const READS_MAX: usize = 64;
 
 /// The state of key distribution between servers.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(in crate::server) struct KeyExchange {
     /// Index of the signing keys at the last check of which keys are on the local disk.
     checked: Option<u64>,
@@ -51,7 +51,7 @@ pub(in crate::server) struct KeyExchange {
     /// Whether the first of `reads` is in progress.
     reading: bool,
     /// Keys being written to disk, each with the link on which to acknowledge it.
-    keeping: BTreeMap<String, Option<ConnId>>,
+    keeping: BTreeMap<String, ConnId>,
     spread: Option<Spread>,
     actions: VecDeque<KeyAction>,
 }
@@ -82,8 +82,6 @@ enum Read {
 
 /// A key that was made on this server.
 pub(in crate::server) struct FreshKey {
-    /// Replica ID of this server.
-    pub(in crate::server) replica: u64,
     /// ID of the key.
     pub(in crate::server) key_id: String,
     /// Command to propose once the key is on enough disks.
@@ -96,29 +94,11 @@ pub(in crate::server) struct FreshKey {
 
 /// A new key that is being distributed to a majority.
 struct Spread {
-    key_id: String,
+    key: FreshKey,
     file: Option<KeyFile>,
     /// Replicas that have it on disk.
     kept: BTreeSet<u64>,
     again_at: Instant,
-    /// Command to propose once a majority has the key.
-    command: Command,
-    internal: OwnProposal,
-    /// Keys to start using once a majority has the key.
-    keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
-}
-
-impl std::fmt::Debug for Spread {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Spread({}, kept by {:?})", self.key_id, self.kept)
-    }
-}
-
-impl std::fmt::Debug for KeyAction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Some of them hold keys.
-        f.write_str("KeyAction")
-    }
 }
 
 impl KeyExchange {
@@ -141,6 +121,8 @@ pub(in crate::server) struct KeyContext<'a> {
     pub(in crate::server) now: Instant,
     /// Current state, which lists the keys.
     pub(in crate::server) state: &'a State,
+    /// Replica ID of this server.
+    pub(in crate::server) replica: u64,
     /// The voting members.
     pub(in crate::server) voters: &'a [ReplicaId],
     /// Whether there are other members, which must store the keys too.
@@ -245,7 +227,7 @@ impl KeyExchange {
             }
             Read::Spread => {
                 if let Some(spread) = &mut self.spread {
-                    let file = files.into_iter().find(|(key_id, _)| *key_id == spread.key_id);
+                    let file = files.into_iter().find(|(key_id, _)| *key_id == spread.key.key_id);
                     spread.file = file.map(|(_, file)| file);
                     spread.again_at = ring.now;
                     self.spread_on(ring, lines);
@@ -319,13 +301,13 @@ impl KeyExchange {
                 // The sender may be behind, or may answer a request from before the removal.
                 let is_removed = ring.state.is_key_removed(&key_id) && !ring.state.is_key_used(&key_id);
                 if fits && !is_removed && !self.keeping.contains_key(&key_id) {
-                    self.keeping.insert(key_id.clone(), Some(conn));
+                    self.keeping.insert(key_id.clone(), conn);
                     self.actions.push_back(KeyAction::File(ClusterOutput::KeepKey { key_id, secret }));
                 }
             }
             RaftFrame::KeyKept { key_id } => {
                 if let Some(spread) = &mut self.spread
-                    && spread.key_id == key_id
+                    && spread.key.key_id == key_id
                 {
                     spread.kept.insert(replica);
                     self.spread_on(ring, lines);
@@ -343,7 +325,7 @@ impl KeyExchange {
         key_id: &str,
         error: Option<String>,
     ) {
-        let conn = self.keeping.remove(key_id).flatten();
+        let conn = self.keeping.remove(key_id);
         if let Some(error) = error {
             let text = format!("key not saved: key_id={key_id} error={error:?}");
             return self.actions.push_back(KeyAction::Log(Level::Error, text));
@@ -363,16 +345,14 @@ impl KeyExchange {
 
     /// Distributes a new key, and proposes it once a majority has it on disk. A lone server proposes it immediately.
     pub(in crate::server) fn spread(&mut self, ring: &KeyContext<'_>, fresh: FreshKey) {
-        if self.spread.as_ref().is_some_and(|spread| spread.key_id == fresh.key_id) {
+        if self.spread.as_ref().is_some_and(|spread| spread.key.key_id == fresh.key_id) {
             return;
         }
-        let FreshKey { replica, key_id, command, internal, keys } = fresh;
-        let (kept, again_at) = ([replica].into(), ring.now + RETRY_MAX);
-        let spread = Spread { key_id: key_id.clone(), file: None, kept, again_at, command, internal, keys };
         if !ring.is_shared {
-            return self.end(spread);
+            return self.end(fresh);
         }
-        self.spread = Some(spread);
+        let (key_id, again_at) = (fresh.key_id.clone(), ring.now + RETRY_MAX);
+        self.spread = Some(Spread { key: fresh, file: None, kept: [ring.replica].into(), again_at });
         self.read(Read::Spread, vec![key_id]);
     }
 
@@ -387,7 +367,7 @@ impl KeyExchange {
         }
         if kept.len() > lacking.len() {
             if let Some(spread) = self.spread.take() {
-                self.end(spread);
+                self.end(spread.key);
             }
             return;
         }
@@ -395,16 +375,16 @@ impl KeyExchange {
             return;
         }
         spread.again_at = ring.now + RETRY_MAX;
-        let key_id = spread.key_id.clone();
+        let key_id = spread.key.key_id.clone();
         let Some(secret) = spread.file.clone() else { return self.read(Read::Spread, vec![key_id]) };
         for conn in lacking.into_iter().filter_map(|replica| lines.to_replica(replica)).collect::<Vec<_>>() {
             lines.send(conn, &RaftFrame::Key { key_id: key_id.clone(), secret: secret.clone() });
         }
     }
 
-    fn end(&mut self, spread: Spread) {
-        self.actions.push_back(KeyAction::Propose(spread.command, spread.internal));
-        self.actions.extend(spread.keys.map(|(signer, sealer)| KeyAction::Use(signer, sealer)));
+    fn end(&mut self, key: FreshKey) {
+        self.actions.push_back(KeyAction::Propose(key.command, key.internal));
+        self.actions.extend(key.keys.map(|(signer, sealer)| KeyAction::Use(signer, sealer)));
     }
 
     /// Handles any deadlines that have passed.

@@ -410,17 +410,14 @@ impl Links {
                 _ => {}
             }
         }
-        for (conn, link) in &mut self.outgoing {
-            let limit = if link.id.is_some() { self.pace.dead } else { SETTLE_TIMEOUT };
-            if link.over {
-                continue;
-            }
+        for (conn, link) in self.outgoing.iter_mut().filter(|(_, link)| !link.over) {
+            let (limit, why) = match link.id {
+                Some(_) => (self.pace.dead, "no answer in time"),
+                None => (SETTLE_TIMEOUT, "no hello in time"),
+            };
             if link.answered + limit <= now {
                 link.over = true;
-                wants.push(LinkAction::Close(
-                    *conn,
-                    if link.id.is_some() { "no answer in time" } else { "no hello in time" },
-                ));
+                wants.push(LinkAction::Close(*conn, why));
             } else if link.id.is_some() && link.beat_at <= now {
                 link.number += 1;
                 link.beat_at = now + self.pace.beat;

@@ -215,6 +215,11 @@ impl PeerMachine {
         self.actions.push_back(PeerAction::Send(conn, frame));
     }
 
+    /// Queues a heartbeat with this server's status.
+    pub(super) fn send_beat(&mut self, conn: ConnId, number: u64) {
+        self.send(conn, RaftFrame::Beat(Beat { number, ..self.own_beat.clone() }));
+    }
+
     /// Sends a heartbeat on every outbound link immediately.
     pub(super) fn beat_now(&mut self, now: Instant) {
         self.links.beat_now(now);
@@ -278,8 +283,7 @@ impl PeerMachine {
         if std::mem::take(&mut self.hello_is_old) {
             // Inbound links too, so that an older hello in flight there is superseded.
             for conn in self.links.greeted() {
-                let hello = self.hello(conn);
-                self.actions.push_back(PeerAction::Send(conn, RaftFrame::Hello(Box::new(hello))));
+                self.send_hello(conn);
             }
         }
         self.add_targets(now);
@@ -329,8 +333,7 @@ impl PeerMachine {
         if !self.identity.excluded.is_empty() {
             return self.close(conn);
         }
-        let hello = self.hello(conn);
-        self.actions.push_back(PeerAction::Send(conn, RaftFrame::Hello(Box::new(hello))));
+        self.send_hello(conn);
     }
 
     pub(super) fn on_dial_failed(&mut self, now: Instant, address: &Arc<str>, error: &str) {
@@ -432,8 +435,7 @@ impl PeerMachine {
     /// if any.
     fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {
         if self.links.answers(now, conn, asked.is_some()) {
-            let beat = Beat { number: asked.unwrap_or(0), ..self.own_beat.clone() };
-            self.actions.push_back(PeerAction::Send(conn, RaftFrame::Beat(beat)));
+            self.send_beat(conn, asked.unwrap_or(0));
         }
     }
 
@@ -464,10 +466,7 @@ impl PeerMachine {
         for want in self.links.due(now) {
             match want {
                 LinkAction::Dial(address) => self.actions.push_back(PeerAction::Dial(address)),
-                LinkAction::Beat(conn, number) => {
-                    let beat = Beat { number, ..self.own_beat.clone() };
-                    self.actions.push_back(PeerAction::Send(conn, RaftFrame::Beat(beat)));
-                }
+                LinkAction::Beat(conn, number) => self.send_beat(conn, number),
                 LinkAction::Close(conn, why) => {
                     if let Some(address) = self.links.address_of(conn) {
                         let text = format!("closing the link to a server: address={address} error={why:?}");

@@ -21,7 +21,7 @@ use crate::wire::body::operator::AutopilotConfig;
 use crate::wire::class::server::REMOVED;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
 use crate::wire::entry::{Command, NEWEST_COMMAND, is_known_to};
-use crate::wire::raft::{Beat, RaftFrame, ServerHello};
+use crate::wire::raft::{RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
@@ -125,20 +125,12 @@ impl Peers {
         let (now, wall, own_index) = (at.now, at.wall, self.progress_index);
         let (config, limit) = (at.state.autopilot_config(), at.settings.election_timeout * 2);
         let links = &self.machine.links;
-        let linked: BTreeSet<String> = self
-            .machine
-            .peer_table
-            .peers()
-            .map(|(id, _)| id)
-            .filter(|id| links.to_server(id).is_some())
-            .cloned()
-            .collect();
         let progress = &self.progress;
         self.machine.peer_table.each(|peer| {
             let known = progress.get(&peer.server.replica);
             let heard = peer.heard.max(known.and_then(|known| known.heard));
             let matched = known.map_or(0, |known| known.matched.0);
-            let fine = linked.contains(&peer.server.id)
+            let fine = links.to_server(&peer.server.id).is_some()
                 && heard.is_some_and(|heard| now.since(heard) < limit)
                 && matched > 0
                 && matched.saturating_add(config.max_trailing_logs) >= own_index;
@@ -150,14 +142,12 @@ impl Peers {
     fn tell_removed(&mut self) {
         let machine = &self.machine;
         let gone = machine.peer_table.peers().filter(|(_, peer)| {
-            let told = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
-            told && peer.beat.last_index > 0 && !self.is_member(peer.server.replica)
+            peer.belongs_to(machine.cluster_id()) && peer.beat.last_index > 0 && !self.is_member(peer.server.replica)
         });
         let links: Vec<_> = gone.filter_map(|(id, _)| machine.links.to_server(id)).collect();
-        let beat = Beat { number: 0, ..machine.own_beat.clone() };
         for conn in links {
             // The heartbeat shows that the notice comes from the leader of this term.
-            self.machine.send(conn, RaftFrame::Beat(beat.clone()));
+            self.machine.send_beat(conn, 0);
             self.machine.send(conn, RaftFrame::Refused { reason: REMOVED.to_owned() });
         }
     }
@@ -180,9 +170,8 @@ impl Peers {
             }
         }
         for record in state.servers() {
-            let joins = machine.peer_table.peer(&record.id).is_some_and(|peer| {
-                peer.told.as_ref().is_some_and(|told| !told.removed) && machine.links.to_server(&record.id).is_some()
-            });
+            let joins = machine.peer_table.hello_of(&record.id).is_some_and(|told| !told.removed)
+                && machine.links.to_server(&record.id).is_some();
             if !self.is_member(record.replica) && (!joins || self.changes.removed.contains(&record.replica)) {
                 commands.push(Command::ServerRemove { id: record.id.clone() });
             }
@@ -208,7 +197,7 @@ impl Peers {
         let machine = &self.machine;
         let waiting = machine.peer_table.peers().filter(move |(id, peer)| {
             let replica = peer.server.replica;
-            let joins = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
+            let joins = peer.belongs_to(machine.cluster_id());
             let is_new = peer.beat.number > 0 && peer.beat.last_index == 0 && !self.is_member(replica);
             // A server on a copy of the database never sees this leader renew its lease, and so does not follow it.
             let shares_database = !settings.shares_log || peer.beat.leader == settings.replica.0;

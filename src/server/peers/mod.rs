@@ -266,9 +266,7 @@ impl Peers {
                 }
                 PeerAction::Keep(file) => cx.outputs.output(ClusterOutput::KeepCluster(file)),
                 PeerAction::KeepSecret(file) => cx.outputs.output(ClusterOutput::KeepSecret(file)),
-                PeerAction::BootstrapGroup(voters) => {
-                    cx.writes.send_input(consensus::Input::Raft(raft::Input::Bootstrap(voters)))
-                }
+                PeerAction::BootstrapGroup(voters) => cx.writes.send_input(raft::Input::Bootstrap(voters).into()),
                 // A log in a database is not this server's to lose.
                 PeerAction::Acknowledged(_) | PeerAction::LostEntries(_) if cx.settings.shares_log => {}
                 PeerAction::Acknowledged(index) => cx.writes.send_input(raft::Input::Acknowledged(Index(index)).into()),
@@ -389,11 +387,11 @@ impl Peers {
         let now = cx.now;
         let (state, is_shared, has_room) =
             (cx.current_state.load_full(), self.shares_keys(), cx.space.takes_snapshots());
-        let (shares_log, waits) = (cx.settings.shares_log, cx.leader.lacks_keys());
+        let (replica, shares_log, waits) = (cx.settings.replica.0, cx.settings.shares_log, cx.leader.lacks_keys());
         let Peers { keys, machine, members, .. } = self;
         let voters = members.as_ref().map_or(&[][..], |members| &members.voters);
         let mut lines = ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room };
-        let ring = KeyContext { now, state: &state, voters, is_shared, shares_log, waits };
+        let ring = KeyContext { now, state: &state, replica, voters, is_shared, shares_log, waits };
         work(keys, &ring, &mut lines);
         while let Some(action) = self.keys.poll_action() {
             match action {

@@ -82,7 +82,7 @@ impl Peers {
             && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
         // No member has reported its rules yet. If ACLs were ever bootstrapped, the others may require tokens.
         let members = entries.iter().filter(|entry| entry.is_member && entry.id != cx.settings.server_id);
-        let is_told = |entry: &ServerEntry| machine.peer_table.peer(&entry.id).is_some_and(|peer| peer.told.is_some());
+        let is_told = |entry: &ServerEntry| machine.peer_table.hello_of(&entry.id).is_some();
         let is_unsure = !machine.rules.acl_enabled
             && members.clone().next().is_some()
             && !members.clone().any(is_told)

@@ -96,11 +96,8 @@ impl PeerMachine {
     fn expects_founders(&self) -> bool {
         let mut others = self.peer_table.peers().filter(|(_, peer)| !self.proofs.is_member(peer.server.replica));
         self.proofs.is_bootstrapping()
-            && others.any(|(id, peer)| {
-                let joins =
-                    peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == self.cluster_id());
-                joins && peer.beat.last_index == 0 && self.may_join(id)
-            })
+            && others
+                .any(|(id, peer)| peer.belongs_to(self.cluster_id()) && peer.beat.last_index == 0 && self.may_join(id))
     }
 
     fn others(&self) -> Vec<u64> {

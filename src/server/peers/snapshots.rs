@@ -129,10 +129,7 @@ fn transfer_of(message: &RaftMessage) -> u64 {
 impl Transfers {
     /// Returns the next deadline.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        let sending = self
-            .sending
-            .values()
-            .map(|one| (one.progress + STALLED).min(one.look_at.unwrap_or(one.progress + STALLED)));
+        let sending = self.sending.values().flat_map(|one| one.look_at.into_iter().chain([one.progress + STALLED]));
         let receiving = self.receiving.iter().flat_map(|one| one.ack_at.into_iter().chain([one.progress + KEPT]));
         sending.chain(receiving).chain(self.refused.values().filter_map(|(at, _)| *at)).min()
     }
@@ -142,9 +139,7 @@ impl Transfers {
     pub(in crate::server) fn is_idle(&self) -> bool {
         self.sending.is_empty()
     }
-}
 
-impl Transfers {
     /// Returns the next action for the owner.
     pub(in crate::server) fn poll_action(&mut self) -> Option<TransferAction> {
         self.actions.pop_front()

@@ -34,6 +34,13 @@ pub(in crate::server) struct Peer {
     pub(super) reported: VecDeque<String>,
 }
 
+impl Peer {
+    /// Whether the server has said that it belongs to this cluster and has not been removed.
+    pub(super) fn belongs_to(&self, cluster_id: &str) -> bool {
+        self.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == cluster_id)
+    }
+}
+
 /// Details that are taken only from a server's own hello.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::server) struct HelloInfo {
@@ -71,6 +78,11 @@ impl PeerTable {
 
     pub(in crate::server) fn peer(&self, id: &str) -> Option<&Peer> {
         self.peers.get(id)
+    }
+
+    /// Returns the details of a server's last hello to this process.
+    pub(super) fn hello_of(&self, id: &str) -> Option<&HelloInfo> {
+        self.peer(id)?.told.as_ref()
     }
 
     /// Applies `change` to every peer.

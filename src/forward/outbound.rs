@@ -131,6 +131,12 @@ struct Call<P> {
     deadline: Option<Deadline>,
 }
 
+impl<P> Call<P> {
+    fn new(purpose: P, to: Arc<str>, stage: Stage) -> Call<P> {
+        Call { purpose, to, stage, answer_bytes: 0, deadline: None }
+    }
+}
+
 /// The outbound calls in flight, and the connection pool that they use.
 #[derive(Debug)]
 pub struct Outbound<P> {
@@ -184,12 +190,7 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, to, conn, "suspect");
             }
         }
-        self.send(
-            now,
-            conns,
-            ticket,
-            Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request), answer_bytes: 0, deadline: None },
-        );
+        self.send(now, conns, ticket, Call::new(purpose, Arc::clone(to), Stage::Waiting(request)));
         ticket
     }
 
@@ -205,10 +206,7 @@ impl<P: Clone> Outbound<P> {
         let stream = conns.work(conn, |c| c.call(now, method, body))?.ok()?;
         self.last.0 += 1;
         self.by_stream.insert((conn, stream), self.last);
-        self.calls.insert(
-            self.last,
-            Call { purpose, to: "".into(), stage: Stage::Sent((conn, stream)), answer_bytes: 0, deadline: None },
-        );
+        self.calls.insert(self.last, Call::new(purpose, "".into(), Stage::Sent((conn, stream))));
         Some(self.last)
     }
 
@@ -216,11 +214,7 @@ impl<P: Clone> Outbound<P> {
         let (to, Stage::Waiting(request)) = (Arc::clone(&call.to), &call.stage) else { return };
         for conn in self.pool.sessions_inline(&to) {
             self.outputs.push_back(Output::Count(Id::PoolCheck));
-            let reason = match conns.conn(conn) {
-                Some(c) => c.unusable(),
-                None => Some("closed"),
-            };
-            if let Some(reason) = reason {
+            if let Some(reason) = conns.conn(conn).map_or(Some("closed"), |c| c.unusable()) {
                 self.outputs.push_back(Output::Count(Id::PoolCheckDead));
                 self.discard(now, conns, &to, conn, reason);
                 continue;

@@ -234,12 +234,9 @@ impl<W> Pool<W> {
     /// Returns the connections that have reached the idle timeout. The caller must either forget and drain each one, or
     /// touch it.
     pub fn idle(&self, now: Instant) -> Vec<(Arc<str>, ConnId)> {
-        let is_idle = |session: &&Session| session.busy == 0 && session.used + self.idle_timeout <= now;
-        let of = |(address, place): (&Arc<str>, &Remote<W>)| -> Vec<(Arc<str>, ConnId)> {
-            let idle = place.sessions.iter().filter(is_idle);
-            idle.map(|session| (Arc::clone(address), session.conn)).collect()
-        };
-        self.remotes.iter().flat_map(of).collect()
+        let is_idle = |session: &Session| session.busy == 0 && session.used + self.idle_timeout <= now;
+        let all = self.remotes.iter().flat_map(|(address, place)| place.sessions.iter().map(move |one| (address, one)));
+        all.filter(|(_, one)| is_idle(one)).map(|(address, one)| (Arc::clone(address), one.conn)).collect()
     }
 
     /// Restarts the idle timeout of a connection that carries something other than a call.

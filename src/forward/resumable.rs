@@ -223,12 +223,13 @@ struct IndexedDocument {
     index: Option<u64>,
 }
 
-fn wrap(document: Vec<u8>) -> Arc<[u8]> {
+/// Returns the message that carries a JSON document.
+pub(crate) fn wrap(document: Vec<u8>) -> Arc<[u8]> {
     let event = Some(EventData { data: Bytes(document) });
-    EventStreamWrapper { error: None, event }.to_bytes().into()
+    EventStreamWrapper { error: None, event }.to_shared()
 }
 
-fn heartbeat_message() -> Arc<[u8]> {
+pub(crate) fn heartbeat_message() -> Arc<[u8]> {
     wrap(HEARTBEAT.to_vec())
 }
 

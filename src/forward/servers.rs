@@ -59,13 +59,8 @@ impl Servers {
         let configured = configured.iter().filter(|(name, _)| name != own);
         Servers {
             own: own.to_owned(),
-            neighbours: Vec::new(),
             configured: configured.map(|(name, addresses)| (name.clone(), shared(addresses))).collect(),
-            learned: BTreeMap::new(),
-            avoided: None,
-            preferred: None,
-            are_nomad: false,
-            reachability: Reachability::default(),
+            ..Servers::default()
         }
     }
 

@@ -91,7 +91,7 @@ impl Move {
         };
         outputs.metrics.count(Id::Migrations);
         outputs.metrics.count(counter);
-        let text = format!("{}: kind={kind} {subject} from={} time={time:?} {detail}", cause.text(), self.from);
-        outputs.log_limited(now, cause, cause.level(), text);
+        let fields = format_args!("kind={kind} {subject} from={} time={time:?} {detail}", self.from);
+        outputs.log_cause(now, cause, fields);
     }
 }

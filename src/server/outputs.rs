@@ -41,6 +41,11 @@ impl Outputs {
         log::max_level() >= level
     }
 
+    /// Logs a cause with its own text and level, followed by `fields`, subject to the rate limit.
+    pub(super) fn log_cause(&mut self, now: Instant, cause: Cause, fields: std::fmt::Arguments<'_>) {
+        self.log_limited(now, cause, cause.level(), format!("{}: {fields}", cause.text()));
+    }
+
     /// Logs a line subject to the rate limit. Use this for lines that a remote party can trigger at will.
     pub(super) fn log_limited(&mut self, now: Instant, cause: Cause, level: Level, mut text: String) {
         match self.limiter.admit(now, cause) {

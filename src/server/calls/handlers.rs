@@ -89,18 +89,12 @@ pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, query: &Query, la
     let state = cx.current_state.load();
     // Everything is shared and immutable here, so that a panic leaves nothing half done.
     let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, cx.ctx));
-    match catch_unwind(run) {
-        Ok(outcome) => outcome,
-        Err(payload) => {
-            drop(state);
-            cx.outputs.metrics.count(Id::HandlerPanic);
-            let text = panic_text(payload.as_ref());
-            cx.outputs
-                .log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
-            let result = ReplyResult::Error("internal error".to_owned());
-            Outcome::Reply(Reply::of(result))
-        }
-    }
+    catch_unwind(run).unwrap_or_else(|payload| {
+        cx.outputs.metrics.count(Id::HandlerPanic);
+        let text = panic_text(payload.as_ref());
+        cx.outputs.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
+        Outcome::Reply(Reply::of(ReplyResult::Error("internal error".to_owned())))
+    })
 }
 
 /// Adds a call to the table of calls, with its routing fields and its original caller.

@@ -183,14 +183,11 @@ impl StreamContext<'_> {
     /// Sends a response, compressed if `gzip` is set.
     pub(in crate::server) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
         let reply = compress(&mut self.http.packer, reply, gzip);
-        self.http_send_encoded(conn, reply);
-    }
-
-    pub(in crate::server) fn http_send_encoded(&mut self, conn: ConnId, reply: HttpReply) {
         self.send_dated(conn, &reply);
     }
 
-    fn send_dated(&mut self, conn: ConnId, reply: &HttpReply) {
+    /// Sends a response whose body is already encoded.
+    pub(in crate::server) fn send_dated(&mut self, conn: ConnId, reply: &HttpReply) {
         self.count_answer(conn, reply.status);
         let date = self.http.date(self.wall);
         self.conns.with(self.now, conn, |now, c| c.http_reply_dated(now, reply, Some(date)));

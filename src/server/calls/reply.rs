@@ -7,7 +7,6 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, StreamId};
 use crate::base::metric::Id;
 use crate::conn::Answer;
-use crate::wire::body::session::WriteStamp;
 use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 
 use super::audit;
@@ -21,26 +20,16 @@ use crate::server::tables::parked::Query;
 /// refusal.
 pub(in crate::server) fn own_error(cx: &mut ServerContext<'_>, id: CallId, text: &str) -> String {
     let class = Class::of_text(text);
-    let unsure = match cx.calls.active(id) {
-        // The server that resent a write needs every other class to decide whether to try again.
-        Some(active)
-            if (active.maybe_applied && class != Class::OutcomeUnknown)
-                || (active.is_resent() && class == Class::Refused) =>
-        {
-            Some(unknown_outcome_text(active.stamp.as_deref(), text))
-        }
-        _ => None,
-    };
-    if unsure.is_some() {
-        cx.outputs.metrics.count(Id::OutcomeUnknown);
+    let Some(active) = cx.calls.active(id) else { return text.to_owned() };
+    // The server that resent a write needs every other class to decide whether to try again.
+    let is_unsure =
+        (active.maybe_applied && class != Class::OutcomeUnknown) || (active.is_resent() && class == Class::Refused);
+    if !is_unsure {
+        return text.to_owned();
     }
-    unsure.unwrap_or_else(|| text.to_owned())
-}
-
-/// Returns the error text for a write of which an earlier attempt may have been applied.
-fn unknown_outcome_text(stamp: Option<&WriteStamp>, text: &str) -> String {
-    let place = stamp.map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
-    format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", place.unwrap_or_default())
+    cx.outputs.metrics.count(Id::OutcomeUnknown);
+    let write = active.stamp.as_ref().map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
+    format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", write.unwrap_or_default())
 }
 
 /// Audits, counts and answers a call that has been removed from the table. `parked` is its query if it was parked.

@@ -96,13 +96,12 @@ impl Connections {
             return self.table.refuse(id, too_many(listener));
         }
         let limits = self.limits();
-        let mut conn = match (listener, proxied) {
-            (Listener::Rpc | Listener::Local, false) => Conn::accept_rpc(now, limits, &settings.rpc_security),
-            (Listener::Rpc | Listener::Local, true) => Conn::accept_proxied(now, limits, &settings.rpc_security, false),
-            (Listener::Http | Listener::Consul, false) => Conn::accept_http(now, limits, &settings.http_security),
-            (Listener::Http | Listener::Consul, true) => {
-                Conn::accept_proxied(now, limits, &settings.http_security, true)
-            }
+        let is_http = matches!(listener, Listener::Http | Listener::Consul);
+        let security = if is_http { &settings.http_security } else { &settings.rpc_security };
+        let mut conn = match (proxied, is_http) {
+            (true, _) => Conn::accept_proxied(now, limits, security, is_http),
+            (false, true) => Conn::accept_http(now, limits, security),
+            (false, false) => Conn::accept_rpc(now, limits, security),
         };
         if !proxied {
             Connections::count_accepted(outputs, listener);
@@ -293,23 +292,17 @@ impl Connections {
 
     /// Counts a streaming connection against the lower streaming limit, or closes it if that limit is reached.
     pub(in crate::server) fn admit_streaming(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
-        let Some(facts) = self.info_mut(id) else { return };
-        let (peer, place) = (facts.peer, facts.client_key.clone());
-        let Some(place) = place else {
+        let Some((_, facts)) = self.table.get(id) else { return };
+        facts.counted_as_streaming = facts.client_key.as_ref().is_some_and(|key| self.rpc_counts.enter_streaming(key));
+        let (Some(place), false) = (facts.client_key.clone(), facts.counted_as_streaming) else {
             self.with(now, id, |now, c| c.admit(now));
             return;
         };
-        if self.rpc_counts.enter_streaming(&place) {
-            if let Some(facts) = self.info_mut(id) {
-                facts.counted_as_streaming = true;
-            }
-            self.with(now, id, |now, c| c.admit(now));
-            return;
-        }
+        let peer = facts.peer;
         let limit = self.rpc_counts.streaming_limit_of(&place).unwrap_or_default();
         let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
-        let text = format!("{}: remote_addr={peer} stream_limit={limit} option={option} key={key:?}", cause.text());
-        outputs.log_limited(now, cause, cause.level(), text);
+        let fields = format_args!("remote_addr={peer} stream_limit={limit} option={option} key={key:?}");
+        outputs.log_cause(now, cause, fields);
         self.with(now, id, |now, c| c.close(now));
     }
 
@@ -334,7 +327,6 @@ impl Connections {
                 format!(" option={}", option_of(listener))
             }
         };
-        let text = format!("{}: remote_addr={peer} limit={limit}{option} key={key:?}", cause.text());
-        outputs.log_limited(now, cause, cause.level(), text);
+        outputs.log_cause(now, cause, format_args!("remote_addr={peer} limit={limit}{option} key={key:?}"));
     }
 }

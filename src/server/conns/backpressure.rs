@@ -48,13 +48,8 @@ impl Connections {
         }
         let Some(call) = calls.get(id) else { return false };
         let Origin::Rpc { conn, stream, .. } = call.origin else { return false };
-        let query = match &call.phase {
-            Phase::Active(active) => &active.query,
-            Phase::Parked { .. } => match parked {
-                Some(query) => query,
-                None => return false,
-            },
-        };
+        let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
+        let Some(query) = query else { return false };
         if !matches!(query.method.access, Access::Read | Access::LocalRegion) {
             return false;
         }
@@ -162,11 +157,9 @@ impl Connections {
             self.unread.forget(&place, other);
             let Some(peer) = self.info_mut(other).map(|facts| facts.peer) else { continue };
             let (cause, key) = (Cause::Unread, place.to_string());
-            let text = format!(
-                "{}: remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}",
-                cause.text()
-            );
-            outputs.log_limited(now, cause, cause.level(), text);
+            let fields =
+                format_args!("remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}");
+            outputs.log_cause(now, cause, fields);
             self.with(now, other, |now, c| c.close(now));
         }
     }

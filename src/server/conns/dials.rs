@@ -90,15 +90,12 @@ pub(in crate::server) fn open(
     peer: SocketAddr,
 ) -> Option<Conn> {
     let limits = conns.limits();
-    let tls = settings.dial_tls.clone();
     let region = match via {
-        ConnOrigin::Raft(_) | ConnOrigin::Accepted(_) => settings.region.clone(),
-        ConnOrigin::Pool(address) | ConnOrigin::Node(_, address) => {
-            servers.region_of(address).unwrap_or(&settings.region).to_owned()
-        }
+        ConnOrigin::Raft(_) | ConnOrigin::Accepted(_) => None,
+        ConnOrigin::Pool(address) | ConnOrigin::Node(_, address) => servers.region_of(address),
     };
-    let name = format!("server.{region}.nomad");
-    let tls = tls.as_ref().map(|tls| (tls, name.as_str()));
+    let name = format!("server.{}.nomad", region.unwrap_or(&settings.region));
+    let tls = settings.dial_tls.as_ref().map(|tls| (tls, name.as_str()));
     let conn = match via {
         ConnOrigin::Raft(_) => Conn::dial_raft(now, limits, tls),
         ConnOrigin::Pool(_) => Conn::dial_mux(now, limits, tls),

@@ -27,6 +27,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::report::{Cause, Report};
 use crate::conn::table::Table;
 use crate::conn::{Conn, Limits, Protocol};
+use crate::server::io::Reload;
 use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
@@ -144,14 +145,15 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn new(settings: &Settings) -> Connections {
+        let counts = |limit| ConnCounts::for_role(limit, settings.is_relay());
         Connections {
             table: Table::default(),
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
-            rpc_counts: ConnCounts::for_role(settings.rpc_max_conns_per_client, settings.is_relay()),
-            http_counts: ConnCounts::for_role(settings.http_max_conns_per_client, settings.is_relay()),
-            consul_counts: ConnCounts::for_role(settings.consul_max_conns_per_client, settings.is_relay()),
+            rpc_counts: counts(settings.rpc_max_conns_per_client),
+            http_counts: counts(settings.http_max_conns_per_client),
+            consul_counts: counts(settings.consul_max_conns_per_client),
             http_over_limit: OverLimitConns::default(),
             consul_over_limit: OverLimitConns::default(),
             unread: Unread::default(),
@@ -164,10 +166,10 @@ impl Connections {
     }
 
     /// Sets the number of connections that a client may have to each listener; 0 for no limit.
-    pub(super) fn set_limits(&mut self, rpc: usize, http: usize, consul: usize) {
-        self.rpc_counts.set_limit(rpc);
-        self.http_counts.set_limit(http);
-        self.consul_counts.set_limit(consul);
+    pub(super) fn set_limits(&mut self, reload: &Reload) {
+        self.rpc_counts.set_limit(reload.rpc_max_conns_per_client);
+        self.http_counts.set_limit(reload.http_max_conns_per_client);
+        self.consul_counts.set_limit(reload.consul_max_conns_per_client);
     }
 
     /// Adds a connection that this server dialled.
@@ -194,7 +196,7 @@ impl Connections {
     /// Drains all connections except Raft links, which the remaining calls may need until the process exits.
     pub(super) fn drain(&mut self, now: Instant) {
         for id in self.conn_ids() {
-            if !self.carries_raft(id) {
+            if self.table.get(id).is_some_and(|(conn, facts)| !facts.carries_raft(conn)) {
                 self.with(now, id, |now, c| c.drain(now));
             }
         }
@@ -210,11 +212,6 @@ impl Connections {
         let is_of_others =
             |facts: &ConnInfo, conn: &Conn| matches!(facts.via, ConnOrigin::Accepted(_)) && !facts.carries_raft(conn);
         self.table.iter().filter(|(_, conn, facts)| is_of_others(facts, conn)).count()
-    }
-
-    /// Whether a connection carries raft.
-    pub(super) fn carries_raft(&mut self, id: ConnId) -> bool {
-        self.table.get(id).is_some_and(|(conn, facts)| facts.carries_raft(conn))
     }
 
     /// All open connections.
@@ -421,8 +418,8 @@ impl Connections {
         }
         let Some(facts) = self.info_mut(id) else { return };
         let (peer, space) = (facts.peer, if report.fields.is_empty() { "" } else { " " });
-        let text = format!("{}: remote_addr={peer}{space}{}{}", report.cause.text(), report.fields, report.remark());
-        outputs.log_limited(now, report.cause, report.cause.level(), text);
+        let fields = format_args!("remote_addr={peer}{space}{}{}", report.fields, report.remark());
+        outputs.log_cause(now, report.cause, fields);
     }
 
     /// Lists the open connections (R1.3).

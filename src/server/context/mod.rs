@@ -31,7 +31,7 @@ use super::conns::dials::Dials;
 use super::conns::{ConnOrigin, Connections};
 use super::io::Settings;
 use super::outputs::Outputs;
-use super::tables::calls::{Call, Calls, Origin};
+use super::tables::calls::{Calls, Origin};
 
 /// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
 ///
@@ -95,10 +95,8 @@ impl ServerContext<'_> {
     /// Returns whether the caller is gone, or closed its sending half before the call began to wait (R1.97). In the
     /// second case, also closes the connection.
     pub(super) fn caller_has_gone(&mut self, id: CallId) -> bool {
-        let Some(Call { origin: Origin::Rpc { conn, .. } | Origin::Http { conn, .. }, .. }) = self.calls.get(id) else {
-            return true;
-        };
-        let conn = *conn;
+        let Some(call) = self.calls.get(id) else { return true };
+        let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
         if !self.conns.has_peer_finished(conn) {
             return false;
         }

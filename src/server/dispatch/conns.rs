@@ -33,9 +33,8 @@ impl Server {
         let Some(conn) = dials::open(now, &self.settings, &mut self.conns, &self.forwarding.servers, &via, peer) else {
             return;
         };
-        match &via {
-            ConnOrigin::Raft(address) => self.peers.machine.links.on_dialled(now, address, id),
-            ConnOrigin::Node(..) | ConnOrigin::Pool(_) | ConnOrigin::Accepted(_) => {}
+        if let ConnOrigin::Raft(address) = &via {
+            self.peers.machine.links.on_dialled(now, address, id);
         }
         self.conns.adopt(id, via.clone(), peer, conn);
         if let ConnOrigin::Node(node_id, to) = &via {

@@ -176,7 +176,7 @@ impl Server {
         match (wanted, outcome) {
             (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_late_outcome(now, id, outcome),
             (JobPurpose::Parse(id, _), JobOutcome::Parsed(parsed)) => self.on_parsed(now, id, *parsed),
-            (JobPurpose::Parse(id, _), JobOutcome::Shown(reply)) => self.on_malformed(now, id, reply),
+            (JobPurpose::Parse(id, _), JobOutcome::Shown(reply)) => self.on_malformed(now, id, &reply),
             (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => self.on_outcome(now, id, outcome),
             // The write has taken effect, so it must not fail as overloaded.
             (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => self.reply_to_write_here(now, id, &write),
@@ -194,7 +194,7 @@ impl Server {
                 self.with_streams(now, |sources, cx| sources.on_outcome(cx, key, outcome, since));
             }
             (JobPurpose::Show(showing), JobOutcome::Shown(reply)) => {
-                self.stream_context(now).1.http_send_encoded(showing.conn, reply)
+                self.stream_context(now).1.send_dated(showing.conn, &reply)
             }
             (JobPurpose::Reseal(run), JobOutcome::Resealed(batch)) => {
                 self.drive_tasks(now, tasks::Input::Resealed { run, batch });

@@ -285,6 +285,7 @@ impl Server {
     }
 
     fn on_reload(&mut self, now: Instant, reload: Reload) {
+        self.conns.set_limits(&reload);
         self.settings.rpc_security = reload.rpc_security;
         self.settings.http_security = reload.http_security;
         let verify_tls_names = reload.verify_tls_names;
@@ -293,11 +294,6 @@ impl Server {
         self.settings.dial_tls = reload.dial_tls;
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);
-        self.conns.set_limits(
-            reload.rpc_max_conns_per_client,
-            reload.http_max_conns_per_client,
-            reload.consul_max_conns_per_client,
-        );
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
             if old.token != new.token {

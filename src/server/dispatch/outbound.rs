@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
+use crate::server::streams::MoveReason;
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
@@ -206,7 +207,7 @@ impl Server {
         // A stalled server sends nothing on its streams either, so move them.
         let servers = &self.forwarding.servers;
         for conn in self.conns.pooled(|address| !servers.is_alive(address)) {
-            self.with_streams(now, |sources, cx| sources.leave_server(cx, conn));
+            self.with_streams(now, |sources, cx| sources.move_off(cx, conn, MoveReason::Forced));
         }
         self.retry_held(now);
     }

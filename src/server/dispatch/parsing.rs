@@ -58,9 +58,9 @@ impl Server {
     }
 
     /// Ends a call whose HTTP request is malformed, with the response that says so.
-    pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: HttpReply) {
+    pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: &HttpReply) {
         let Some(Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.remove(id) else { return };
         self.conns.set_busy(conn, StreamId(0), None);
-        self.stream_context(now).1.http_send_encoded(conn, reply);
+        self.stream_context(now).1.send_dated(conn, reply);
     }
 }

@@ -16,7 +16,7 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
-use crate::server::tasks::restore::{self, RestoreResult, Restored, Restores, Unpacked};
+use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Restores, Unpacked};
 use crate::wire::entry::CommandTag;
 
 impl Server {
@@ -50,35 +50,28 @@ impl Server {
     }
 
     /// Runs `work` on the restore state machine, then performs its actions.
-    pub(super) fn with_restores<R>(&mut self, now: Instant, work: impl FnOnce(&mut Restores) -> R) -> R {
-        let result = work(&mut self.restores);
-        self.apply_restore_actions(now);
-        result
-    }
-
-    fn apply_restore_actions(&mut self, now: Instant) {
+    pub(super) fn with_restores(&mut self, now: Instant, work: impl FnOnce(&mut Restores)) {
+        work(&mut self.restores);
         while let Some(action) = self.restores.poll_action() {
-            if let restore::RestoreAction::Ended(_, result) | restore::RestoreAction::Tell(_, result) = &action {
+            if let RestoreAction::Ended(_, result) | RestoreAction::Tell(_, result) = &action {
                 let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
                 audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
             }
             match action {
-                restore::RestoreAction::Unpack { run, archive } => {
+                RestoreAction::Unpack { run, archive } => {
                     self.run_own(Work::Restore { archive }, JobPurpose::Restore(run))
                 }
-                restore::RestoreAction::ReadKeys(id, key_ids) => {
+                RestoreAction::ReadKeys(id, key_ids) => {
                     self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
                 }
-                restore::RestoreAction::Propose(command, id) => {
-                    self.writes.propose_own(command, OwnProposal::Restore(id))
-                }
-                restore::RestoreAction::Ended(caller, result) => {
+                RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
+                RestoreAction::Ended(caller, result) => {
                     self.on_restored(now, &result);
                     if let Some(caller) = caller {
                         self.send_restore_result(now, caller, result);
                     }
                 }
-                restore::RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
+                RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
             }
         }
     }

@@ -4,7 +4,7 @@ use log::Level;
 
 use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::consensus::{self, raft};
+use crate::consensus::raft;
 use crate::server::Server;
 use crate::server::context::space;
 use crate::server::peers::Peers;
@@ -64,9 +64,7 @@ impl Server {
                     self.health.check_soon();
                 }
                 space::SpaceAction::ResumeExpiry => self.drive_tasks(now, tasks::Input::Applied),
-                space::SpaceAction::Tell(disks) => {
-                    self.writes.send_input(consensus::Input::Raft(raft::Input::Disks(disks)))
-                }
+                space::SpaceAction::Tell(disks) => self.writes.send_input(raft::Input::Disks(disks).into()),
                 space::SpaceAction::LeadElsewhere(to, what) => {
                     self.outputs.log(Level::Warn, what.clone());
                     self.peers.transfer_for_space(&mut self.writes, to, what);

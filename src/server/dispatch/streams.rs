@@ -11,7 +11,7 @@ use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
 use crate::server::streams::context::StreamContext;
-use crate::server::streams::{self, ServedStreams};
+use crate::server::streams::{ServedStreams, StreamAction};
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
@@ -45,13 +45,11 @@ impl Server {
     fn apply_stream_actions(&mut self, now: Instant) {
         while let Some(action) = self.sources.poll_action() {
             match action {
-                streams::StreamAction::Route(key) => self.route_stream(now, key),
-                streams::StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
-                streams::StreamAction::NoNode(key, to_node) => {
-                    self.forward_stream(now, key, |forwarding, cx, sources| {
-                        forwarding.no_node_here(cx, sources, key, &to_node)
-                    })
-                }
+                StreamAction::Route(key) => self.route_stream(now, key),
+                StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
+                StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, sources| {
+                    forwarding.no_node_here(cx, sources, key, &to_node)
+                }),
             }
         }
         self.with_restores(now, |_| ());
@@ -106,10 +104,7 @@ impl Server {
         let Some((conn, _, method, body)) = self.sources.starting(key) else { return };
         let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return };
         self.refresh_ctx(false);
-        self.submit_job(
-            Work::Streaming { method, body, base: self.sources.base_of(key) },
-            caller,
-            JobPurpose::Stream(key),
-        );
+        let work = Work::Streaming { method, body, base: self.sources.base_of(key) };
+        self.submit_job(work, caller, JobPurpose::Stream(key));
     }
 }

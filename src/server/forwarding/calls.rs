@@ -8,9 +8,8 @@ use crate::api::{Access, Method, Weight};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::conn::report::Cause;
-use crate::forward::outbound::{self, OutboundRequest, Ticket};
-use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
+use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
+use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT, RetryDecision};
 use crate::forward::retry_budget::FailedAttempt;
 use crate::forward::route::needs_leader;
 use crate::forward::servers::Servers;
@@ -25,7 +24,7 @@ use super::Forwarding;
 use super::Purpose;
 use super::body::body_for;
 use super::callers::{early_effects, effects_of, for_client};
-use super::errors::{no_path_to_region, reply_too_large, request_too_large};
+use super::errors::{no_path_to_region, region_unreachable, reply_too_large, request_too_large};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
 use super::trust::NOT_A_MAP;
@@ -50,7 +49,12 @@ impl Forwarding {
 
     /// Forwards a relay's call to any live server, which serves it or forwards it in turn.
     pub(in crate::server) fn forward_to_any(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
-        let mut rest = self.servers.alive_drawn(cx.rng);
+        let candidates = self.servers.alive_drawn(cx.rng);
+        self.forward_to_next(cx, id, candidates)
+    }
+
+    /// Forwards a relay's call to the last of the remaining candidates, or holds it if there is none.
+    fn forward_to_next(&mut self, cx: &mut ServerContext<'_>, id: CallId, mut rest: Vec<Arc<str>>) -> Next {
         match rest.pop() {
             Some(first) => self.forward_to(cx, id, first, Destination::Any { rest }),
             None => Next::Hold,
@@ -148,14 +152,14 @@ impl Forwarding {
         cx: &mut ServerContext<'_>,
         id: CallId,
         ticket: Ticket,
-        how: outbound::OutboundResult,
+        how: OutboundResult,
     ) -> Next {
         let is_it = |elsewhere: &mut Forwarded| elsewhere.ticket == ticket;
         if !cx.calls.active(id).and_then(ActiveCall::forwarded_mut).is_some_and(is_it) {
             return Next::Wait;
         }
         match how {
-            outbound::OutboundResult::Answered(Ok(body)) => {
+            OutboundResult::Answered(Ok(body)) => {
                 self.cancel_forward(cx, id);
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "ok");
                 let (own_region, state) = (&*cx.settings.region, cx.current_state.load());
@@ -168,7 +172,7 @@ impl Forwarding {
                 let body = for_client(cx.settings, active.query.method, body);
                 Next::Answer(Reply { effects, ..Reply::of(ReplyResult::Body(body.into())) })
             }
-            outbound::OutboundResult::Answered(Err(refusal)) => {
+            OutboundResult::Answered(Err(refusal)) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "error");
                 let failure = match refusal.kind {
                     ErrorKind::ReplyTooLarge => ForwardFailure::ReplyTooLarge,
@@ -176,14 +180,12 @@ impl Forwarding {
                 };
                 self.on_forward_failed(cx, id, failure, refusal.kind)
             }
-            outbound::OutboundResult::Lost | outbound::OutboundResult::Opened(..) => {
+            OutboundResult::Lost | OutboundResult::Opened(..) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "lost");
                 self.on_forward_failed(cx, id, ForwardFailure::Lost, ErrorKind::Other)
             }
-            outbound::OutboundResult::TimedOut => {
-                self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut)
-            }
-            outbound::OutboundResult::Unsent { error, had_connection } => {
+            OutboundResult::TimedOut => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
+            OutboundResult::Unsent { error, had_connection } => {
                 if had_connection && let Some(active) = cx.calls.active(id) {
                     active.retries.lose(cx.now);
                     cx.outputs.metrics.count(Id::PoolRetry);
@@ -215,21 +217,15 @@ impl Forwarding {
         self.on_query_attempt_failed(cx, id, &elsewhere.to, error);
         match elsewhere.destination {
             Destination::Leader => Next::Hold,
-            Destination::Any { mut rest } => match rest.pop() {
-                Some(next) => self.forward_to(cx, id, next, Destination::Any { rest }),
-                None => Next::Hold,
-            },
+            Destination::Any { rest } => self.forward_to_next(cx, id, rest),
             Destination::Node { no_path } => Next::fail(no_path),
             Destination::Region { mut rest, mut causes } => {
                 causes.push(format!("{}: {error}", elsewhere.to));
                 if let Some(next) = rest.pop() {
                     return self.forward_to(cx, id, next, Destination::Region { rest, causes });
                 }
-                // R8.24: the log names the servers tried, and the caller gets the error that Nomad would give.
                 let region = cx.calls.active(id).map(|active| active.fields.region.clone()).unwrap_or_default();
-                let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
-                cx.outputs.log_limited(cx.now, Cause::Region, log::Level::Warn, text);
-                Next::fail(retry::no_connection(error))
+                Next::Fail(region_unreachable(cx, &region, &causes, error))
             }
         }
     }
@@ -278,20 +274,11 @@ impl Forwarding {
             leads_another,
             leaderless_since: self.leaderless_since.filter(|_| active.needs_own_leader(cx.settings)),
         };
-        let next = match (retry::after(ended, kind), &elsewhere.destination) {
-            (retry::RetryDecision::Again, _) if ended == ForwardFailure::Lost && !cx.settings.migrates() => {
-                retry::RetryDecision::Tell
-            }
-            // The other region, or the node's server, has already held the call.
-            (retry::RetryDecision::Again, Destination::Region { .. } | Destination::Node { .. })
-                if ended != ForwardFailure::Lost =>
-            {
-                retry::RetryDecision::Tell
-            }
-            (next, _) => next,
-        };
-        match next {
-            retry::RetryDecision::Again => {
+        // The other region, or the node's server, has already held the call.
+        let was_held = matches!(elsewhere.destination, Destination::Region { .. } | Destination::Node { .. });
+        let may_retry = if stay.was_lost { cx.settings.migrates() } else { !was_held };
+        match retry::after(ended, kind) {
+            RetryDecision::Again if may_retry => {
                 if !active.retries.goes_on(now, hold, &stay) {
                     return Next::fail(NO_LEADER);
                 }
@@ -300,56 +287,34 @@ impl Forwarding {
                     cx.outputs.metrics.count(Id::PoolRetry);
                 }
                 match elsewhere.destination {
+                    Destination::Any { rest } if stay.was_lost => self.forward_to_next(cx, id, rest),
                     // An immediate retry could hit the same server over and over.
-                    Destination::Leader | Destination::Node { .. } => Next::Hold,
-                    Destination::Any { mut rest } => match rest.pop() {
-                        Some(next) if ended == ForwardFailure::Lost => {
-                            self.forward_to(cx, id, next, Destination::Any { rest })
-                        }
-                        _ => Next::Hold,
-                    },
-                    Destination::Region { rest, mut causes } => {
+                    Destination::Leader | Destination::Any { .. } | Destination::Node { .. } => Next::Hold,
+                    Destination::Region { mut rest, mut causes } => {
                         causes.push(format!("{}: stream closed", elsewhere.to));
-                        self.after_region_loss(cx, id, (rest, elsewhere.to), causes)
+                        // The last server is tried again, over a fresh connection (R3.11).
+                        match rest.pop().or(active.retries.may_repeat().then_some(elsewhere.to)) {
+                            Some(next) => self.forward_to(cx, id, next, Destination::Region { rest, causes }),
+                            None => Next::fail(retry::told("stream closed")),
+                        }
                     }
                 }
             }
-            retry::RetryDecision::Unknown if matches!(elsewhere.destination, Destination::Node { .. }) => {
+            RetryDecision::Unknown if matches!(elsewhere.destination, Destination::Node { .. }) => {
                 Next::fail(retry::told("connection to the node's server ended before it answered"))
             }
-            retry::RetryDecision::Unknown => {
+            RetryDecision::Unknown => {
                 cx.outputs.metrics.count(Id::OutcomeUnknown);
                 Next::fail(LOST_AFTER_SENT)
             }
-            retry::RetryDecision::Tell => {
-                if let ForwardFailure::Error(text, class) = ended {
+            RetryDecision::Again | RetryDecision::Tell => match ended {
+                ForwardFailure::Error(text, class) => {
                     active.answered_remotely = true;
                     Next::FailAs(retry::told(text), ErrorCode { class, kind: error_kind })
-                } else {
-                    let text = match ended {
-                        ForwardFailure::Lost => "stream closed".to_owned(),
-                        _ => format!("no answer in time: {}", elsewhere.to),
-                    };
-                    Next::fail(retry::told(&text))
                 }
-            }
-        }
-    }
-
-    /// Retries a read that was lost in another region on that region's next server, or else on the last one again over
-    /// a fresh connection (R3.11).
-    fn after_region_loss(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        id: CallId,
-        (mut rest, last): (Vec<Arc<str>>, Arc<str>),
-        causes: Vec<String>,
-    ) -> Next {
-        let may_repeat = cx.calls.active(id).is_some_and(|active| active.retries.may_repeat());
-        match rest.pop() {
-            Some(next) => self.forward_to(cx, id, next, Destination::Region { rest, causes }),
-            None if may_repeat => self.forward_to(cx, id, last, Destination::Region { rest, causes }),
-            None => Next::fail(retry::told("stream closed")),
+                ForwardFailure::Lost => Next::fail(retry::told("stream closed")),
+                _ => Next::fail(retry::told(&format!("no answer in time: {}", elsewhere.to))),
+            },
         }
     }
 
@@ -367,13 +332,8 @@ impl Forwarding {
             Destination::Any { .. } => self.servers.is_alive(&elsewhere.to),
             Destination::Region { .. } | Destination::Node { .. } => true,
         };
-        let Some(elsewhere) = cx.calls.active(id).and_then(ActiveCall::forwarded_mut).filter(|_| !stays) else {
-            return Next::Wait;
-        };
-        let (ticket, began) = (elsewhere.ticket, elsewhere.since);
-        let is_sent = self.outbound.is_sent(ticket);
-        let Some(active) = cx.calls.active(id) else { return Next::Wait };
-        if is_sent && !cx.settings.migrates() {
+        let (began, deadline, is_sent) = (elsewhere.since, elsewhere.deadline, self.outbound.is_sent(elsewhere.ticket));
+        if stays || (is_sent && !cx.settings.migrates()) {
             return Next::Wait;
         }
         if kind_of(active, cx.settings, &self.servers) != Idempotency::Write || !is_sent {
@@ -390,9 +350,7 @@ impl Forwarding {
             cx.outputs.metrics.count(Id::ForwardRetry);
             return Next::Route;
         }
-        let Some(elsewhere) = active.forwarded_mut() else { return Next::Wait };
-        let deadline = elsewhere.deadline.min(cx.now + patience);
-        cx.calls.set_forward_deadline(id, deadline);
+        cx.calls.set_forward_deadline(id, deadline.min(cx.now + patience));
         Next::Wait
     }
 
@@ -463,8 +421,7 @@ fn kind_of(active: &ActiveCall, settings: &Settings, servers: &Servers) -> Idemp
         // Nomad has no sessions. Its agents repeat heartbeats and registrations themselves, only later.
         _ if active.query.method.heartbeat && servers.are_nomad => Idempotency::Read,
         Some(_) if settings.sends_again(active.query.body.len()) => Idempotency::Stamped,
-        Some(_) => Idempotency::Write,
-        None => Idempotency::Write,
+        _ => Idempotency::Write,
     }
 }
 

@@ -4,7 +4,7 @@ use crate::base::id::CallId;
 use crate::conn::report::Cause;
 use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::OutboundRequest;
-use crate::forward::retry::RetryDecision;
+use crate::forward::retry::{RetryDecision, no_connection};
 use crate::server::context::{Next, ServerContext};
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::rpc::request_head_bytes_max;
@@ -13,9 +13,15 @@ use crate::wire::rpc::request_head_bytes_max;
 pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
     let (asked, method) = (active.fields.region.clone(), active.query.method.name);
-    let text = format!("{}: region={asked:?} method={method}", Cause::Region.text());
-    cx.outputs.log_limited(cx.now, Cause::Region, Cause::Region.level(), text);
+    cx.outputs.log_cause(cx.now, Cause::Region, format_args!("region={asked:?} method={method}"));
     Next::fail("No path to region")
+}
+
+/// Logs the servers of a region that were tried in vain, and returns the error that Nomad would give (R8.24).
+pub(super) fn region_unreachable(cx: &mut ServerContext<'_>, region: &str, causes: &[String], error: &str) -> String {
+    let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
+    cx.outputs.log_limited(cx.now, Cause::Region, log::Level::Warn, text);
+    no_connection(error)
 }
 
 /// Returns the error for a request that the next server would refuse to receive because of its size.

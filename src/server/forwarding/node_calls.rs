@@ -32,16 +32,9 @@ impl Forwarding {
             }
         }
         // None here: another server may have one (R1.61).
-        let is_relay = cx.settings.is_relay();
-        match cx.calls.active(id) {
-            Some(active) if !active.fields.hop && !is_relay => {
-                match self.locate_node(cx, SearchOwner::Call(id), to_node) {
-                    Some(verdict) => self.on_found_for_call(cx, id, verdict),
-                    None => Next::Sent(Vec::new()),
-                }
-            }
-            _ => Next::fail(to_node.no_path.as_str()),
-        }
+        let hop = cx.calls.active(id).is_none_or(|active| active.fields.hop);
+        let verdict = self.locate_node(cx, SearchOwner::Call(id), to_node, hop);
+        verdict.map_or(Next::Sent(Vec::new()), |verdict| self.on_found_for_call(cx, id, verdict))
     }
 
     /// Answers a call with the node's reply, or with an error if the stream was lost.

@@ -107,14 +107,16 @@ impl NodeSearches {
 
 impl Forwarding {
     /// Asks the other servers for a node that is not connected here. Returns the result at once if there are none to
-    /// ask.
+    /// ask. A relay asks none, nor does a server to which another has forwarded the call (`hop`).
     pub(super) fn locate_node(
         &mut self,
         cx: &mut ServerContext<'_>,
         who: SearchOwner,
         to_node: &ToNode,
+        hop: bool,
     ) -> Option<SearchResult> {
-        let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
+        let most = if hop || cx.settings.is_relay() { 0 } else { MAX_ASKED };
+        let others: Vec<Arc<str>> = self.servers.alive().take(most).cloned().collect();
         let ask = self.asks.begin(who, &to_node.no_path, others.len());
         if let SearchOwner::Call(id) = who {
             cx.calls.enter(id, Step::LocatingNode { ask });

@@ -358,9 +358,7 @@ impl OwnSessions {
         let stamping = self.stamp(cx.now, kind, may_wait, is_filling);
         if let SequenceGrant::Given(stamp) = &stamping {
             cx.outputs.metrics.count(Id::Stamped);
-            if let Some(active) = cx.calls.active(id) {
-                active.stamp = Some(Arc::clone(stamp));
-            }
+            active.stamp = Some(Arc::clone(stamp));
         }
         stamping
     }
@@ -374,16 +372,13 @@ impl OwnSessions {
         active.maybe_applied &= !says_session_is_outdated(text);
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
         let Some(stamp) = ours else { return Next::fail(text) };
-        let unsure = active.maybe_applied;
-        if unsure {
-            active.stamp = Some(Arc::clone(&stamp));
-        }
         if Class::of_text(text) == Class::SessionExpired {
             self.forget(stamp.id);
         } else if says_session_is_full(text) {
             self.retire_current(|own| own.id == stamp.id);
         }
-        if unsure {
+        if active.maybe_applied {
+            active.stamp = Some(stamp);
             return Next::fail(text);
         }
         // That sequence number will not be used again.

@@ -33,6 +33,7 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
+use super::errors::region_unreachable;
 use super::node_search::SearchResult;
 use super::routing::may_have_new_token;
 use super::trust::{DENIED, NOT_A_MAP};
@@ -179,8 +180,8 @@ impl Forwarding {
             }
             Decision::Region | Decision::NoPathToRegion => {
                 // The handler tells the caller.
-                let text = format!("{}: region={:?} method={}", Cause::Region.text(), fields.region, method.name);
-                cx.outputs.log_limited(cx.now, Cause::Region, Cause::Region.level(), text);
+                let fields = format_args!("region={:?} method={}", fields.region, method.name);
+                cx.outputs.log_cause(cx.now, Cause::Region, fields);
                 self.serve_stream(cx, key)
             }
             // Followers may learn of a new leader before it is ready, and they do not retry a stream that it refuses.
@@ -293,8 +294,7 @@ impl Forwarding {
             now + OPEN_LIMIT
         };
         let outgoing = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
-        let outbound = &mut self.outbound;
-        let ticket = Some(outbound.call(now, &mut cx.conns.table, &to, Purpose::Stream(key), outgoing));
+        let ticket = Some(self.call(cx, &to, Purpose::Stream(key), outgoing, None));
         self.streams.waiting.insert(key, PendingStream { ticket, to, toward, since, next });
         StreamNext::Sent
     }
@@ -341,12 +341,9 @@ impl Forwarding {
                     return self.open_stream(cx, sources, key, next, StreamDestination::Region(rest, causes));
                 }
                 self.stop_waiting(cx, key);
-                // R8.24
                 let body = sources.starting(key).map(|(_, _, _, body)| body).unwrap_or_default();
                 let region = route_fields(&body, 0).unwrap_or_default().region;
-                let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
-                cx.outputs.log_limited(cx.now, Cause::Region, log::Level::Warn, text);
-                StreamNext::Refuse(retry::no_connection(error))
+                StreamNext::Refuse(region_unreachable(cx, &region, &causes, error))
             }
         }
     }
@@ -392,10 +389,8 @@ impl Forwarding {
         key: Key,
         to_node: &ToNode,
     ) -> StreamNext {
-        if cx.settings.is_relay() || route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop) {
-            return StreamNext::Refuse(to_node.no_path.clone());
-        }
-        let verdict = self.locate_node(cx, SearchOwner::Stream(key), to_node);
+        let hop = route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop);
+        let verdict = self.locate_node(cx, SearchOwner::Stream(key), to_node, hop);
         verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(cx, sources, key, verdict))
     }
 

@@ -151,7 +151,6 @@ impl Forwarding {
 
 /// Logs that a call is refused because of the caller's certificate.
 pub(super) fn log_refusal(cx: &mut ServerContext<'_>, method: &str, caller: &Caller, reason: &str) {
-    let cause = Cause::Certificate;
-    let text = format!("{}: remote_addr={} method={method:?} reason={reason:?}", cause.text(), caller.peer);
-    cx.outputs.log_limited(cx.now, cause, cause.level(), text);
+    let fields = format_args!("remote_addr={} method={method:?} reason={reason:?}", caller.peer);
+    cx.outputs.log_cause(cx.now, Cause::Certificate, fields);
 }

@@ -19,8 +19,7 @@ use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::outbound::{Outbound, OutboundResult};
-use crate::forward::servers::Servers;
+use crate::forward::outbound::OutboundResult;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
@@ -28,7 +27,7 @@ use crate::wire::msgpack::Msg;
 use self::session::{Action, NodeSession, Step};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
-use crate::server::forwarding::Purpose;
+use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::moves::MoveResult;
 
 /// Interval at which replaced connections are checked for calls in progress.
@@ -197,12 +196,8 @@ impl NodeSessions {
     }
 
     /// Dials the sessions that are due, fails overdue attempts, sends introductions and closes replaced connections.
-    pub(in crate::server) fn on_due(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        servers: &mut Servers,
-        outbound: &mut Outbound<Purpose>,
-    ) {
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
+        let Forwarding { servers, outbound, .. } = forwarding;
         if cx.shutdown.is_draining() {
             // Servers prefer a node's newest session, so one from this process would hide that of its successor.
             *self = NodeSessions::default();

@@ -68,7 +68,7 @@ impl RelayRole {
 
     /// Does the work that is due, apart from discovery.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
-        self.node_sessions.on_due(cx, &mut forwarding.servers, &mut forwarding.outbound);
+        self.node_sessions.on_due(cx, forwarding);
         self.server_rules.on_due(cx, forwarding);
         if self.agent.next(forwarding).is_some_and(|at| at <= cx.now) {
             self.agent.on_due(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });

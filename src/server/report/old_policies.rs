@@ -34,14 +34,11 @@ impl OldPolicies {
             let key = (policy.body.name.clone(), policy.body.modify_index);
             Some((key, policy.rules.refused()?.to_owned()))
         });
-        let (mut old, mut left_out) = (old.collect::<Vec<_>>(), 0);
+        let mut old: Vec<_> = old.collect();
         let told = std::mem::replace(&mut self.told, old.iter().map(|(key, _)| key.clone()).collect());
         old.retain(|(key, _)| !told.contains(key));
-        if old.len() > TOLD_MAX {
-            left_out = old.len() - TOLD_MAX;
-            old.truncate(TOLD_MAX);
-        }
-        for ((name, _), why) in old {
+        let left_out = old.len().saturating_sub(TOLD_MAX);
+        for ((name, _), why) in old.into_iter().take(TOLD_MAX) {
             let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
             outputs.log(Level::Warn, text);
         }

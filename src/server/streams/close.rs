@@ -26,7 +26,9 @@ impl ServedStreams {
         let (conn, stream) = (source.conn, source.stream);
         cx.conns.count_source_bytes(conn, source.counted_bytes, 0);
         cx.conns.set_busy(conn, stream, None);
-        self.answer_ended(cx, &source);
+        if let Some(http) = &source.http {
+            http.answer_ended(cx, conn);
+        }
         cx.with_conn(conn, |now, c| c.finish(now, stream));
         self.update_monitor_level(cx);
     }
@@ -60,15 +62,16 @@ impl ServedStreams {
         {
             return;
         }
-        let Some(source) = self.by_key.get(key) else { return };
-        let other = match &source.kind {
-            StreamKind::Bridge(bridge) => Some(bridge.to),
-            _ => None,
-        };
         // A caller stops a stream by closing its half; a node ends one by closing its own.
-        if let Some((to_conn, to_stream)) = other {
-            cx.conns.set_busy(to_conn, to_stream, None);
-            cx.with_conn(to_conn, |now, c| c.finish(now, to_stream));
+        self.end_with_upstream(cx, key);
+    }
+
+    /// Half-closes a stream's upstream at once, if it has one, and the stream itself after its queued messages.
+    fn end_with_upstream(&mut self, cx: &mut StreamContext<'_>, key: Key) {
+        if let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get(key) {
+            let (conn, stream) = bridge.to;
+            cx.conns.set_busy(conn, stream, None);
+            cx.with_conn(conn, |now, c| c.finish(now, stream));
         }
         self.end_after_sending(cx, key);
     }
@@ -82,14 +85,6 @@ impl ServedStreams {
             return;
         }
         self.remove_source(cx, key, Some((conn, stream)));
-    }
-
-    /// Removes a stream whose HTTP response has ended before its messages did.
-    pub(super) fn drop_source(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get(key) else { return };
-        let end = (source.conn, source.stream);
-        cx.conns.set_busy(end.0, end.1, None);
-        self.remove_source(cx, key, Some(end));
     }
 
     /// Removes a served stream, and resets its own and its upstream stream except the one that has `ended`.
@@ -119,12 +114,7 @@ impl ServedStreams {
                 continue;
             }
             cx.restores.abandon(key);
-            if let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get(key) {
-                let (conn, stream) = bridge.to;
-                cx.conns.set_busy(conn, stream, None);
-                cx.with_conn(conn, |now, c| c.finish(now, stream));
-            }
-            self.end_after_sending(cx, key);
+            self.end_with_upstream(cx, key);
         }
     }
 }

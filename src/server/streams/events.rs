@@ -10,8 +10,8 @@ use std::sync::Arc;
 use crate::api::outcome::EventFilter;
 use crate::forward::resumable;
 use crate::state::events::{Event, Events};
-use crate::wire::msgpack::{Bytes, Msg};
-use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
+use crate::wire::msgpack::Msg;
+use crate::wire::streaming::{EventStreamWrapper, StreamError};
 
 /// Number of events that are kept even if they exceed the byte cap.
 pub const MIN_EVENTS: usize = 20_000;
@@ -142,9 +142,8 @@ impl EventBuffer {
     /// Index 0 starts with the oldest buffered batch, a negative index with the next batch to come, and any other with
     /// the first batch at or after that index.
     pub fn begin(&self, index: i64) -> (u64, Option<(u64, u64)>) {
-        let end = self.first + self.batches.len() as u64;
         match u64::try_from(index) {
-            Err(_) => (end, None),
+            Err(_) => (self.end(), None),
             Ok(0) => (self.first, None),
             Ok(index) => {
                 let skipped = self.batches.partition_point(|batch| batch.index < index) as u64;
@@ -181,14 +180,12 @@ impl EventBuffer {
                 let events = events.map(|event| filter.redacted(event).map_or(Cow::Borrowed(event), Cow::Owned));
                 return Next::Message(event_message(batch.index, events), after);
             }
-            if batch.whole.is_none() {
+            let whole = batch.whole.get_or_insert_with(|| {
                 let whole = event_message(batch.index, batch.events.iter().map(Cow::Borrowed));
                 self.bytes += whole.len();
-                batch.whole = Some(whole);
-            }
-            if let Some(whole) = &batch.whole {
-                return Next::Message(whole.clone(), after);
-            }
+                whole
+            });
+            return Next::Message(whole.clone(), after);
         }
         let read = (start + BATCHES_A_STEP).min(self.batches.len()) as u64 + self.first;
         if read > position { Next::Skipped(read) } else { Next::Nothing }
@@ -219,14 +216,9 @@ fn event_bytes(event: &Event) -> usize {
     event.payload.held_bytes() + event.key.len() + 128
 }
 
-fn wrap(json: String) -> Arc<[u8]> {
-    let event = Some(EventData { data: Bytes(json.into_bytes()) });
-    EventStreamWrapper { error: None, event }.to_shared()
-}
-
 /// Returns the event stream's heartbeat message.
 pub fn heartbeat_message() -> Arc<[u8]> {
-    wrap("{}".to_owned())
+    resumable::heartbeat_message()
 }
 
 /// The last message of a stream that failed.
@@ -263,7 +255,7 @@ fn event_message<'a>(index: u64, events: impl Iterator<Item = Cow<'a, Event>>) -
         ));
     }
     json.push_str("]}");
-    wrap(json)
+    resumable::wrap(json.into_bytes())
 }
 
 #[cfg(test)]

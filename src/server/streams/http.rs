@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
-use crate::base::time::Instant;
 use crate::server::conns::StreamUse;
+use crate::server::conns::http_cache::text_reply;
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::http_stream::{BLOCKED_MAX, HttpCall, HttpStream, ResponseAction};
 use crate::wire::http::HttpReply;
@@ -50,61 +50,57 @@ impl ServedStreams {
     /// Begins the reply before there is anything to send.
     pub(super) fn begin_reply(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
-        let conn = source.conn;
-        if let Some(action) = source.http.as_mut().and_then(|http| http.begin()) {
-            self.apply_action(cx, conn, action, &mut VecDeque::new());
+        if let Some(http) = &mut source.http
+            && let Some(action) = http.begin()
+        {
+            http.apply_action(cx, source.conn, action);
         }
     }
+}
 
+impl HttpStream {
     /// Sends as many messages as the HTTP connection accepts. Returns the number of message bytes consumed, and whether
     /// the response has ended.
-    pub(super) fn send_unwrapped(
+    pub(super) fn send(
         &mut self,
         cx: &mut StreamContext<'_>,
         conn: ConnId,
-        http: &mut HttpStream,
         messages: &mut VecDeque<(Arc<[u8]>, usize)>,
     ) -> (usize, bool) {
         let (mut used, mut sent) = (0, 0);
         loop {
-            sent += cx.send_queue((conn, STREAM), &mut http.out);
-            if !http.out.is_empty() {
+            sent += cx.send_queue((conn, STREAM), &mut self.out);
+            if !self.out.is_empty() {
                 break;
             }
             let Some((message, _)) = messages.pop_front() else { break };
             used += message.len();
-            for action in http.take(&message) {
-                if self.apply_action(cx, conn, action, &mut http.out) {
+            for action in self.take(&message) {
+                if self.apply_action(cx, conn, action) {
                     return (used, true);
                 }
             }
         }
-        if http.out.is_empty() {
-            http.blocked_until = None;
-        } else if sent > 0 || http.blocked_until.is_none() {
-            http.blocked_until = Some(cx.now + BLOCKED_MAX);
+        if self.out.is_empty() {
+            self.blocked_until = None;
+        } else if sent > 0 || self.blocked_until.is_none() {
+            self.blocked_until = Some(cx.now + BLOCKED_MAX);
         }
         (used, false)
     }
 
     /// Performs an action on the HTTP response. Returns `true` if that ends the response.
-    fn apply_action(
-        &mut self,
-        cx: &mut StreamContext<'_>,
-        conn: ConnId,
-        action: ResponseAction,
-        out: &mut VecDeque<(Arc<[u8]>, usize)>,
-    ) -> bool {
+    fn apply_action(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, action: ResponseAction) -> bool {
         match action {
             ResponseAction::Begin(headers) => cx.http_begin(conn, headers),
-            ResponseAction::Body(bytes) => out.push_back((bytes, 0)),
+            ResponseAction::Body(bytes) => self.out.push_back((bytes, 0)),
             ResponseAction::Reply(reply) => {
                 cx.conns.set_busy(conn, STREAM, None);
                 cx.http_send(conn, reply, false);
                 return true;
             }
             ResponseAction::Abort => {
-                cx.send_queue((conn, STREAM), out);
+                cx.send_queue((conn, STREAM), &mut self.out);
                 cx.with_conn(conn, |now, c| c.http_abort(now));
                 return true;
             }
@@ -113,22 +109,10 @@ impl ServedStreams {
     }
 
     /// Sends a response for a stream that ended without one: 503 during shutdown, and otherwise an empty 200.
-    pub(super) fn answer_ended(&mut self, cx: &mut StreamContext<'_>, source: &ServedStream) {
-        let Some(http) = &source.http else { return };
-        if http.is_answered() {
-            return;
+    pub(super) fn answer_ended(&self, cx: &mut StreamContext<'_>, conn: ConnId) {
+        if !self.is_answered() {
+            let empty = HttpReply { status: 200, ..HttpReply::default() };
+            cx.http_send(conn, if cx.conns.is_draining { text_reply(503, STOPPING) } else { empty }, false);
         }
-        if cx.conns.is_draining {
-            let body = STOPPING.into();
-            let headers = vec![("Content-Type", "text/plain; charset=utf-8".to_owned())];
-            cx.http_send(source.conn, HttpReply { status: 503, headers, body }, false);
-        } else {
-            cx.http_send(source.conn, HttpReply { status: 200, ..HttpReply::default() }, false);
-        }
-    }
-
-    /// Returns whether a client has read too little for so long that its stream must be ended.
-    pub(super) fn gave_up_reading(&self, now: Instant, key: Key) -> bool {
-        self.by_key.get(key).and_then(ServedStream::reader_deadline).is_some_and(|until| until <= now)
     }
 }

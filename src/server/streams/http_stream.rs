@@ -152,23 +152,17 @@ impl HttpStream {
                     None => self.body(payload.unwrap_or_default().0, actions),
                 }
             }
-            ResponseKind::Body(StreamBody::Snapshot) => {
-                let first = SnapshotSaveResponse::from_bytes(message)?;
-                if first.error_code != 0 || !first.error_msg.is_empty() {
-                    self.fail(first.error_code, &first.error_msg, actions);
-                } else if let Some(ResponseAction::Begin(mut headers)) = self.begin() {
-                    headers.push(("Digest", first.snapshot_checksum));
-                    actions.push(ResponseAction::Begin(headers));
-                }
-            }
-            ResponseKind::Restored => {
-                let last = SnapshotSaveResponse::from_bytes(message)?;
-                if last.error_code != 0 || !last.error_msg.is_empty() {
-                    self.fail(last.error_code, &last.error_msg, actions);
-                } else {
+            ResponseKind::Body(StreamBody::Snapshot) | ResponseKind::Restored => {
+                let reply = SnapshotSaveResponse::from_bytes(message)?;
+                if reply.error_code != 0 || !reply.error_msg.is_empty() {
+                    self.fail(reply.error_code, &reply.error_msg, actions);
+                } else if self.form == ResponseKind::Restored {
                     self.over = true;
-                    let headers = vec![("X-Nomad-Index", last.meta.index.to_string())];
+                    let headers = vec![("X-Nomad-Index", reply.meta.index.to_string())];
                     actions.push(ResponseAction::Reply(HttpReply { status: 200, headers, body: Vec::new() }));
+                } else if let Some(ResponseAction::Begin(mut headers)) = self.begin() {
+                    headers.push(("Digest", reply.snapshot_checksum));
+                    actions.push(ResponseAction::Begin(headers));
                 }
             }
         }

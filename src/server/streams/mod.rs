@@ -207,8 +207,7 @@ impl ServedStreams {
             }
             Err(unknown) => {
                 cx.outputs.metrics.count(Id::StreamingRequestError);
-                let text = format!("{}: error={:?}", Cause::StreamingRpc.text(), unknown.0);
-                cx.outputs.log_limited(cx.now, Cause::StreamingRpc, Cause::StreamingRpc.level(), text);
+                cx.outputs.log_cause(cx.now, Cause::StreamingRpc, format_args!("error={:?}", unknown.0));
                 cx.with_conn(conn, |now, c| c.streaming_ack(now, stream, &unknown.0));
             }
         }
@@ -245,15 +244,10 @@ impl ServedStreams {
             _ => (Vec::new(), false, false, false),
         };
         if !matches!(outcome, StreamOutcome::Restore | StreamOutcome::ToNode(_)) && !early.is_empty() {
-            let count = early.len();
-            cx.with_conn(conn, |now, c| c.consumed(now, stream, count));
+            cx.with_conn(conn, |now, c| c.consumed(now, stream, early.len()));
         }
-        let Some(source) = self.by_key.get_mut(key) else { return };
         match outcome {
-            StreamOutcome::Refuse(message) => {
-                source.unsent.push_back((message.into(), 0));
-                self.end_after_sending(cx, key);
-            }
+            StreamOutcome::Refuse(message) => self.send_last(cx, key, message.into()),
             StreamOutcome::Events(filter) => {
                 let (position, gap) = self.events.begin(filter.index);
                 let seen = self.events.index_before(position).unwrap_or_default();
@@ -370,10 +364,7 @@ impl ServedStreams {
             StreamKind::Starting { early, .. } => early.extend(bytes),
             StreamKind::Restore(_) => self.take_upload(cx, key, &bytes),
             // Nothing is expected from the caller of the other kinds; what comes is dropped.
-            _ => {
-                let count = bytes.len();
-                cx.with_conn(conn, |now, c| c.consumed(now, stream, count));
-            }
+            _ => _ = cx.with_conn(conn, |now, c| c.consumed(now, stream, bytes.len())),
         }
     }
 
@@ -384,22 +375,21 @@ impl ServedStreams {
         loop {
             let Some(source) = self.by_key.get_mut(key) else { return };
             let to = (source.conn, source.stream);
-            let mut unsent = std::mem::take(&mut source.unsent);
-            let mut http = source.http.take();
-            let (sent, over) = match &mut http {
-                Some(http) => self.send_unwrapped(cx, to.0, http, &mut unsent),
-                None => (cx.send_queue(to, &mut unsent), false),
+            let ServedStream { unsent, http, .. } = source;
+            let (sent, over) = match http {
+                Some(http) => http.send(cx, to.0, unsent),
+                None => (cx.send_queue(to, unsent), false),
             };
-            let Some(source) = self.by_key.get_mut(key) else { return };
             let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
             let queues = unsent.iter().chain(http.iter().flat_map(|http| &http.out));
             let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
             let counted = source.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
             let before = std::mem::replace(&mut source.counted_bytes, counted);
-            (source.unsent, source.http) = (unsent, http);
             cx.conns.count_source_bytes(to.0, before, counted);
             if over {
-                return self.drop_source(cx, key);
+                // The HTTP response has ended before the stream's messages did.
+                cx.conns.set_busy(to.0, to.1, None);
+                return self.remove_source(cx, key, Some(to));
             }
             self.set_timer(key);
             let Some(source) = self.by_key.get_mut(key) else { return };

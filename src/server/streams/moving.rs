@@ -188,11 +188,6 @@ impl ServedStreams {
         servers.sort_by_key(|server| std::cmp::Reverse(moving.tried.iter().position(|tried| tried == server)));
     }
 
-    /// Moves the event streams off a connection whose server has stalled or died.
-    pub(in crate::server) fn leave_server(&mut self, cx: &mut StreamContext<'_>, conn: ConnId) {
-        self.move_off(cx, conn, MoveReason::Forced);
-    }
-
     /// Moves the event streams off a connection, and gives up the attempts to move others onto it.
     pub(in crate::server) fn move_off(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, reason: MoveReason) {
         for key in self.by_key.keys() {

@@ -84,11 +84,8 @@ impl ServedStreams {
     }
 
     pub(super) fn close_subscription(&mut self, cx: &mut StreamContext<'_>, key: Key, why: &str) {
-        if let Some(source) = self.by_key.get_mut(key) {
-            // A reader that is behind first gets the queued messages, then the error.
-            source.unsent.push_back((events::error_message(why, 500), 0));
-        }
-        self.end_after_sending(cx, key);
+        // A reader that is behind first gets the queued messages, then the error.
+        self.send_last(cx, key, events::error_message(why, 500));
     }
 
     /// Returns the number of event subscribers.

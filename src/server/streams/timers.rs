@@ -55,14 +55,12 @@ impl ServedStreams {
     fn on_due(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         source.timer = None;
-        let is_due = source.due.is_some_and(|due| due <= cx.now);
-        if self.gave_up_reading(cx.now, key) {
+        if source.reader_deadline().is_some_and(|until| until <= cx.now) {
             return self.remove_source(cx, key, None);
         }
-        if !is_due {
+        if source.due.is_none_or(|due| due > cx.now) {
             return self.set_timer(key);
         }
-        let Some(source) = self.by_key.get_mut(key) else { return };
         if source.moving.is_some() {
             return self.continue_move(cx, key);
         }
@@ -90,22 +88,18 @@ impl ServedStreams {
                 Some(*heartbeat_at)
             }
             StreamKind::Monitor { options, lines, dropped, send_at, heartbeat_at } => {
-                if !is_behind {
-                    let due = send_at.is_some_and(|at| at <= cx.now);
-                    if due {
-                        *send_at = None;
-                        *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
-                        let messages = monitor::messages(options, lines, std::mem::take(dropped));
-                        source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
-                    } else if *heartbeat_at <= cx.now {
-                        *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
-                        if !options.plain {
-                            source.unsent.push_back((monitor::heartbeat(), 0));
-                        }
-                    }
-                } else {
+                if is_behind {
                     *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                     *send_at = send_at.map(|_| cx.now + MONITOR_BATCH);
+                } else if send_at.take_if(|at| *at <= cx.now).is_some() {
+                    *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
+                    let messages = monitor::messages(options, lines, std::mem::take(dropped));
+                    source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                } else if *heartbeat_at <= cx.now {
+                    *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
+                    if !options.plain {
+                        source.unsent.push_back((monitor::heartbeat(), 0));
+                    }
                 }
                 Some(send_at.map_or(*heartbeat_at, |at| at.min(*heartbeat_at)))
             }

@@ -194,19 +194,20 @@ impl Restores {
         self.current.as_mut().filter(|restore| restore.caller == Some(caller))
     }
 
-    /// Appends bytes to the archive, or fails if it grows too large.
-    fn take(&mut self, caller: Key, bytes: &[u8]) -> RestoreResult<()> {
-        let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return Ok(()) };
+    /// Appends bytes to the archive, or aborts the upload if it grows too large.
+    fn take(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
+        let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return };
         if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
-            self.current = None;
-            return Err((413, format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes")));
+            let text = format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes");
+            return self.give_up(caller, upload, 413, &text);
         }
         held.extend_from_slice(bytes);
-        Ok(())
     }
 
     /// Ends the upload and asks for the archive to be unpacked.
-    fn take_end(&mut self, caller: Key) {
+    fn take_end(&mut self, caller: Key, upload: &mut Upload) {
+        upload.ended = true;
+        upload.frames.clear();
         let run = self.run + 1;
         let Some(restore) = self.of(caller) else { return };
         let Phase::Receiving(bytes) = &mut restore.phase else { return };
@@ -340,32 +341,18 @@ impl Restores {
         if upload.ended {
             return;
         }
-        let Some(max_bytes) = upload.max_frame else {
-            if let Err((code, text)) = self.take(caller, bytes) {
-                self.give_up(caller, upload, code, &text);
-            }
-            return;
-        };
+        let Some(max_bytes) = upload.max_frame else { return self.take(caller, upload, bytes) };
         upload.frames.push(bytes);
-        loop {
+        while !upload.ended {
             let frame = match upload.next_frame(max_bytes) {
                 Ok(None) => return,
                 Ok(Some(frame)) => frame,
                 Err(text) => return self.give_up(caller, upload, 400, &text),
             };
             match frame.error {
-                Some(error) if error.message == LAST_FRAME => {
-                    upload.ended = true;
-                    upload.frames.clear();
-                    return self.take_end(caller);
-                }
-                Some(error) => return self.give_up(caller, upload, 400, &error.message),
-                None => {
-                    let payload = frame.payload.unwrap_or_default();
-                    if let Err((code, text)) = self.take(caller, &payload.0) {
-                        return self.give_up(caller, upload, code, &text);
-                    }
-                }
+                Some(error) if error.message == LAST_FRAME => self.take_end(caller, upload),
+                Some(error) => self.give_up(caller, upload, 400, &error.message),
+                None => self.take(caller, upload, &frame.payload.unwrap_or_default().0),
             }
         }
     }
@@ -384,8 +371,7 @@ impl Restores {
             return;
         }
         if upload.max_frame.is_none() {
-            upload.ended = true;
-            return self.take_end(caller);
+            return self.take_end(caller, upload);
         }
         self.give_up(caller, upload, 400, &format!("{RESTORE_FAILED}unexpected EOF"));
     }

@@ -76,9 +76,10 @@ pub(in crate::server) fn on_read_ready(cx: &mut ServerContext<'_>, id: CallId, o
     if !matches!(active.step(), Step::CatchingUp { .. }) {
         return Next::Wait;
     }
-    if ok {
-        active.retries.start_anew();
-        active.caught_up = true;
+    if !ok {
+        return Next::Hold;
     }
-    if ok { Next::Run } else { Next::Hold }
+    active.retries.start_anew();
+    active.caught_up = true;
+    Next::Run
 }

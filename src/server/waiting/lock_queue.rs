@@ -311,21 +311,18 @@ impl LockQueue {
     ) -> bool {
         let Finish::VarApply(finish) = finish else { return false };
         let most = cx.settings.max_query_time;
-        let Some(since) = cx.calls.active(id).map(|active| active.since) else { return false };
-        match self.ask(&cx.current_state.load(), &AcquireAttempt { id, since, finish, most }) {
+        let Some(active) = cx.calls.active(id) else { return false };
+        match self.ask(&cx.current_state.load(), &AcquireAttempt { id, since: active.since, finish, most }) {
             AcquireDecision::Wait(queue) => {
                 self.queue(cx, id, queue);
                 return true;
             }
             AcquireDecision::Now(None) => {}
-            AcquireDecision::Now(Some(turn)) => {
-                if let Some(active) = cx.calls.active(id) {
-                    active.lock_wait = Some(Box::new(turn));
-                }
-            }
+            AcquireDecision::Now(Some(turn)) => active.lock_wait = Some(Box::new(turn)),
         }
-        let turn = cx.calls.active(id).and_then(|active| active.lock_wait.clone());
-        let Some(turn) = turn.filter(|_| finish.kind == VarOpKind::LockAcquire) else { return false };
+        let Some(turn) = active.lock_wait.clone().filter(|_| finish.kind == VarOpKind::LockAcquire) else {
+            return false;
+        };
         let told = cx.notified_api_index;
         let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), told, may_free);
         if waits {

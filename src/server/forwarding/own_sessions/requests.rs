@@ -72,10 +72,7 @@ impl Forwarding {
         };
         let to = if relay.is_some() { self.servers.toward_leader(cx.rng) } else { self.servers.leader().cloned() };
         match to {
-            Some(to) => {
-                let outgoing = OutboundRequest::call(method, body.into());
-                self.call(cx, &to, purpose, outgoing, None);
-            }
+            Some(to) => _ = self.call(cx, &to, purpose, OutboundRequest::call(method, body.into()), None),
             None => self.stamps.opening = None,
         }
     }

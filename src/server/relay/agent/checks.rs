@@ -83,13 +83,8 @@ pub(super) fn describe(service: &Service) -> String {
 
 /// Returns a reason as the servers accept it: short, and without control characters.
 fn bounded(reason: &str) -> String {
-    let mut text = String::new();
-    for character in reason.chars().map(|character| if character.is_control() { ' ' } else { character }) {
-        if text.len() + character.len_utf8() > REASON_BYTES_MAX {
-            break;
-        }
-        text.push(character);
-    }
+    let mut text = reason.replace(char::is_control, " ");
+    text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
     text
 }
 

@@ -43,9 +43,8 @@ impl Host {
 pub(super) struct Agent {
     host: Host,
     lookup_at: Option<Instant>,
+    /// Counts the lookups of the address that have failed in a row.
     lookups: Backoff,
-    /// Whether the last lookup of the address failed.
-    has_lookup_failed: bool,
     checks: Checks,
     registration: Registration,
     publisher: Publisher,
@@ -59,7 +58,6 @@ impl Agent {
             host: Host { site, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
-            has_lookup_failed: false,
             checks,
             registration: Registration::default(),
             publisher: Publisher::new(),
@@ -128,7 +126,6 @@ impl Agent {
 
     /// Handles the result of a lookup. After a failure, the previous address stays in use.
     pub(super) fn on_address(&mut self, step: &mut Step<'_>, result: Result<IpAddr, String>) {
-        let had_failed = std::mem::replace(&mut self.has_lookup_failed, result.is_err());
         match result.map(|address| address.to_canonical()) {
             Ok(address) => {
                 self.lookup_at = None;
@@ -141,7 +138,7 @@ impl Agent {
                 self.on_facts_changed(step.now);
             }
             Err(error) => {
-                if !had_failed {
+                if self.lookups.failures == 0 {
                     step.log(Level::Warn, format!("the node's address cannot be found: error={error:?}"));
                 }
                 self.lookup_at = Some(step.back_off(&mut self.lookups, UNAVAILABLE));
@@ -201,7 +198,7 @@ impl Agent {
 
     /// Returns the condition that may end by itself, if any.
     pub(super) fn delay(&self) -> Option<Condition> {
-        if self.host.address.is_none() && self.has_lookup_failed {
+        if self.host.address.is_none() && self.lookups.failures > 0 {
             return Some(not_registered("the machine's address cannot be found", "see the log for the reason"));
         }
         let is_unexplained = || self.has_services_to_publish() && self.publisher.fault().is_none();

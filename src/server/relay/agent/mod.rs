@@ -162,10 +162,7 @@ impl NodeAgent {
         ticket: Ticket,
         how: OutboundResult,
     ) {
-        let Some(lane) = self.calls.iter().find(|(_, call)| call.ticket == ticket).map(|(lane, _)| *lane) else {
-            return;
-        };
-        self.calls.remove(&lane);
+        let Some((lane, _)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else { return };
         let result = match how {
             OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),

@@ -14,10 +14,9 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
 use crate::wire::class::{Class, ErrorKind};
-use crate::wire::msgpack::Msg;
 
 use super::checks::{Health, Instance, describe};
-use super::requests::Facts;
+use super::requests::{Facts, decode};
 use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a publication.
@@ -117,13 +116,12 @@ impl Publisher {
     /// Handles the result of the publication in flight.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
-        match result.map(ServicePublishResponse::from_bytes) {
-            Ok(Ok(reply)) => {
+        match decode::<ServicePublishResponse>(result) {
+            Ok(reply) => {
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused);
             }
-            Ok(Err(error)) => self.on_error(step, &sent, Refusal::own(Class::Broken, error)),
-            Err(error) => self.on_error(step, &sent, error.clone()),
+            Err(error) => self.on_error(step, &sent, error),
         }
     }
 

@@ -21,7 +21,7 @@ use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
-use super::requests::Facts;
+use super::requests::{Facts, decode};
 use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a registration, for a heartbeat, for the holder's answer, and for the last heartbeat of a process.
@@ -196,17 +196,7 @@ impl Registration {
             self.on_holder_answer(step, facts, result);
             return None;
         }
-        let reply = match result.map(NodeUpdateResponse::from_bytes) {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(error)) => {
-                self.on_error(step, request, &Refusal::own(Class::Broken, error));
-                return None;
-            }
-            Err(error) => {
-                self.on_error(step, request, error);
-                return None;
-            }
-        };
+        let reply: NodeUpdateResponse = decode(result).inspect_err(|error| self.on_error(step, request, error)).ok()?;
         self.backoff.reset();
         self.failure = None;
         let ttl = Duration::from_nanos(u64::try_from(reply.heartbeat_ttl).unwrap_or(0));

@@ -1,9 +1,10 @@
-//! Builds the bodies of the agent's calls.
+//! Builds the bodies of the agent's calls, and decodes their replies.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::conn::Refusal;
 use crate::server::io::{NodeSetup, Settings};
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
@@ -13,6 +14,7 @@ use crate::wire::body::node_agent::{
 use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::service::{PublishedService, ServicePublishRequest};
+use crate::wire::class::Class;
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire_structs;
 
@@ -49,6 +51,11 @@ wire_structs! {
     pub struct Disk {
         mib: u64 = "DiskMB",
     }
+}
+
+/// Decodes the reply to a call. A malformed reply counts as a broken call.
+pub(super) fn decode<T: Msg>(result: Result<&[u8], &Refusal>) -> Result<T, Refusal> {
+    T::from_bytes(result.map_err(Refusal::clone)?).map_err(|error| Refusal::own(Class::Broken, error))
 }
 
 /// The settings of the relay that describe its node. They change only with a restart.

@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 const UNLOGGED: [&str; 2] = [STARTING, symptoms::SHUTTING_DOWN];
 
 /// The current conditions, and the symptoms that may become conditions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::server) struct HealthMonitor {
     pub(in crate::server) observations: Observations,
     pub(in crate::server) outages: Outages,
@@ -53,15 +53,7 @@ pub(in crate::server) struct HealthMonitor {
 
 impl HealthMonitor {
     pub(in crate::server) fn new(now: Instant) -> HealthMonitor {
-        HealthMonitor {
-            observations: Observations::new(now),
-            outages: Outages::default(),
-            conditions: Vec::new(),
-            suspected: BTreeMap::new(),
-            due: now,
-            is_armed: false,
-            is_urgent: false,
-        }
+        HealthMonitor { observations: Observations::new(now), due: now, ..HealthMonitor::default() }
     }
 
     /// Returns the conditions as of the last check, the worst first.

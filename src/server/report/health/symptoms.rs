@@ -57,7 +57,7 @@ pub(in crate::server) struct Subjects<'a> {
 }
 
 /// The facts about health that no other state machine keeps.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::server) struct Observations {
     started: Instant,
     /// Whether this process has ever been able to serve. Until then it is unavailable without any grace.
@@ -87,23 +87,7 @@ pub(in crate::server) struct Observations {
 
 impl Observations {
     pub(super) fn new(now: Instant) -> Observations {
-        Observations {
-            started: now,
-            has_served: false,
-            obstacle: None,
-            obstacle_changed_at: None,
-            waits_for: String::new(),
-            disk_stalled_at: None,
-            transfer_seen_at: Instant::ZERO,
-            lacks_database: false,
-            lag: None,
-            certificates: Vec::new(),
-            tls: TlsStatus::default(),
-            next_expiry: None,
-            data_dir_is_gone: false,
-            audit_lines_lost: 0,
-            audit_failed_at: None,
-        }
+        Observations { started: now, ..Observations::default() }
     }
 
     /// Returns the time at which a condition begins without any input.

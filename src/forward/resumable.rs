@@ -57,9 +57,9 @@ impl ResumableStream {
     /// Creates the state for a stream with this request, before any message has arrived.
     pub fn new(argument: Arc<[u8]>) -> ResumableStream {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
-        let asked = EventStreamRequest::from_bytes(&argument).unwrap_or_default();
-        let wanted = if means_from_now(asked.index) { 0 } else { asked.index };
-        let is_persistent = is_persistent(asked.topics.keys());
+        let request = EventStreamRequest::from_bytes(&argument).unwrap_or_default();
+        let wanted = if means_from_now(request.index) { 0 } else { request.index };
+        let is_persistent = is_persistent(request.topics.keys());
         ResumableStream { argument, wanted, is_passed_on, is_persistent, is_fresh: true, ..ResumableStream::default() }
     }
 
@@ -104,10 +104,10 @@ impl ResumableStream {
     /// Returns the request that resumes the stream after what the client has received so far.
     pub(crate) fn request(&self) -> Arc<[u8]> {
         let Some(seen) = self.seen else { return Arc::clone(&self.argument) };
-        let Ok(asked) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
+        let Ok(request) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
         let next = i64::try_from(seen.saturating_add(u64::from(self.parts_passed == 0))).unwrap_or(i64::MAX);
         let index = if self.skips { -1 } else { next.max(self.wanted) };
-        EventStreamRequest { index, ..asked }.to_bytes().into()
+        EventStreamRequest { index, ..request }.to_bytes().into()
     }
 
     /// Consumes bytes from the server and returns the whole messages to pass to the client.
@@ -239,8 +239,8 @@ pub(crate) fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
 }
 
 /// Returns whether the request comes from a forwarder that can resume the stream on another server.
-pub fn resumes(asked: &RouteFields) -> bool {
-    asked.caller.as_ref().is_some_and(|caller| caller.resumes)
+pub fn resumes(fields: &RouteFields) -> bool {
+    fields.caller.as_ref().is_some_and(|caller| caller.resumes)
 }
 
 /// Returns the first message for such a resuming forwarder, which says that the stream starts after entry `index`.
@@ -258,11 +258,11 @@ mod tests {
         wrap(format!("{{\"Index\":{index},\"Events\":[{{\"Index\":{index}}}]}}").into_bytes()).to_vec()
     }
 
-    fn carriage(index: i64) -> ResumableStream {
+    fn resumable(index: i64) -> ResumableStream {
         ResumableStream::new(EventStreamRequest { index, ..EventStreamRequest::default() }.to_bytes().into())
     }
 
-    fn index_asked(argument: &[u8]) -> i64 {
+    fn requested_index(argument: &[u8]) -> i64 {
         EventStreamRequest::from_bytes(argument).unwrap().index
     }
 
@@ -270,41 +270,41 @@ mod tests {
     fn every_part_of_a_nomad_entry_is_passed_on_once() {
         let part = |topic: &str| wrap(format!("{{\"Events\":[{{\"Topic\":\"{topic}\"}}],\"Index\":12}}").into_bytes());
         let parts = [part("Job"), part("Evaluation"), part("Node")];
-        let mut carriage = carriage(0);
-        assert_eq!(carriage.take(&parts[..2].concat(), 1000).unwrap(), parts[..2]);
-        assert_eq!(index_asked(&carriage.go_on()), 12);
-        assert_eq!(carriage.take(&parts.concat(), 1000).unwrap(), parts[2..]);
+        let mut resumable = resumable(0);
+        assert_eq!(resumable.take(&parts[..2].concat(), 1000).unwrap(), parts[..2]);
+        assert_eq!(requested_index(&resumable.go_on()), 12);
+        assert_eq!(resumable.take(&parts.concat(), 1000).unwrap(), parts[2..]);
     }
 
     // R4.17
     #[test]
     fn another_server_goes_on_after_the_last_whole_entry() {
-        let mut carriage = carriage(0);
+        let mut resumable = resumable(0);
         let first = [heartbeat_message().to_vec(), entry(5), entry(7), entry(9)].concat();
         let cut = first.len() - 3;
-        let got = carriage.take(&first[..cut], 1000).unwrap();
+        let got = resumable.take(&first[..cut], 1000).unwrap();
         assert_eq!(
             got,
             [heartbeat_message().to_vec(), entry(5), entry(7)].map(|message| Arc::from(message.as_slice()))
         );
-        assert_eq!(index_asked(&carriage.go_on()), 8);
+        assert_eq!(requested_index(&resumable.go_on()), 8);
         // It says that it has begun, and one entry that is known; the client hears of neither.
         let second = [heartbeat_message().to_vec(), entry(7), entry(9), heartbeat_message().to_vec()].concat();
-        let got = carriage.take(&second, 1000).unwrap();
+        let got = resumable.take(&second, 1000).unwrap();
         assert_eq!(got, [entry(9), heartbeat_message().to_vec()].map(|message| Arc::from(message.as_slice())));
-        assert!(carriage.can_move());
+        assert!(resumable.can_move());
     }
 
     #[test]
     fn stream_from_now_resumes_at_its_start_if_no_event_arrived() {
-        let mut carriage = carriage(-1);
-        assert_eq!(carriage.take(&beginning(12), 1000).unwrap(), [heartbeat_message()]);
-        assert_eq!(index_asked(&carriage.go_on()), 13);
-        assert!(carriage.take(&beginning(12), 1000).unwrap().is_empty());
+        let mut resumable = resumable(-1);
+        assert_eq!(resumable.take(&beginning(12), 1000).unwrap(), [heartbeat_message()]);
+        assert_eq!(requested_index(&resumable.go_on()), 13);
+        assert!(resumable.take(&beginning(12), 1000).unwrap().is_empty());
         // One that was asked for from a later entry on stays so.
-        let mut later = self::carriage(40);
+        let mut later = self::resumable(40);
         later.take(&beginning(12), 1000).unwrap();
-        assert_eq!(index_asked(&later.go_on()), 40);
+        assert_eq!(requested_index(&later.go_on()), 40);
     }
 
     #[test]
@@ -314,38 +314,38 @@ mod tests {
             wrap(event.into_bytes())
         };
         let stream = |from: u64| [heartbeat_message(), entry(from), entry(from + 1)].concat();
-        let mut carriage = carriage(0);
-        assert_eq!(carriage.take(&stream(7), 1000).unwrap(), [heartbeat_message(), entry(7), entry(8)]);
-        assert_eq!(index_asked(&carriage.go_on()), 8, "more of that entry may follow");
+        let mut resumable = resumable(0);
+        assert_eq!(resumable.take(&stream(7), 1000).unwrap(), [heartbeat_message(), entry(7), entry(8)]);
+        assert_eq!(requested_index(&resumable.go_on()), 8, "more of that entry may follow");
         // It begins with the oldest that it has, whatever it was asked for.
-        assert_eq!(carriage.take(&stream(8), 1000).unwrap(), [entry(9)]);
+        assert_eq!(resumable.take(&stream(8), 1000).unwrap(), [entry(9)]);
     }
 
     #[test]
     fn stream_cannot_move_after_an_error() {
         let error = Some(StreamError { message: "Permission denied".to_owned(), code: Some(403) });
         let message = EventStreamWrapper { error, event: None }.to_bytes();
-        let mut carriage = carriage(0);
-        assert_eq!(carriage.take(&message, 1000).unwrap().len(), 1);
-        assert!(!carriage.can_move());
+        let mut resumable = resumable(0);
+        assert_eq!(resumable.take(&message, 1000).unwrap().len(), 1);
+        assert!(!resumable.can_move());
     }
 
     #[test]
     fn entries_before_a_malformed_message_are_requested_again() {
-        let mut carriage = carriage(0);
-        carriage.take(&entry(5), 1000).unwrap();
-        assert!(carriage.take(&[entry(7), vec![0xc1]].concat(), 1000).is_err());
-        assert_eq!(index_asked(&carriage.go_on()), 6);
+        let mut resumable = resumable(0);
+        resumable.take(&entry(5), 1000).unwrap();
+        assert!(resumable.take(&[entry(7), vec![0xc1]].concat(), 1000).is_err());
+        assert_eq!(requested_index(&resumable.go_on()), 6);
     }
 
     #[test]
     fn a_cluster_that_never_reached_the_index_ends_the_stream() {
-        let mut carriage = carriage(0);
-        carriage.take(&entry(50), 1000).unwrap();
+        let mut resumable = resumable(0);
+        resumable.take(&entry(50), 1000).unwrap();
         let gap = wrap(br#"{"Index":9,"Events":[],"Gap":{"From":0,"To":9}}"#.to_vec());
-        let got = carriage.take(&gap, 1000).unwrap();
+        let got = resumable.take(&gap, 1000).unwrap();
         assert_eq!(EventStreamWrapper::from_bytes(&got[0]).unwrap().error.unwrap().message, RESUBSCRIBE);
-        assert!(!carriage.can_move());
+        assert!(!resumable.can_move());
     }
 
     fn of_services() -> ResumableStream {
@@ -359,7 +359,7 @@ mod tests {
         stream.take(&entry(50), 1000).unwrap();
         let gap = wrap(br#"{"Index":9,"Events":[],"Gap":{"From":0,"To":9}}"#.to_vec());
         assert_eq!(stream.take(&[&gap[..], &entry(10)].concat(), 1000).unwrap(), [gap, entry(10).into()]);
-        assert_eq!((stream.can_move(), index_asked(&stream.go_on())), (true, 11));
+        assert_eq!((stream.can_move(), requested_index(&stream.go_on())), (true, 11));
     }
 
     #[test]
@@ -367,9 +367,9 @@ mod tests {
         let mut stream = of_services();
         stream.take(&entry(5), 1000).unwrap();
         assert!(stream.take(&entry(7), 10).is_err());
-        assert_eq!(index_asked(&stream.go_on()), -1);
+        assert_eq!(requested_index(&stream.go_on()), -1);
         assert_eq!(stream.take(&beginning(8), 1000).unwrap(), [gap_message(6, 8)]);
-        assert_eq!(index_asked(&stream.go_on()), 9);
+        assert_eq!(requested_index(&stream.go_on()), 9);
     }
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
         for (text, goes_on) in [(RESUBSCRIBE, true), ("Permission denied", false), ("ACL token expired", false)] {
             let error = Some(StreamError { message: text.to_owned(), code: Some(500) });
             let bytes = [entry(5), EventStreamWrapper { error, event: None }.to_bytes()].concat();
-            let (mut services, mut other) = (of_services(), carriage(0));
+            let (mut services, mut other) = (of_services(), resumable(0));
             assert_eq!(services.take(&bytes, 1000).unwrap(), other.take(&bytes, 1000).unwrap());
             assert_eq!((services.is_refused(), services.can_move(), other.can_move()), (goes_on, goes_on, false));
         }
@@ -387,15 +387,15 @@ mod tests {
         // However often and wherever its servers end, a client gets every entry once and in order.
         #[test]
         fn nothing_is_repeated_or_missed(cuts in prop::collection::vec((0usize..1500, 1usize..90), 0..12)) {
-            let (mut carriage, mut got) = (carriage(0), Vec::new());
+            let (mut resumable, mut got) = (resumable(0), Vec::new());
             let mut from = 0;
             for (cut, piece) in cuts.into_iter().chain([(usize::MAX, 64)]) {
                 let entries = (1..=20u64).filter(|index| *index as i64 >= from).flat_map(entry);
                 let stream: Vec<u8> = beginning(0).iter().copied().chain(entries).collect();
                 for bytes in stream[..cut.min(stream.len())].chunks(piece) {
-                    got.extend(carriage.take(bytes, 1000).unwrap());
+                    got.extend(resumable.take(bytes, 1000).unwrap());
                 }
-                from = index_asked(&carriage.go_on());
+                from = requested_index(&resumable.go_on());
             }
             let expected = std::iter::once(heartbeat_message()).chain((1..=20).map(|index| entry(index).into()));
             prop_assert_eq!(got, expected.collect::<Vec<Arc<[u8]>>>());
@@ -404,17 +404,17 @@ mod tests {
 
     #[test]
     fn a_stream_from_now_is_resumed_where_it_began() {
-        let mut carriage = carriage(i64::MAX);
-        carriage.take(&beginning(12), 1000).unwrap();
-        assert_eq!(index_asked(&carriage.go_on()), 13);
+        let mut resumable = resumable(i64::MAX);
+        resumable.take(&beginning(12), 1000).unwrap();
+        assert_eq!(requested_index(&resumable.go_on()), 13);
     }
 
     #[test]
     fn a_client_with_an_index_in_the_future_gets_the_gap_and_is_resumed_after_its_events() {
         let gap = wrap(br#"{"Index":12,"Events":[],"Gap":{"From":0,"To":12}}"#.to_vec());
-        let mut carriage = carriage(99_999);
-        let got = carriage.take(&[&beginning(12), &gap, &entry(13)[..]].concat(), 1000).unwrap();
+        let mut resumable = resumable(99_999);
+        let got = resumable.take(&[&beginning(12), &gap, &entry(13)[..]].concat(), 1000).unwrap();
         assert_eq!(got, [heartbeat_message(), gap, entry(13).into()]);
-        assert_eq!(index_asked(&carriage.go_on()), 14);
+        assert_eq!(requested_index(&resumable.go_on()), 14);
     }
 }

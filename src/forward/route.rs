@@ -194,10 +194,10 @@ mod tests {
         let known = RouteStatus { elsewhere: true, is_barred: true, ..RouteStatus::default() };
         for access in [Access::Read, Access::AnyServer, Access::Write, Access::LocalRegion] {
             for consistent in [false, true] {
-                let asked = RouteFields { consistent, seen: 5, ..fields("global", true) };
-                assert_eq!(route(access, &asked, "global", known), Decision::Leader);
+                let request = RouteFields { consistent, seen: 5, ..fields("global", true) };
+                assert_eq!(route(access, &request, "global", known), Decision::Leader);
                 let alone = RouteStatus { elsewhere: false, ..known };
-                assert_eq!(route(access, &asked, "global", alone), Decision::Hold);
+                assert_eq!(route(access, &request, "global", alone), Decision::Hold);
             }
         }
     }
@@ -241,8 +241,8 @@ mod tests {
             RouteStatus { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false },
             RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false },
         ] {
-            let asked = RouteFields { consistent: true, ..fields("global", true) };
-            assert_eq!(route(Access::Read, &asked, "global", known), Decision::HereOnceCaughtUp);
+            let request = RouteFields { consistent: true, ..fields("global", true) };
+            assert_eq!(route(Access::Read, &request, "global", known), Decision::HereOnceCaughtUp);
             let write = RouteFields { consistent: true, ..fields("global", true) };
             assert_ne!(route(Access::Write, &write, "global", known), Decision::HereOnceCaughtUp);
         }
@@ -260,8 +260,8 @@ mod tests {
         // R2.30
         let known = RouteStatus { applied: 7, ..RouteStatus::default() };
         for (seen, expected) in [(7, Decision::Here), (8, Decision::HereOnceCaughtUp)] {
-            let asked = RouteFields { seen, ..fields("global", true) };
-            assert_eq!(route(Access::Read, &asked, "global", known), expected, "{seen}");
+            let request = RouteFields { seen, ..fields("global", true) };
+            assert_eq!(route(Access::Read, &request, "global", known), expected, "{seen}");
         }
     }
 }

@@ -37,7 +37,7 @@ fn limits() -> Arc<Limits> {
 }
 
 /// The connection, stream and sequence number of a caller, which the relay needs to reply.
-type Asked = (ConnId, StreamId, u64);
+type Origin = (ConnId, StreamId, u64);
 
 /// A one-word summary of a call's outcome.
 type Word = &'static str;
@@ -46,7 +46,7 @@ struct Relay {
     now: Instant,
     /// The relay's connections: the client's, and those to the far server.
     conns: Table<()>,
-    outbound: Outbound<Asked>,
+    outbound: Outbound<Origin>,
     /// The far server's connections.
     far: Table<()>,
     /// Calls that the far server has not answered.
@@ -139,8 +139,8 @@ impl Relay {
         match event {
             Event::Call(call) => {
                 let outgoing = OutboundRequest::call(&call.method, call.body.into());
-                let asked = (id, call.stream, call.seq);
-                let ticket = self.outbound.call(now, &mut self.conns, &address, asked, outgoing);
+                let origin = (id, call.stream, call.seq);
+                let ticket = self.outbound.call(now, &mut self.conns, &address, origin, outgoing);
                 self.ends.insert(ticket, Vec::new());
             }
             Event::Ready => self.outbound.on_ready(now, &mut self.conns, id, &address),
@@ -157,7 +157,7 @@ impl Relay {
         self.outbound.on_closed(self.now, id, Some(&Arc::from(FAR)));
     }
 
-    fn on_output(&mut self, output: Output<Asked>) {
+    fn on_output(&mut self, output: Output<Origin>) {
         match output {
             Output::Dial(address) => self.dials.push(address),
             Output::Ended { ticket, purpose: (conn, stream, seq), how, .. } => {

@@ -29,7 +29,7 @@ use crate::server::tables::parked::Query;
 
 /// Returns the handler context of a server that has just started.
 pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
-    let facts = ServerInfo {
+    let info = ServerInfo {
         name: settings.name.clone(),
         id: settings.server_id.clone(),
         region: settings.region.clone(),
@@ -50,10 +50,10 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         config_json: settings.config_json.clone(),
     };
     let itself = ServerEntry {
-        name: facts.name.clone(),
-        id: facts.id.clone(),
-        rpc_addr: facts.rpc_addr.clone(),
-        datacenter: facts.datacenter.clone(),
+        name: info.name.clone(),
+        id: info.id.clone(),
+        rpc_addr: info.rpc_addr.clone(),
+        datacenter: info.datacenter.clone(),
         voter: true,
         is_member: true,
         replica: settings.replica.0,
@@ -62,11 +62,11 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         last_heard: Some(Duration::ZERO),
         ..ServerEntry::default()
     };
-    Ctx { servers: Arc::new([itself]), ..Ctx::new(facts, wall) }
+    Ctx { servers: Arc::new([itself]), ..Ctx::new(info, wall) }
 }
 
 /// Installs the keys that handlers sign and encrypt with.
-pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<VariableCipher>) {
+pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, cipher: Arc<VariableCipher>) {
     let before = ctx.signer.replace(signer);
     let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
     // A replaced key that was itself too new to sign does not displace the older signer.
@@ -74,12 +74,12 @@ pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Sign
     if is_another && (may_sign || ctx.older_signer.is_none()) {
         ctx.older_signer = before;
     }
-    ctx.sealer = Some(sealer);
+    ctx.sealer = Some(cipher);
 }
 
 /// Returns whether a query must run on the handler pool.
-pub(in crate::server) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool {
-    !api::cost::is_small_call(query.method, &query.body, &root.load())
+pub(in crate::server) fn is_heavy(state: &ArcSwap<State>, query: &Query) -> bool {
+    !api::cost::is_small_call(query.method, &query.body, &state.load())
 }
 
 /// Runs a handler on the loop.

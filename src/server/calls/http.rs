@@ -72,12 +72,12 @@ impl StreamContext<'_> {
         if self.outputs.log_enabled(Level::Debug) {
             self.conns.note_request(self.now, conn, &request);
         }
-        self.conns.fill_http_info(conn, &mut self.http.facts);
-        let token = self.guarded(conn, |facts| paths::token_to_verify(&request, facts))?;
-        self.http.facts.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
-        let (plan, needs_body) = self.guarded(conn, |facts| match request.body.len() {
-            ..=SMALL_BODY_BYTES => (paths::plan(&request, facts), false),
-            _ => paths::plan_without_body(&request, facts),
+        self.conns.fill_http_info(conn, &mut self.http.info);
+        let token = self.guarded(conn, |info| paths::token_to_verify(&request, info))?;
+        self.http.info.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
+        let (plan, needs_body) = self.guarded(conn, |info| match request.body.len() {
+            ..=SMALL_BODY_BYTES => (paths::plan(&request, info), false),
+            _ => paths::plan_without_body(&request, info),
         })?;
         match plan {
             Plan::Reply(reply) => {
@@ -129,7 +129,7 @@ impl StreamContext<'_> {
             }
         }
         let reply = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning))?;
-        let reply = compress(&mut self.http.packer, reply, view.gzip);
+        let reply = compress(&mut self.http.compressor, reply, view.gzip);
         self.send_dated(conn, &reply);
         if let ReplyResult::Body(body) = result
             && shared
@@ -154,7 +154,7 @@ impl StreamContext<'_> {
 
     /// Runs code that interprets a request or renders a reply, so that a panic in it fails only that request.
     fn guarded<T>(&mut self, conn: ConnId, run: impl FnOnce(&HttpInfo) -> T) -> Option<T> {
-        match catch_unwind(AssertUnwindSafe(|| run(&self.http.facts))) {
+        match catch_unwind(AssertUnwindSafe(|| run(&self.http.info))) {
             Ok(value) => Some(value),
             Err(payload) => {
                 self.outputs.metrics.count(Id::HandlerPanic);
@@ -182,7 +182,7 @@ impl StreamContext<'_> {
 
     /// Sends a response, compressed if `gzip` is set.
     pub(in crate::server) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
-        let reply = compress(&mut self.http.packer, reply, gzip);
+        let reply = compress(&mut self.http.compressor, reply, gzip);
         self.send_dated(conn, &reply);
     }
 
@@ -284,15 +284,15 @@ mod tests {
 
     #[test]
     fn body_is_compressed_only_if_accepted_and_not_empty() {
-        let mut packer = Compressor::default();
-        let packed = compress(&mut packer, text_reply(404, "no"), true);
+        let mut compressor = Compressor::default();
+        let compressed = compress(&mut compressor, text_reply(404, "no"), true);
         assert!(
-            packed.body.starts_with(&[0x1f, 0x8b])
-                && packed.headers.iter().any(|(name, _)| *name == "Content-Encoding")
+            compressed.body.starts_with(&[0x1f, 0x8b])
+                && compressed.headers.iter().any(|(name, _)| *name == "Content-Encoding")
         );
         for (reply, gzip) in [(text_reply(404, "no"), false), (HttpReply { status: 204, ..HttpReply::default() }, true)]
         {
-            assert_eq!(compress(&mut packer, reply.clone(), gzip), reply);
+            assert_eq!(compress(&mut compressor, reply.clone(), gzip), reply);
         }
     }
 }

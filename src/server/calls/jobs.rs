@@ -28,7 +28,7 @@ pub(in crate::server) enum JobPurpose {
     /// Rendering an HTTP response.
     Show(RenderJob),
     /// Re-encrypting variables under a new key, with the number of the run.
-    Reseal(u64),
+    Reencrypt(u64),
     /// Unpacking an archive to restore, with the number of the run.
     Restore(u64),
     /// A digest of the state.

@@ -46,15 +46,15 @@ impl LargeRequest {
     pub(in crate::server) fn parse(&self) -> JobOutcome {
         let parsed = match &self.source {
             Source::Rpc { method, body, base } => Ok(self.read(method, body, *base, None)),
-            Source::Http { request, facts } => self
-                .plan(request, facts)
+            Source::Http { request, info } => self
+                .plan(request, info)
                 .map_err(|reply| compress(&mut Compressor::default(), reply, paths::accepts_gzip(request))),
         };
         parsed.map_or_else(JobOutcome::Shown, |parsed| JobOutcome::Parsed(Box::new(parsed)))
     }
 
-    fn plan(&self, request: &HttpRequest, facts: &HttpInfo) -> Result<ParsedRequest, HttpReply> {
-        let call = match paths::plan(request, facts) {
+    fn plan(&self, request: &HttpRequest, info: &HttpInfo) -> Result<ParsedRequest, HttpReply> {
+        let call = match paths::plan(request, info) {
             Plan::Reply(reply) => return Err(reply),
             Plan::Call { method, body, marks, view } => {
                 patch_request(body, request, &marks).map(|body| self.read(method, &body, 0, Some(view)))

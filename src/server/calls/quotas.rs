@@ -19,9 +19,9 @@ use crate::server::context::ServerContext;
 /// Fraction of its quota from which a namespace is warned about.
 const NEARLY: f64 = 0.8;
 /// Minimum interval between warnings about one namespace.
-const TOLD_EVERY: Duration = Duration::from_secs(3_600);
+const WARN_EVERY: Duration = Duration::from_secs(3_600);
 /// Maximum number of namespaces whose last warning is remembered.
-const TOLD_MAX: usize = 1_024;
+const WARNED_MAX: usize = 1_024;
 
 /// Time for which a new node counts against its address.
 const WINDOW: Duration = Duration::from_secs(3_600);
@@ -31,7 +31,7 @@ const NEW_NODES_MAX: usize = 262_144;
 /// The recent quota warnings and the recent registrations of new nodes.
 #[derive(Debug, Default)]
 pub(in crate::server) struct QuotaMonitor {
-    told: BTreeMap<Arc<str>, Instant>,
+    warned: BTreeMap<Arc<str>, Instant>,
     newcomers: NewNodes,
 }
 
@@ -72,11 +72,11 @@ impl NewNodes {
 impl QuotaMonitor {
     /// Updates the gauge of the fullest namespace and, on the leader, warns of those that are nearly full.
     pub(in crate::server) fn check_namespaces(&mut self, cx: &mut ServerContext<'_>) {
-        let shares = cx.ctx.server.shares;
+        let quotas = cx.ctx.server.shares;
         let state = cx.current_state.load_full();
         let of_keys: Arc<str> = cx.ctx.server.consul_namespace.as_str().into();
         let namespaces = state.used().map(|(namespace, _)| namespace).chain([&of_keys]);
-        let taken = namespaces.map(|namespace| (namespace, shares.taken(used_in(&cx.ctx.server, &state, namespace))));
+        let taken = namespaces.map(|namespace| (namespace, quotas.taken(used_in(&cx.ctx.server, &state, namespace))));
         let mut fullest: f64 = 0.0;
         let mut nearly = Vec::new();
         for (namespace, taken) in taken {
@@ -89,16 +89,16 @@ impl QuotaMonitor {
         if !cx.ctx.is_leader {
             return;
         }
-        self.told.retain(|_, at| cx.now.since(*at) < TOLD_EVERY);
+        self.warned.retain(|_, at| cx.now.since(*at) < WARN_EVERY);
         for (namespace, taken) in nearly {
-            if self.told.contains_key(&namespace) || self.told.len() >= TOLD_MAX {
+            if self.warned.contains_key(&namespace) || self.warned.len() >= WARNED_MAX {
                 continue;
             }
             let percent = taken * 100.0;
             let limits = "limits.variables_per_namespace, limits.variable_bytes_per_namespace";
             let text = format!("namespace is nearly full: namespace={namespace} taken={percent:.0}% limits={limits:?}");
             cx.outputs.log(Level::Warn, text);
-            self.told.insert(namespace, cx.now);
+            self.warned.insert(namespace, cx.now);
         }
     }
 

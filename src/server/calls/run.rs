@@ -14,7 +14,7 @@ use crate::server::conns::http_cache::render_response;
 use crate::server::io::work::{AppliedWrite, Attempt};
 use crate::server::io::{Job, JobOutcome, Work};
 use crate::server::tables::parked::Query;
-use crate::server::tasks::reencrypt::reseal;
+use crate::server::tasks::reencrypt::reencrypt;
 use crate::server::tasks::restore::unpack;
 
 impl AppliedWrite {
@@ -55,7 +55,7 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Parse(request) => request.parse(),
         Work::Finish(write) => JobOutcome::Call(write.reply(state, &job.ctx)),
         Work::Show { view, result } => JobOutcome::Shown(render_response(view, result)),
-        Work::Reseal { most } => JobOutcome::Resealed(reseal(*most, state, &job.ctx)),
+        Work::Reseal { most } => JobOutcome::Resealed(reencrypt(*most, state, &job.ctx)),
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },
         Work::Restore { archive } => JobOutcome::Unpacked(unpack(archive).map(Arc::new)),
     }

@@ -120,11 +120,11 @@ impl Connections {
         id: ConnId,
         client: Option<SocketAddr>,
     ) {
-        let Some(facts) = self.info_mut(id) else { return };
-        let ConnOrigin::Accepted(listener) = facts.via else { return };
-        let peer = client.unwrap_or(facts.peer);
-        facts.peer = peer;
-        facts.caller = Arc::new(Caller { peer, ..(*facts.caller).clone() });
+        let Some(info) = self.info_mut(id) else { return };
+        let ConnOrigin::Accepted(listener) = info.via else { return };
+        let peer = client.unwrap_or(info.peer);
+        info.peer = peer;
+        info.caller = Arc::new(Caller { peer, ..(*info.caller).clone() });
         if self.count_under(now, outputs, id, listener, ClientKey::Address(peer.ip())) {
             Connections::count_accepted(outputs, listener);
             self.with(now, id, |now, c| c.admit(now));
@@ -140,22 +140,22 @@ impl Connections {
         id: ConnId,
         certificate: Option<&PeerCertificate>,
     ) {
-        let Some(facts) = self.info_mut(id) else { return };
+        let Some(info) = self.info_mut(id) else { return };
         let tls_names = certificate.map(|certificate| certificate.names.clone());
         let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), relay: None };
-        facts.caller = Arc::new(Caller { tls_names, provenance, ..(*facts.caller).clone() });
+        info.caller = Arc::new(Caller { tls_names, provenance, ..(*info.caller).clone() });
         let name = certificate.and_then(|certificate| certificate.counted_name.clone());
-        if let (ConnOrigin::Accepted(listener), Some(name)) = (&facts.via, name) {
-            let (listener, place) = (*listener, ClientKey::Certificate(facts.peer.ip(), name));
+        if let (ConnOrigin::Accepted(listener), Some(name)) = (&info.via, name) {
+            let (listener, place) = (*listener, ClientKey::Certificate(info.peer.ip(), name));
             self.count_under(now, outputs, id, listener, place);
         }
     }
 
     /// Counts a connection under the node that it is bound to, instead of its address.
     pub(in crate::server) fn count_by_node(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
-        let Some(facts) = self.info_mut(id) else { return };
-        if let (ConnOrigin::Accepted(Listener::Rpc), Some(node_id)) = (&facts.via, &facts.node)
-            && !matches!(facts.client_key, Some(ClientKey::Node(_)))
+        let Some(info) = self.info_mut(id) else { return };
+        if let (ConnOrigin::Accepted(Listener::Rpc), Some(node_id)) = (&info.via, &info.node)
+            && !matches!(info.client_key, Some(ClientKey::Node(_)))
         {
             let place = ClientKey::Node(Arc::clone(node_id));
             self.count_under(now, outputs, id, Listener::Rpc, place);
@@ -181,7 +181,7 @@ impl Connections {
                 return false;
             }
         }
-        let old = self.info_mut(id).and_then(|facts| facts.client_key.replace(place));
+        let old = self.info_mut(id).and_then(|info| info.client_key.replace(place));
         if let Some(old) = old {
             self.release_count(id, listener, &old, false);
             self.unread.forget(&old, id);
@@ -190,7 +190,7 @@ impl Connections {
     }
 
     fn turn_away(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId, listener: Listener, place: &ClientKey) {
-        let Some(peer) = self.info_mut(id).map(|facts| facts.peer) else { return };
+        let Some(peer) = self.info_mut(id).map(|info| info.peer) else { return };
         self.report_rejected(now, outputs, listener, peer, place);
         self.with(now, id, |now, c| match too_many(listener) {
             None => c.close(now),
@@ -225,7 +225,7 @@ impl Connections {
     }
 
     fn is_over_limit(&mut self, id: ConnId) -> bool {
-        self.info_mut(id).is_some_and(|facts| matches!(facts.client_key, Some(ClientKey::Crowded(_))))
+        self.info_mut(id).is_some_and(|info| matches!(info.client_key, Some(ClientKey::Crowded(_))))
     }
 
     /// Returns whether to serve an HTTP request.
@@ -242,17 +242,17 @@ impl Connections {
         if !self.is_over_limit(id) {
             return true;
         }
-        let Some((conn, facts)) = self.table.get(id) else { return false };
-        let ConnOrigin::Accepted(listener) = facts.via else { return false };
-        let (address, certificate) = (facts.peer.ip(), conn.certificate());
+        let Some((conn, info)) = self.table.get(id) else { return false };
+        let ConnOrigin::Accepted(listener) = info.via else { return false };
+        let (address, certificate) = (info.peer.ip(), conn.certificate());
         let place = match certificate.and_then(|certificate| certificate.counted_name.clone()) {
             Some(name) => ClientKey::Certificate(address, name),
             None => ClientKey::Address(address),
         };
         if self.counts(listener).enter(&place) {
             self.release_count(id, listener, &ClientKey::Crowded(address), false);
-            if let Some(facts) = self.info_mut(id) {
-                facts.client_key = Some(place);
+            if let Some(info) = self.info_mut(id) {
+                info.client_key = Some(place);
             }
             self.unread.forget(&ClientKey::Crowded(address), id);
             return true;
@@ -265,11 +265,11 @@ impl Connections {
     }
 
     /// Replaces the facts about the previous request's connection with those about this one.
-    pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, info: &mut HttpInfo) {
-        (info.is_loopback, info.is_consul) = self.table.get(id).map_or((false, false), |(conn, facts)| {
+    pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, http: &mut HttpInfo) {
+        (http.is_loopback, http.is_consul) = self.table.get(id).map_or((false, false), |(conn, info)| {
             // With TLS, the certificate already tells a browser which server it has reached.
-            let is_loopback = facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls();
-            (is_loopback, facts.via == ConnOrigin::Accepted(Listener::Consul))
+            let is_loopback = info.peer.ip().to_canonical().is_loopback() && !conn.is_tls();
+            (is_loopback, info.via == ConnOrigin::Accepted(Listener::Consul))
         });
     }
 
@@ -281,10 +281,10 @@ impl Connections {
     }
 
     /// Releases the counts of a connection that has ended.
-    pub(in crate::server) fn release_counts(&mut self, id: ConnId, facts: &ConnInfo) {
-        if let (ConnOrigin::Accepted(listener), Some(place)) = (&facts.via, &facts.client_key) {
-            self.release_count(id, *listener, place, facts.counted_as_streaming);
-            if facts.has_unread {
+    pub(in crate::server) fn release_counts(&mut self, id: ConnId, info: &ConnInfo) {
+        if let (ConnOrigin::Accepted(listener), Some(place)) = (&info.via, &info.client_key) {
+            self.release_count(id, *listener, place, info.counted_as_streaming);
+            if info.has_unread {
                 self.unread.forget(place, id);
             }
         }
@@ -292,13 +292,13 @@ impl Connections {
 
     /// Counts a streaming connection against the lower streaming limit, or closes it if that limit is reached.
     pub(in crate::server) fn admit_streaming(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
-        let Some((_, facts)) = self.table.get(id) else { return };
-        facts.counted_as_streaming = facts.client_key.as_ref().is_some_and(|key| self.rpc_counts.enter_streaming(key));
-        let (Some(place), false) = (facts.client_key.clone(), facts.counted_as_streaming) else {
+        let Some((_, info)) = self.table.get(id) else { return };
+        info.counted_as_streaming = info.client_key.as_ref().is_some_and(|key| self.rpc_counts.enter_streaming(key));
+        let (Some(place), false) = (info.client_key.clone(), info.counted_as_streaming) else {
             self.with(now, id, |now, c| c.admit(now));
             return;
         };
-        let peer = facts.peer;
+        let peer = info.peer;
         let limit = self.rpc_counts.streaming_limit_of(&place).unwrap_or_default();
         let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
         let fields = format_args!("remote_addr={peer} stream_limit={limit} option={option} key={key:?}");

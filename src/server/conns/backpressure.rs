@@ -59,8 +59,8 @@ impl Connections {
         }
         // The query has finished blocking, so its next run must not wait.
         calls.reactivate(id, now, query, seen, now);
-        if let Some(facts) = self.info_mut(conn) {
-            let late = facts.deferred.get_or_insert_default();
+        if let Some(info) = self.info_mut(conn) {
+            let late = info.deferred.get_or_insert_default();
             late.running = late.running.filter(|running| *running != id);
             late.waiting.push((id, stream, body.len()));
         }
@@ -79,9 +79,9 @@ impl Connections {
             late.running = next;
         }
         if (late.running.is_some() || !late.waiting.is_empty())
-            && let Some(facts) = self.info_mut(conn)
+            && let Some(info) = self.info_mut(conn)
         {
-            facts.deferred = Some(late);
+            info.deferred = Some(late);
         }
         next
     }
@@ -95,8 +95,8 @@ impl Connections {
         calls: &Calls,
         id: ConnId,
     ) -> Option<CallId> {
-        let (conn, facts) = self.table.get(id)?;
-        if !facts.has_unread && facts.deferred.is_none() && facts.unread_bytes(conn) < COUNTED_BYTES_MIN {
+        let (conn, info) = self.table.get(id)?;
+        if !info.has_unread && info.deferred.is_none() && info.unread_bytes(conn) < COUNTED_BYTES_MIN {
             return None;
         }
         self.count_unread(now, outputs, id);
@@ -108,18 +108,18 @@ impl Connections {
     /// A connection that is not being read accepts replies until its client exceeds the limit, by one reply at most,
     /// and loses its longest-unread connection. Deferring them all would hold up all of its further requests.
     fn can_buffer(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
-        let Some((conn, facts)) = self.table.get(id) else { return true };
+        let Some((conn, info)) = self.table.get(id) else { return true };
         // Many calls may come at once: what the first ones got counts for the next.
-        let own = facts.unread_bytes(conn);
+        let own = info.unread_bytes(conn);
         let spare = |place| self.unread.spare_bytes(place, id, own);
-        if conn.has_room(stream, bytes, facts.client_key.as_ref().map_or(usize::MAX, spare)) {
+        if conn.has_room(stream, bytes, info.client_key.as_ref().map_or(usize::MAX, spare)) {
             return true;
         }
-        let Some(place) = facts.client_key.clone() else { return false };
+        let Some(place) = info.client_key.clone() else { return false };
         // The latest data may not have reached the socket yet, so wait longer if the client's whole limit would be
         // used.
-        let patience = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
-        let at = self.unread.unread_since(&place, id).unwrap_or(now) + patience;
+        let timeout = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
+        let at = self.unread.unread_since(&place, id).unwrap_or(now) + timeout;
         if at <= now {
             // A connection is closed only after the whole batch of calls, which may be thousands.
             return !self.unread.is_over(&place, id, own);
@@ -130,32 +130,32 @@ impl Connections {
     }
 
     /// Records that a streaming call's queued bytes, such as those of a snapshot, changed from `before` to `now`.
-    pub(in crate::server) fn count_source_bytes(&mut self, conn: ConnId, before: usize, now: usize) {
+    pub(in crate::server) fn count_stream_bytes(&mut self, conn: ConnId, before: usize, now: usize) {
         if before != now
-            && let Some(facts) = self.info_mut(conn)
+            && let Some(info) = self.info_mut(conn)
         {
-            facts.source_bytes = facts.source_bytes.saturating_sub(before).saturating_add(now);
+            info.stream_bytes = info.stream_bytes.saturating_sub(before).saturating_add(now);
         }
     }
 
     /// Records a connection's unread bytes, and closes its client's connections while the client is over the limit.
     pub(super) fn count_unread(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
-        let Some((conn, facts)) = self.table.get(id) else { return };
-        let (bytes, (_, taken)) = (facts.unread_bytes(conn), conn.unread());
-        if (bytes < COUNTED_BYTES_MIN && !facts.has_unread) || facts.carries_raft(conn) {
+        let Some((conn, info)) = self.table.get(id) else { return };
+        let (bytes, (_, taken)) = (info.unread_bytes(conn), conn.unread());
+        if (bytes < COUNTED_BYTES_MIN && !info.has_unread) || info.carries_raft(conn) {
             return;
         }
-        facts.has_unread = bytes >= COUNTED_BYTES_MIN;
-        let Some(place) = facts.client_key.clone() else { return };
+        info.has_unread = bytes >= COUNTED_BYTES_MIN;
+        let Some(place) = info.client_key.clone() else { return };
         self.unread.note(now, &place, id, bytes, taken);
         loop {
-            let (other, all) = match self.unread.judge(now, &place) {
+            let (other, all) = match self.unread.check(now, &place) {
                 UnreadVerdict::Fine => return,
                 UnreadVerdict::LookAgain(other, at) => return self.table.look_at(at, other),
                 UnreadVerdict::Close(other, all) => (other, all),
             };
             self.unread.forget(&place, other);
-            let Some(peer) = self.info_mut(other).map(|facts| facts.peer) else { continue };
+            let Some(peer) = self.info_mut(other).map(|info| info.peer) else { continue };
             let (cause, key) = (Cause::Unread, place.to_string());
             let fields =
                 format_args!("remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}");

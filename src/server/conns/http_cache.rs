@@ -13,8 +13,8 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The settings and caches for serving HTTP.
 pub(in crate::server) struct HttpState {
-    pub(in crate::server) facts: HttpInfo,
-    pub(in crate::server) packer: Compressor,
+    pub(in crate::server) info: HttpInfo,
+    pub(in crate::server) compressor: Compressor,
     /// The Unix time in seconds that `date` was formatted for.
     date_second: i64,
     date: String,
@@ -32,7 +32,7 @@ pub(in crate::server) struct CachedResponse {
 impl HttpState {
     pub(in crate::server) fn new(region: &str, visitors: OriginPolicy, ui: bool, agent: ConsulAgent) -> HttpState {
         HttpState {
-            facts: HttpInfo {
+            info: HttpInfo {
                 region: region.into(),
                 visitors: Arc::new(visitors),
                 is_loopback: false,
@@ -42,7 +42,7 @@ impl HttpState {
                 has_valid_token: false,
                 agent: Arc::new(agent),
             },
-            packer: Compressor::default(),
+            compressor: Compressor::default(),
             date_second: i64::MIN,
             date: String::new(),
             shared: None,
@@ -64,9 +64,9 @@ pub(in crate::server) fn render_response(view: &RenderOptions, result: &ReplyRes
 }
 
 /// Compresses the response's body if the client accepts gzip.
-pub(in crate::server) fn compress(packer: &mut Compressor, mut reply: HttpReply, gzip: bool) -> HttpReply {
+pub(in crate::server) fn compress(compressor: &mut Compressor, mut reply: HttpReply, gzip: bool) -> HttpReply {
     if gzip && !reply.body.is_empty() {
-        reply.body = packer.pack(&reply.body);
+        reply.body = compressor.pack(&reply.body);
         reply.headers.push(("Content-Encoding", "gzip".to_owned()));
     }
     reply

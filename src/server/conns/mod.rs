@@ -46,7 +46,7 @@ pub(super) enum StreamUse {
     /// A call in progress.
     Call(CallId),
     /// A streaming call, on either its own stream or the one that it is bridged to.
-    Source(Key),
+    Stream(Key),
 }
 
 /// The way in which a connection was established.
@@ -75,7 +75,7 @@ pub(super) struct ConnInfo {
     client_key: Option<ClientKey>,
     counted_as_streaming: bool,
     /// Bytes that streaming calls have queued, in addition to those in the connection's own buffers.
-    source_bytes: usize,
+    stream_bytes: usize,
     /// Whether the connection counts towards its client's limit of unread bytes.
     has_unread: bool,
     /// Calls whose replies wait for buffer space.
@@ -102,7 +102,7 @@ impl ConnInfo {
             busy: BusyStreams::default(),
             client_key: place,
             counted_as_streaming: false,
-            source_bytes: 0,
+            stream_bytes: 0,
             has_unread: false,
             deferred: None,
             logged_request: None,
@@ -116,7 +116,7 @@ impl ConnInfo {
 
     /// Returns the number of bytes that wait for the client to read them.
     fn unread_bytes(&self, conn: &Conn) -> usize {
-        conn.unread().0.saturating_add(self.source_bytes)
+        conn.unread().0.saturating_add(self.stream_bytes)
     }
 
     fn carries_raft(&self, conn: &Conn) -> bool {
@@ -196,22 +196,22 @@ impl Connections {
     /// Drains all connections except Raft links, which the remaining calls may need until the process exits.
     pub(super) fn drain(&mut self, now: Instant) {
         for id in self.conn_ids() {
-            if self.table.get(id).is_some_and(|(conn, facts)| !facts.carries_raft(conn)) {
+            if self.table.get(id).is_some_and(|(conn, info)| !info.carries_raft(conn)) {
                 self.with(now, id, |now, c| c.drain(now));
             }
         }
     }
 
     fn info_mut(&mut self, id: ConnId) -> Option<&mut ConnInfo> {
-        self.table.get(id).map(|(_, facts)| facts)
+        self.table.get(id).map(|(_, info)| info)
     }
 
     /// Returns the number of accepted connections that do not carry Raft. Dialled connections are left out, as they
     /// only serve the accepted ones.
     pub(super) fn accepted(&self) -> usize {
         let is_of_others =
-            |facts: &ConnInfo, conn: &Conn| matches!(facts.via, ConnOrigin::Accepted(_)) && !facts.carries_raft(conn);
-        self.table.iter().filter(|(_, conn, facts)| is_of_others(facts, conn)).count()
+            |info: &ConnInfo, conn: &Conn| matches!(info.via, ConnOrigin::Accepted(_)) && !info.carries_raft(conn);
+        self.table.iter().filter(|(_, conn, info)| is_of_others(info, conn)).count()
     }
 
     /// All open connections.
@@ -236,33 +236,33 @@ impl Connections {
 
     /// Removes a connection that has ended, and releases its count and its node binding.
     pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, ConnInfo)> {
-        let (conn, facts) = self.table.remove(id)?;
-        self.release_counts(id, &facts);
-        if let Some(node) = &facts.node {
+        let (conn, info) = self.table.remove(id)?;
+        self.release_counts(id, &info);
+        if let Some(node) = &info.node {
             self.nodes.unbind(node, id);
         }
-        Some((conn, facts))
+        Some((conn, info))
     }
 
     // Activity on connections.
 
     /// Returns whether any stream of a connection is occupied.
     pub(super) fn is_busy(&mut self, id: ConnId) -> bool {
-        self.info_mut(id).is_some_and(|facts| facts.is_busy())
+        self.info_mut(id).is_some_and(|info| info.is_busy())
     }
 
     pub(super) fn via(&mut self, id: ConnId) -> Option<ConnOrigin> {
-        self.info_mut(id).map(|facts| facts.via.clone())
+        self.info_mut(id).map(|info| info.via.clone())
     }
 
     /// Returns a connection's remote address as text, for log lines.
     pub(super) fn peer_of(&self, id: ConnId) -> String {
-        self.table.own(id).map(|facts| facts.peer.to_string()).unwrap_or_default()
+        self.table.own(id).map(|info| info.peer.to_string()).unwrap_or_default()
     }
 
     /// Returns the server address of a pooled connection, or an empty string for any other connection.
     pub(super) fn server_of(&self, id: ConnId) -> Arc<str> {
-        match self.table.own(id).map(|facts| &facts.via) {
+        match self.table.own(id).map(|info| &info.via) {
             Some(ConnOrigin::Pool(address)) => Arc::clone(address),
             _ => "".into(),
         }
@@ -279,19 +279,19 @@ impl Connections {
     /// Returns the remote address of a node's newest connection.
     pub(super) fn client_of_node(&mut self, node_id: &str) -> Option<SocketAddr> {
         let (conn, _) = self.nodes.of(node_id).next()?;
-        self.info_mut(conn).map(|facts| facts.peer)
+        self.info_mut(conn).map(|info| info.peer)
     }
 
     /// Returns the pooled connections whose address matches `is_meant`.
     pub(super) fn pooled(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ConnId> {
-        let leads_there = |facts: &ConnInfo| matches!(&facts.via, ConnOrigin::Pool(address) if is_meant(address));
-        self.table.iter().filter(|(.., facts)| leads_there(facts)).map(|(id, ..)| id).collect()
+        let leads_there = |info: &ConnInfo| matches!(&info.via, ConnOrigin::Pool(address) if is_meant(address));
+        self.table.iter().filter(|(.., info)| leads_there(info)).map(|(id, ..)| id).collect()
     }
 
     /// Returns the time at which bytes last arrived on a pooled connection to `address`.
     pub(super) fn received_at(&self, address: &str) -> Instant {
-        let leads_there = |facts: &ConnInfo| matches!(&facts.via, ConnOrigin::Pool(other) if **other == *address);
-        let conns = self.table.iter().filter(|(.., facts)| leads_there(facts));
+        let leads_there = |info: &ConnInfo| matches!(&info.via, ConnOrigin::Pool(other) if **other == *address);
+        let conns = self.table.iter().filter(|(.., info)| leads_there(info));
         conns.map(|(_, conn, _)| conn.received_at).max().unwrap_or_default()
     }
 
@@ -300,10 +300,10 @@ impl Connections {
     }
 
     pub(super) fn set_busy(&mut self, id: ConnId, stream: StreamId, busy: Option<StreamUse>) {
-        if let Some(facts) = self.info_mut(id) {
+        if let Some(info) = self.info_mut(id) {
             match busy {
-                Some(busy) => facts.busy.insert(stream, busy),
-                None => _ = facts.busy.take(stream),
+                Some(busy) => info.busy.insert(stream, busy),
+                None => _ = info.busy.take(stream),
             }
         }
     }
@@ -311,7 +311,7 @@ impl Connections {
     // Caller identity.
 
     pub(super) fn caller_of(&mut self, id: ConnId) -> Option<Arc<Caller>> {
-        self.info_mut(id).map(|facts| facts.caller.clone())
+        self.info_mut(id).map(|info| info.caller.clone())
     }
 
     /// Returns the peer's user ID, if it is root or this process's user on the Unix socket.
@@ -320,31 +320,31 @@ impl Connections {
     }
 
     pub(super) fn set_owner_uid(&mut self, id: ConnId, uid: u32) {
-        if let Some(facts) = self.info_mut(id) {
-            facts.owner_uid = Some(uid);
+        if let Some(info) = self.info_mut(id) {
+            info.owner_uid = Some(uid);
         }
     }
 
     pub(super) fn prove_node(&mut self, id: ConnId, node: ProvenNode) {
-        if let Some(facts) = self.info_mut(id)
-            && facts.caller.proven_node.as_ref() != Some(&node)
+        if let Some(info) = self.info_mut(id)
+            && info.caller.proven_node.as_ref() != Some(&node)
         {
-            facts.caller = Arc::new(Caller { proven_node: Some(node), ..(*facts.caller).clone() });
+            info.caller = Arc::new(Caller { proven_node: Some(node), ..(*info.caller).clone() });
         }
     }
 
     /// Registers a connection as a route to a node. A connection stays bound to its first node.
     pub(super) fn bind_node(&mut self, id: ConnId, node_id: &Arc<str>, wall: WallTime) {
-        let Some((conn, facts)) = self.table.get(id) else { return };
-        if facts.node.get_or_insert_with(|| node_id.clone()) == node_id && conn.can_open() {
+        let Some((conn, info)) = self.table.get(id) else { return };
+        if info.node.get_or_insert_with(|| node_id.clone()) == node_id && conn.can_open() {
             self.nodes.bind(node_id, id, wall);
         }
     }
 
     /// Stops using a connection as a route to a node.
     pub(super) fn unbind_node(&mut self, id: ConnId, node_id: &str) {
-        if let Some(facts) = self.info_mut(id) {
-            facts.node = None;
+        if let Some(info) = self.info_mut(id) {
+            info.node = None;
         }
         self.nodes.unbind(node_id, id);
     }
@@ -360,9 +360,9 @@ impl Connections {
         tls_changed: bool,
     ) {
         for id in self.conn_ids() {
-            let Some((conn, facts)) = self.table.get(id) else { continue };
+            let Some((conn, info)) = self.table.get(id) else { continue };
             let certificate = conn.certificate().cloned();
-            let (peer, via) = (facts.peer, facts.via.clone());
+            let (peer, via) = (info.peer, info.via.clone());
             let security = match via {
                 ConnOrigin::Accepted(Listener::Http | Listener::Consul) => &settings.http_security,
                 _ => &settings.rpc_security,
@@ -390,19 +390,19 @@ impl Connections {
     /// Records the start of an HTTP request, for its log line.
     pub(super) fn note_request(&mut self, now: Instant, id: ConnId, request: &HttpRequest) {
         // The query string is left out, as it may contain secrets.
-        let asked =
+        let logged =
             LoggedRequest { since: now, method: request.method.as_str().into(), path: request.path.as_str().into() };
-        if let Some(facts) = self.info_mut(id) {
-            facts.logged_request = Some(Box::new(asked));
+        if let Some(info) = self.info_mut(id) {
+            info.logged_request = Some(Box::new(logged));
         }
     }
 
     /// Returns the log line for an HTTP request that has been answered, if its start was recorded.
     pub(super) fn answered_request(&mut self, now: Instant, id: ConnId, status: u16) -> Option<String> {
-        let facts = self.info_mut(id)?;
-        let asked = facts.logged_request.take()?;
-        let LoggedRequest { since, method, path } = *asked;
-        let (peer, took) = (facts.peer, now.since(since));
+        let info = self.info_mut(id)?;
+        let logged = info.logged_request.take()?;
+        let LoggedRequest { since, method, path } = *logged;
+        let (peer, took) = (info.peer, now.since(since));
         Some(format!(
             "http: request complete: method={method} path={path} remote_addr={peer} status={status} duration={took:?}"
         ))
@@ -416,22 +416,22 @@ impl Connections {
             Cause::Proxy => outputs.metrics.count(Id::ProxyReject),
             _ => {}
         }
-        let Some(facts) = self.info_mut(id) else { return };
-        let (peer, space) = (facts.peer, if report.fields.is_empty() { "" } else { " " });
+        let Some(info) = self.info_mut(id) else { return };
+        let (peer, space) = (info.peer, if report.fields.is_empty() { "" } else { " " });
         let fields = format_args!("remote_addr={peer}{space}{}{}", report.fields, report.remark());
         outputs.log_cause(now, report.cause, fields);
     }
 
     /// Lists the open connections (R1.3).
     pub(super) fn list_conns(&self) -> ConnectionsResponse {
-        let connections = self.table.iter().take(LISTED_MAX).map(|(_, conn, facts)| ConnectionStub {
-            peer: facts.peer.to_string(),
+        let connections = self.table.iter().take(LISTED_MAX).map(|(_, conn, info)| ConnectionStub {
+            peer: info.peer.to_string(),
             protocol: protocol_name(conn.protocol()).to_owned(),
             tls: conn.is_tls(),
-            certificate_names: facts.caller.tls_names.as_deref().unwrap_or_default().to_vec(),
-            node_id: facts.node.as_deref().unwrap_or_default().to_owned(),
+            certificate_names: info.caller.tls_names.as_deref().unwrap_or_default().to_vec(),
+            node_id: info.node.as_deref().unwrap_or_default().to_owned(),
             streams: conn.streams() as u64,
-            calls: facts.busy.iter().filter(|(_, busy)| matches!(busy, StreamUse::Call(_))).count() as u64,
+            calls: info.busy.iter().filter(|(_, busy)| matches!(busy, StreamUse::Call(_))).count() as u64,
         });
         ConnectionsResponse { connections: connections.collect(), total: self.table.len() as u64 }
     }

@@ -9,10 +9,10 @@ use crate::state::events::{Event, NODE_DEREGISTRATION, NODE_REGISTRATION};
 use super::Connections;
 
 /// Returns the IDs of the nodes that an entry created or removed, which any previous holder has thus lost.
-pub(in crate::server) fn replaced_nodes<'e>(root: &ArcSwap<State>, index: Index, events: &'e [Event]) -> Vec<&'e str> {
+pub(in crate::server) fn replaced_nodes<'e>(state: &ArcSwap<State>, index: Index, events: &'e [Event]) -> Vec<&'e str> {
     let of_nodes = events.iter().filter(|event| matches!(event.kind, NODE_REGISTRATION | NODE_DEREGISTRATION));
     // A node that merely registers again has the same secret as before.
-    let is_replaced = |id: &&str| root.load().node(id).is_none_or(|node| node.create_index == index.0);
+    let is_replaced = |id: &&str| state.load().node(id).is_none_or(|node| node.create_index == index.0);
     of_nodes.map(|event| &*event.key).filter(is_replaced).collect()
 }
 

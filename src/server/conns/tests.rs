@@ -35,8 +35,8 @@ impl Rig {
         settings.proxy_protocol_from = vec![Network::parse("10.0.0.8/31").unwrap()];
         settings.rpc_max_conns_per_client = 26;
         settings.conn.handshake_timeout = Duration::from_secs(5);
-        let root = Arc::new(ArcSwap::from_pointee(State::new()));
-        let server = Server::new(settings, root, Instant::ZERO, WallTime::from_unix_nanos(0));
+        let state = Arc::new(ArcSwap::from_pointee(State::new()));
+        let server = Server::new(settings, state, Instant::ZERO, WallTime::from_unix_nanos(0));
         Rig { server, now: Instant::ZERO, closed: 0, lines: Vec::new() }
     }
 

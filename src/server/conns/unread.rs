@@ -97,7 +97,7 @@ impl Unread {
     }
 
     /// Checks a client against its limit, and selects its longest-unread connection if it is over.
-    pub(in crate::server) fn judge(&self, now: Instant, place: &ClientKey) -> UnreadVerdict {
+    pub(in crate::server) fn check(&self, now: Instant, place: &ClientKey) -> UnreadVerdict {
         let Some(conns) = self.by_client.get(place) else { return UnreadVerdict::Fine };
         let bytes = self.bytes(place);
         let Some((conn, waiting)) = conns.iter().min_by_key(|(_, waiting)| waiting.since) else {
@@ -129,14 +129,14 @@ mod tests {
             unread.note(at(number), &one, ConnId(number), 15 * MIB, 0);
             unread.note(at(number), &other, ConnId(10 + number), 15 * MIB, 0);
         }
-        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Fine);
+        assert_eq!(unread.check(at(5000), &one), UnreadVerdict::Fine);
         unread.note(at(5000), &one, ConnId(3), 15 * MIB, 0);
         // The first one has been read from since.
         unread.note(at(5000), &one, ConnId(0), 14 * MIB, 1);
-        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Close(ConnId(1), 59 * MIB));
-        assert_eq!(unread.judge(at(5000), &other), UnreadVerdict::Fine);
+        assert_eq!(unread.check(at(5000), &one), UnreadVerdict::Close(ConnId(1), 59 * MIB));
+        assert_eq!(unread.check(at(5000), &other), UnreadVerdict::Fine);
         unread.forget(&one, ConnId(1));
-        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Fine);
+        assert_eq!(unread.check(at(5000), &one), UnreadVerdict::Fine);
         // Little counts for nothing.
         for number in 0..4 {
             unread.note(at(5000), &one, ConnId(number), 1000, 2);
@@ -153,11 +153,11 @@ mod tests {
                 unread.note(at(round * 900), &place, ConnId(number), 20 * MIB, round);
             }
             assert_eq!(
-                unread.judge(at(round * 900), &place),
+                unread.check(at(round * 900), &place),
                 UnreadVerdict::LookAgain(ConnId(0), at(round * 900 + 1000)),
                 "{round}"
             );
         }
-        assert_eq!(unread.judge(at(9100), &place), UnreadVerdict::Close(ConnId(0), 80 * MIB));
+        assert_eq!(unread.check(at(9100), &place), UnreadVerdict::Close(ConnId(0), 80 * MIB));
     }
 }

@@ -36,7 +36,7 @@ pub(in crate::server) struct SpaceMonitor {
     /// This server's disk; `None` before the first reading, or if it cannot be measured.
     pub(in crate::server) own: Option<DiskStatus>,
     /// The disk status last sent to the consensus thread.
-    told: Disks,
+    reported: Disks,
     /// Whether a snapshot of this server is due and does not fit.
     is_postponed: bool,
     /// Estimated size of the leader's snapshot; 0 if unknown or if this server leads.
@@ -245,8 +245,8 @@ impl SpaceMonitor {
         };
         let is_full = self.own.is_some_and(|disk| smaller(disk).is_full()) && is_spared;
         let disks = Disks { short, is_full, snapshot_room_bytes: self.snapshot_room_bytes(servers) };
-        if disks != self.told {
-            self.told = disks.clone();
+        if disks != self.reported {
+            self.reported = disks.clone();
             self.actions.push_back(SpaceAction::Tell(disks));
         }
         self.lead_elsewhere(now, servers);

@@ -22,7 +22,7 @@ const LATE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(in crate::server) struct StallDetector {
     /// Time up to which all input has been delivered. `None` if the driver never reports it, and so is never behind.
-    heard: Option<Instant>,
+    read_until: Option<Instant>,
     /// Time of the latest input.
     pub(in crate::server) last_input: Instant,
     pulse: Option<Instant>,
@@ -35,27 +35,27 @@ impl StallDetector {
     }
 
     /// Records that all input that had arrived by `until` has been delivered.
-    pub(in crate::server) fn on_heard(&mut self, until: Instant) {
-        self.heard = Some(until);
+    pub(in crate::server) fn on_input_read(&mut self, until: Instant) {
+        self.read_until = Some(until);
     }
 
     /// Returns the time up to which the absence of a message really means silence.
-    pub(in crate::server) fn heard_by(&self, now: Instant) -> Instant {
-        self.heard.map_or(now, |heard| heard.min(now))
+    pub(in crate::server) fn read_until(&self, now: Instant) -> Instant {
+        self.read_until.map_or(now, |read_until| read_until.min(now))
     }
 
     /// Records the time of an input, and returns the duration of the stall before it, if any. `awaits` is true while
     /// the server waits to hear from anyone.
     pub(in crate::server) fn step(&mut self, now: Instant, awaits: bool) -> Option<Duration> {
         let late = self.pulse.is_some_and(|pulse| now.since(pulse) >= LATE);
-        let stood = late.then(|| now.since(self.last_input));
+        let stall = late.then(|| now.since(self.last_input));
         self.last_input = now;
         if !awaits {
             self.pulse = None;
         } else if self.pulse.is_none_or(|pulse| pulse <= now) {
             self.pulse = Some(now + PULSE);
         }
-        stood
+        stall
     }
 }
 

@@ -80,7 +80,7 @@ impl Server {
 
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
     pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
-        self.http.facts.fronts_nomad = self.forwarding.fronts_nomad();
+        self.http.info.fronts_nomad = self.forwarding.fronts_nomad();
         let state = self.current_state.load_full();
         match self.stream_context(now).1.on_http(conn, request, &state) {
             None => {}
@@ -100,7 +100,7 @@ impl Server {
                 }
                 self.route_call(now, id);
             }
-            Some(HttpWork::Stream(call)) => self.with_streams(now, |sources, cx| sources.begin_http(cx, conn, call)),
+            Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
         }
     }
 
@@ -226,7 +226,7 @@ impl Server {
                     return self.advance_call(now, id, next);
                 }
                 let may_free = self.tasks.expiry.ends_locks();
-                if self.with_lock_queue(now, |lines, cx| lines.must_wait(cx, id, &finish, may_free)) {
+                if self.with_lock_queue(now, |locks, cx| locks.must_wait(cx, id, &finish, may_free)) {
                     return;
                 }
                 let state = self.current_state.load();
@@ -241,7 +241,7 @@ impl Server {
                 proposing::propose(context!(self, now), id, command, finish);
             }
             Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, cx| forwarding.call_node(cx, id, &to_node)),
-            Outcome::Queue(queue) => self.with_lock_queue(now, |lines, cx| lines.queue(cx, id, queue)),
+            Outcome::Queue(queue) => self.with_lock_queue(now, |locks, cx| locks.queue(cx, id, queue)),
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
             Outcome::Cluster { change, reply } => {
                 let next = self.with_peers(now, |peers, cx| peers.change_cluster(cx, id, change, *reply));
@@ -309,7 +309,7 @@ impl Server {
             Some(ExpiredWait::Forwarded) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_timeout(cx, id))
             }
-            Some(ExpiredWait::Queued) => self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, true)),
+            Some(ExpiredWait::Queued) => self.with_lock_queue(now, |locks, cx| locks.run_turn(cx, id, true)),
             Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
             Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
             Some(ExpiredWait::Parked) | None => {}
@@ -323,7 +323,7 @@ impl Server {
         }
         audit::abandoned(context!(self, now), id);
         self.parking.unpark(context!(self, now), id);
-        self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
+        self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
         self.forwarding.cancel_node_call(context!(self, now), id);
         self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
@@ -354,7 +354,7 @@ impl Server {
         if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
             return;
         }
-        self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
+        self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
         if let Phase::Active(active) = &call.phase {

@@ -44,9 +44,9 @@ impl Server {
                 self.outputs.log(Level::Info, text);
                 self.health.check_soon();
             }
-            PeerEvent::LeaderHeard => self.leader.heard = Some(now),
-            PeerEvent::Keys(signer, sealer) => {
-                use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer);
+            PeerEvent::LeaderContact => self.leader.heard = Some(now),
+            PeerEvent::Keys(signer, cipher) => {
+                use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher);
                 self.begin_to_serve(now);
             }
             PeerEvent::KeyFiles(id, files) => self.with_restores(now, |restores| restores.on_key_files(id, &files)),
@@ -127,8 +127,8 @@ impl Server {
     }
 
     /// Records the regions and servers that another server reported.
-    pub(in crate::server) fn learn_regions(&mut self, told: &[(String, Vec<String>)]) {
-        let is_new = self.forwarding.learn(told);
+    pub(in crate::server) fn learn_regions(&mut self, reported: &[(String, Vec<String>)]) {
+        let is_new = self.forwarding.learn(reported);
         self.peers.machine.regions = self.forwarding.servers.table().into_iter().collect();
         if is_new {
             let regions = self.forwarding.servers.names();
@@ -161,7 +161,7 @@ impl Server {
             self.outputs.log(Level::Info, "cluster leadership lost".to_owned());
             self.tasks.heartbeat_expiry.heartbeats.clear_all();
             self.run_lock_waiters(now, false);
-            self.tasks.resealing.stop();
+            self.tasks.reencryption.stop();
             self.peers.keys.stop_spreading();
             self.with_peers(now, |peers, cx| peers.transfers(cx, |sent, _| sent.end_all()));
         }

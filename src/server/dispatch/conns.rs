@@ -92,7 +92,7 @@ impl Server {
         self.drive(now, id, |now, c| c.handle_eof(now));
         let endless = match self.conns.busy(id, StreamId(0)) {
             Some(StreamUse::Call(call)) => self.calls.is_parked(call) || self.waits_elsewhere(now, call),
-            Some(StreamUse::Source(key)) => self.sources.is_endless_reply(key),
+            Some(StreamUse::Stream(key)) => self.streams.is_endless_reply(key),
             _ => false,
         };
         if endless {
@@ -169,26 +169,26 @@ impl Server {
                     Some(relay) => relay.node_methods.streaming(&method, self.conns.represented_node(id).is_some()),
                     None => api::streaming_method(&method),
                 };
-                self.with_streams(now, |sources, cx| sources.on_streaming(cx, id, stream, method))
+                self.with_streams(now, |streams, cx| streams.on_streaming(cx, id, stream, method))
             }
             Event::Argument { stream, body, base } => {
-                self.with_streams(now, |sources, cx| sources.on_argument(cx, id, stream, body, base));
+                self.with_streams(now, |streams, cx| streams.on_argument(cx, id, stream, body, base));
             }
             Event::Bytes { stream, bytes } => {
-                self.with_streams(now, |sources, cx| sources.on_bytes(cx, id, stream, bytes))
+                self.with_streams(now, |streams, cx| streams.on_bytes(cx, id, stream, bytes))
             }
-            Event::Finished(stream) => self.with_streams(now, |sources, cx| sources.on_finished(cx, id, stream)),
+            Event::Finished(stream) => self.with_streams(now, |streams, cx| streams.on_finished(cx, id, stream)),
             Event::Gone(stream) => {
                 if let Some(busy) = self.conns.take_busy(id, stream) {
                     self.abandon_stream_use(now, id, stream, busy);
                 }
             }
-            Event::Writable(stream) => self.with_streams(now, |sources, cx| sources.on_writable(cx, id, stream)),
+            Event::Writable(stream) => self.with_streams(now, |streams, cx| streams.on_writable(cx, id, stream)),
             Event::Answer { stream, result } => {
                 self.with_outbound(now, |calls, _| calls.on_answer(now, id, stream, result));
             }
             Event::Acked { stream, error } => {
-                self.with_streams(now, |sources, cx| sources.on_acked(cx, id, stream, &error))
+                self.with_streams(now, |streams, cx| streams.on_acked(cx, id, stream, &error))
             }
             Event::Http(request) => self.on_http(now, id, request),
             Event::Report(report) => self.conns.report(now, &mut self.outputs, id, &report),
@@ -214,7 +214,7 @@ impl Server {
             Event::GoesAway => match self.conns.via(id) {
                 Some(ConnOrigin::Pool(address)) => {
                     self.with_outbound(now, |calls, _| calls.on_going_away(now, id, &address));
-                    self.with_streams(now, |sources, cx| sources.move_off(cx, id, MoveReason::Voluntary));
+                    self.with_streams(now, |streams, cx| streams.move_off(cx, id, MoveReason::Voluntary));
                 }
                 // Calls in flight to the node finish on this connection; later ones take another route.
                 Some(ConnOrigin::Node(node_id, _)) => {
@@ -233,13 +233,13 @@ impl Server {
 
     /// Cleans up after a connection has ended. `open` is true if its socket has yet to be closed.
     fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
-        let Some((conn, facts)) = self.conns.remove(id) else { return };
-        for (stream, busy) in facts.busy.iter() {
+        let Some((conn, info)) = self.conns.remove(id) else { return };
+        for (stream, busy) in info.busy.iter() {
             self.abandon_stream_use(now, id, stream, busy);
         }
-        let pooled = if let ConnOrigin::Pool(address) = &facts.via { Some(address) } else { None };
+        let pooled = if let ConnOrigin::Pool(address) = &info.via { Some(address) } else { None };
         self.with_outbound(now, |calls, _| calls.on_closed(now, id, pooled));
-        match &facts.via {
+        match &info.via {
             ConnOrigin::Raft(address) => self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, Some(address))),
             ConnOrigin::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {
                 self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, None));
@@ -249,7 +249,7 @@ impl Server {
             }
             ConnOrigin::Accepted(_) | ConnOrigin::Pool(_) => {}
         }
-        if let Some(node_id) = &facts.node {
+        if let Some(node_id) = &info.node {
             self.with_node_sessions(now, |sessions, cx| sessions.node_left(cx, node_id));
         }
         if open {
@@ -260,7 +260,7 @@ impl Server {
     fn abandon_stream_use(&mut self, now: Instant, id: ConnId, stream: StreamId, busy: StreamUse) {
         match busy {
             StreamUse::Call(call) => self.abandon(now, call),
-            StreamUse::Source(key) => self.with_streams(now, |sources, cx| sources.on_gone(cx, key, id, stream)),
+            StreamUse::Stream(key) => self.with_streams(now, |streams, cx| streams.on_gone(cx, key, id, stream)),
         }
     }
 

@@ -27,18 +27,18 @@ fn set_service_gauges(metrics: &mut Metrics, state: &State) {
 }
 
 impl Server {
-    pub(super) fn on_process(&mut self, now: Instant, facts: &ProcessStats) {
-        stats::note_process(&mut self.outputs.metrics, facts);
-        self.ctx.acl_bootstrap_reset = facts.acl_bootstrap_reset;
-        if std::mem::replace(&mut self.space.is_gone, facts.data_dir_is_gone) != facts.data_dir_is_gone {
+    pub(super) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
+        stats::note_process(&mut self.outputs.metrics, stats);
+        self.ctx.acl_bootstrap_reset = stats.acl_bootstrap_reset;
+        if std::mem::replace(&mut self.space.is_gone, stats.data_dir_is_gone) != stats.data_dir_is_gone {
             self.check_space(now);
         }
-        if let Some(free_bytes) = facts.disk_free_bytes {
-            self.note_space(now, free_bytes, facts.disk_surplus_bytes);
+        if let Some(free_bytes) = stats.disk_free_bytes {
+            self.note_space(now, free_bytes, stats.disk_surplus_bytes);
         }
         self.quotas.check_namespaces(context!(self, now));
-        self.status.note_certificates(&facts.certificates);
-        self.health.observations.on_process(now, facts);
+        self.status.note_certificates(&stats.certificates);
+        self.health.observations.on_process(now, stats);
     }
 
     /// Updates all gauges to their current values.
@@ -52,9 +52,9 @@ impl Server {
             (Id::ParkedGroups, self.parking.parked.groups()),
             (Id::Held, self.calls.held()),
             (Id::ForwardedInFlight, self.forwarding.count(&mut self.outputs.metrics)),
-            (Id::Subscribers, self.sources.subscribers()),
-            (Id::EventsBuffered, self.sources.events.len()),
-            (Id::EventsBufferedBytes, self.sources.events.bytes()),
+            (Id::Subscribers, self.streams.subscribers()),
+            (Id::EventsBuffered, self.streams.events.len()),
+            (Id::EventsBufferedBytes, self.streams.events.bytes()),
             (Id::HeartbeatActive, self.tasks.heartbeat_expiry.heartbeats.len()),
             (Id::Nodes, state.node_count()),
             (Id::NodesReady, state.ready_node_count()),

@@ -57,7 +57,7 @@ impl Server {
             forwarding: &self.forwarding,
             relay: self.relay.as_ref(),
             backups_fail: self.tasks.backups.is_failing(),
-            keys: [self.tasks.resealing.condition(), self.keys.files.condition()],
+            keys: [self.tasks.reencryption.condition(), self.keys.files.condition()],
         };
         let symptoms = self.health.observations.gather(context!(self, now), &subjects);
         let is_busy = self.writes.stalled_since().is_some();

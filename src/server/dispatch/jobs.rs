@@ -82,7 +82,7 @@ impl Server {
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {
                 self.ctx.stats_json =
-                    Some(stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.sources))
+                    Some(stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.streams))
             }
             "Holdfast.Connections" => self.ctx.connections = Some(Arc::new(self.conns.list_conns())),
             "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
@@ -186,18 +186,18 @@ impl Server {
             (JobPurpose::Stream(key), JobOutcome::Streaming(outcome)) => {
                 match &outcome {
                     StreamOutcome::Refuse(message) => {
-                        audit::refused_stream(context!(self, now), &self.sources, key, message)
+                        audit::refused_stream(context!(self, now), &self.streams, key, message)
                     }
-                    _ => audit::accepted_stream(context!(self, now), &self.sources, key),
+                    _ => audit::accepted_stream(context!(self, now), &self.streams, key),
                 }
                 let since = self.current_state.load().api_index().0;
-                self.with_streams(now, |sources, cx| sources.on_outcome(cx, key, outcome, since));
+                self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
             }
             (JobPurpose::Show(showing), JobOutcome::Shown(reply)) => {
                 self.stream_context(now).1.send_dated(showing.conn, &reply)
             }
-            (JobPurpose::Reseal(run), JobOutcome::Resealed(batch)) => {
-                self.drive_tasks(now, tasks::Input::Resealed { run, batch });
+            (JobPurpose::Reencrypt(run), JobOutcome::Resealed(batch)) => {
+                self.drive_tasks(now, tasks::Input::Reencrypted { run, batch });
             }
             (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => self.on_unpacked(now, run, result),
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {
@@ -226,10 +226,10 @@ impl Server {
             }
             // The stream ends with the error in its method's own wrapper.
             JobPurpose::Stream(key) => {
-                self.with_streams(now, |sources, cx| sources.refuse(cx, key, &with_status(500, text)))
+                self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(500, text)))
             }
             JobPurpose::Show(showing) => self.stream_context(now).1.http_fail(showing.conn, text),
-            JobPurpose::Reseal(run) => self.drive_tasks(now, tasks::Input::NotResealed { run }),
+            JobPurpose::Reencrypt(run) => self.drive_tasks(now, tasks::Input::ReencryptionFailed { run }),
             JobPurpose::Restore(run) => self.on_unpacked(now, run, Err(text.to_owned())),
             JobPurpose::Digest => self.peers.on_digest_failed(),
         }

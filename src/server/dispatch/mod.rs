@@ -46,7 +46,7 @@ use super::peers::Peers;
 use super::relay::role::RelayRole;
 use super::report::stats;
 use super::streams::ServedStreams;
-use super::tasks::Input as Chore;
+use super::tasks::Input as TaskInput;
 use super::waiting::holding;
 
 impl Server {
@@ -72,24 +72,24 @@ impl Server {
             Input::SecretKept => self.with_peers(now, Peers::on_secret_kept),
             Input::SnapshotChunk { ticket, number, bytes, last } => {
                 self.with_peers(now, |peers, cx| {
-                    peers.transfers(cx, |sent, lines| sent.on_chunk(now, lines, ticket, (number, bytes, last)))
+                    peers.transfers(cx, |sent, links| sent.on_chunk(now, links, ticket, (number, bytes, last)))
                 });
             }
             Input::SnapshotWhole { ticket, result } => {
                 self.with_peers(now, |peers, cx| {
-                    peers.transfers(cx, |received, lines| received.on_received(lines, ticket, result))
+                    peers.transfers(cx, |received, links| received.on_received(links, ticket, result))
                 });
             }
             Input::KeyFiles(files) => self
-                .with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, lines| keys.on_files(ring, lines, files))),
+                .with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, links| keys.on_files(ring, links, files))),
             Input::KeyKept { key_id, error } => self.on_key_kept(now, &key_id, error),
-            Input::BackedUp(report) => self.drive_tasks(now, Chore::BackedUp(&report)),
+            Input::BackedUp(report) => self.drive_tasks(now, TaskInput::BackedUp(&report)),
             Input::Ran { job, outcome } => self.on_job_done(now, job, outcome),
             Input::Notices(notices) => self.on_notices(now, notices),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
             Input::Keys { signer, sealer } => self.on_keys(now, signer, sealer),
             Input::NoKey { error } => self.with_keyring(now, |keys, _| keys.on_no_key(&error)),
-            Input::LogLine(line) => self.with_streams(now, |sources, cx| sources.on_log_line(cx, &line)),
+            Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
             Input::Stop => self.on_stop(now),
@@ -98,10 +98,10 @@ impl Server {
                 self.refresh_gauges();
                 stats::dump_metrics(&mut self.outputs);
             }
-            Input::Heard(until) => self.stalls.on_heard(until),
+            Input::Heard(until) => self.stalls.on_input_read(until),
             Input::Timeout => self.on_timeout(now),
             Input::DiskSpace { free_bytes, surplus_bytes } => self.note_space(now, free_bytes, surplus_bytes),
-            Input::Process(facts) => self.on_process(now, &facts),
+            Input::Process(stats) => self.on_process(now, &stats),
         }
         self.watch_health(now, effect);
         self.process_all_conn_events(now);
@@ -141,8 +141,8 @@ impl Server {
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
     pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 24] {
-        let goes_on = self.parking.has_work() || self.sources.has_pending_notifications();
-        let [heartbeats, ends, sessions, resealing, backups] = self.tasks.deadlines();
+        let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
+        let [heartbeats, ends, sessions, reencryption, backups] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
@@ -152,11 +152,11 @@ impl Server {
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
             ("connections", self.conns.table.poll_timeout()),
             ("calls", self.calls.next()),
-            ("sources", self.sources.next()),
+            ("sources", self.streams.next()),
             heartbeats,
             ends,
             sessions,
-            resealing,
+            reencryption,
             backups,
             ("keys", self.keys.next()),
             ("links to servers", links),
@@ -187,8 +187,8 @@ impl Server {
                             self.recheck_node(now, index, id);
                         }
                         self.follow_up_nodes(now, api_index, &events);
-                        self.sources.notify_subscribers();
-                        let dropped = self.sources.events.push(api_index.0, events);
+                        self.streams.notify_subscribers();
+                        let dropped = self.streams.events.push(api_index.0, events);
                         self.outputs.metrics.add(Id::EventsDropped, dropped as u64);
                     }
                 }
@@ -210,7 +210,7 @@ impl Server {
                 }
                 Notice::Raft(raft::Notice::SendSnapshot { message, state }) => {
                     self.with_peers(now, |peers, cx| {
-                        peers.transfers(cx, |sent, lines| sent.send(now, lines, *message, state))
+                        peers.transfers(cx, |sent, links| sent.send(now, links, *message, state))
                     });
                 }
                 Notice::Members(members) => self.with_peers(now, |peers, cx| peers.on_members(cx, members)),
@@ -258,25 +258,25 @@ impl Server {
             }
         }
         self.check_key_files(now);
-        self.drive_tasks(now, Chore::Applied);
+        self.drive_tasks(now, TaskInput::Applied);
         self.old_policies.check(&self.current_state.load(), &mut self.outputs);
     }
 
     fn on_timeout(&mut self, now: Instant) {
         self.shutdown.on_due();
         // Expire deadlines only up to the time by which all input has been read: a reply may be waiting in a socket.
-        let heard = self.stalls.heard_by(now);
-        while let Some(id) = self.conns.table.pop_due(heard) {
+        let read_until = self.stalls.read_until(now);
+        while let Some(id) = self.conns.table.pop_due(read_until) {
             self.drive(now, id, |now, c| c.handle_timeout(now));
         }
-        while let Some(id) = self.calls.pop_due(heard) {
+        while let Some(id) = self.calls.pop_due(read_until) {
             self.on_call_due(now, id);
         }
         while self.with_streams(now, ServedStreams::pop_due) {}
-        self.drive_tasks(now, Chore::Due { silent_server: self.peers.silent_server(heard) });
+        self.drive_tasks(now, TaskInput::Due { silent_server: self.peers.silent_server(read_until) });
         self.with_keyring(now, |keys, _| keys.on_due(now));
         self.check_key_files(now);
-        self.with_peers(now, |peers, cx| peers.on_due(cx, heard));
+        self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
         self.with_relay(now, RelayRole::on_due);
@@ -315,6 +315,6 @@ impl Server {
         self.outputs
             .log(Level::Warn, format!("this process was paused, nothing expires because of that: time={time:?}"));
         self.peers.changes.on_stall(now);
-        self.drive_tasks(now, Chore::Stalled(time));
+        self.drive_tasks(now, TaskInput::Stalled(time));
     }
 }

@@ -37,7 +37,7 @@ impl Server {
         self.process_outbound(now);
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         for key in self.forwarding.due_streams(now) {
-            self.forward_stream(now, key, |forwarding, cx, sources| forwarding.on_stream_due(cx, sources, key));
+            self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
         }
         while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
             self.advance_call(now, id, next);
@@ -100,16 +100,16 @@ impl Server {
             (Purpose::Stream(key), OutboundResult::Opened(at, argument)) => {
                 self.forwarding.stop_waiting(context!(self, now), key);
                 let is_nomad = self.forwarding.fronts_nomad();
-                self.with_streams(now, |sources, cx| sources.bridge_to_server(cx, key, at, argument, is_nomad));
+                self.with_streams(now, |streams, cx| streams.bridge_to_server(cx, key, at, argument, is_nomad));
             }
             (Purpose::Stream(key), OutboundResult::Unsent { error, .. }) => {
-                self.forward_stream(now, key, |forwarding, cx, sources| {
-                    forwarding.on_stream_unsent(cx, sources, key, ticket, &error)
+                self.forward_stream(now, key, |forwarding, cx, streams| {
+                    forwarding.on_stream_unsent(cx, streams, key, ticket, &error)
                 })
             }
             (Purpose::Stream(_) | Purpose::MovePing, _) => {}
             (Purpose::NodeSearch(ask), how) => {
-                if let Some(verdict) = self.forwarding.asks.on_answer(ask, to, how) {
+                if let Some(verdict) = self.forwarding.searches.on_answer(ask, to, how) {
                     self.on_node_located(now, verdict);
                 }
             }
@@ -152,8 +152,8 @@ impl Server {
             SearchOwner::Call(id) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_found_for_call(cx, id, verdict))
             }
-            SearchOwner::Stream(key) => self.forward_stream(now, key, |forwarding, cx, sources| {
-                forwarding.on_found_for_stream(cx, sources, key, verdict)
+            SearchOwner::Stream(key) => self.forward_stream(now, key, |forwarding, cx, streams| {
+                forwarding.on_found_for_stream(cx, streams, key, verdict)
             }),
         }
     }
@@ -207,7 +207,7 @@ impl Server {
         // A stalled server sends nothing on its streams either, so move them.
         let servers = &self.forwarding.servers;
         for conn in self.conns.pooled(|address| !servers.is_alive(address)) {
-            self.with_streams(now, |sources, cx| sources.move_off(cx, conn, MoveReason::Forced));
+            self.with_streams(now, |streams, cx| streams.move_off(cx, conn, MoveReason::Forced));
         }
         self.retry_held(now);
     }

@@ -87,14 +87,14 @@ impl Server {
     /// or, with `last`, are answered with the lock's current state.
     pub(super) fn run_lock_waiters(&mut self, now: Instant, last: bool) {
         for id in self.lock_queue.all() {
-            self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, last));
+            self.with_lock_queue(now, |locks, cx| locks.run_turn(cx, id, last));
         }
     }
 
     /// Tells the queries and subscribers that wait at a skipped index. They have seen writes that are lost.
     pub(super) fn on_skipped_indexes(&mut self, skipped: std::ops::Range<u64>) {
-        self.sources.events.skip_indexes(skipped.clone());
-        self.sources.notify_subscribers();
+        self.streams.events.skip_indexes(skipped.clone());
+        self.streams.notify_subscribers();
         let earlier = self.ctx.skipped_indexes.iter().cloned();
         self.ctx.skipped_indexes = std::iter::once(skipped).chain(earlier).take(SKIPS_KEPT).collect();
         self.parking.touch(&Touched { everything: true, ..Touched::default() }, Index(self.notified_index));
@@ -115,11 +115,11 @@ impl Server {
             self.recall_skipped_indexes();
         }
         self.parking.touch(touched, index);
-        self.with_lock_queue(now, |lines, cx| lines.step_lines(cx, &touched.vars, touched.everything));
+        self.with_lock_queue(now, |locks, cx| locks.advance_queues(cx, &touched.vars, touched.everything));
         if touched.everything {
             let api_index = index.0 + self.index_offset;
-            self.sources.events.begin_anew(api_index);
-            self.with_streams(now, |sources, cx| sources.close_subscribers(cx, api_index));
+            self.streams.events.begin_anew(api_index);
+            self.with_streams(now, |streams, cx| streams.close_subscribers(cx, api_index));
             self.tasks.expiry.grace_again();
             self.recheck_permissions(now);
             let index = self.current_state.load().index();
@@ -139,9 +139,9 @@ impl Server {
         }
         self.refresh_ctx(false);
         let (state, ctx, caller) = (self.current_state.load_full(), self.ctx.clone(), own_caller());
-        self.with_streams(now, |sources, cx| {
-            sources.recheck_subscribers(cx, &state, &ctx);
-            sources.recheck_streams(cx, &state, &ctx, &caller);
+        self.with_streams(now, |streams, cx| {
+            streams.recheck_subscribers(cx, &state, &ctx);
+            streams.recheck_streams(cx, &state, &ctx, &caller);
         });
         // Skip the nodes' queries: their secrets authorize them, and there may be very many.
         self.parking.recheck(|query| !is_of_nodes(query.method.name));
@@ -150,7 +150,7 @@ impl Server {
     /// Unbinds the connections of a previous holder of this node ID, and runs the node's parked query again.
     pub(super) fn recheck_node(&mut self, now: Instant, index: Index, id: &str) {
         for conn in rechecks::unbind_others(&mut self.conns, &self.current_state.load(), id) {
-            self.with_streams(now, |sources, cx| sources.end_bridges_over(cx, conn));
+            self.with_streams(now, |streams, cx| streams.end_bridges_over(cx, conn));
         }
         self.parking.touch(&Touched::from([WatchKey::node_allocs(id)]), index);
     }

@@ -40,9 +40,9 @@ impl Server {
         let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
         let Some(active) = self.calls.active(id) else { return };
         let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
-        self.conns.fill_http_info(conn, &mut self.http.facts);
-        let facts = self.http.facts.clone();
-        let work = Work::Parse(LargeRequest::http(*request, facts, self.settings.audit));
+        self.conns.fill_http_info(conn, &mut self.http.info);
+        let info = self.http.info.clone();
+        let work = Work::Parse(LargeRequest::http(*request, info, self.settings.audit));
         self.submit_job(work, caller, JobPurpose::Parse(id, None));
     }
 

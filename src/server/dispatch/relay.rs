@@ -36,7 +36,7 @@ impl Server {
                     self.on_servers_changed(now, leader);
                 }
                 RelayEvent::RulesChecked => {
-                    self.http.facts.visitors = relay.server_rules.origin_policy(&self.settings);
+                    self.http.info.visitors = relay.server_rules.origin_policy(&self.settings);
                     // The relay is ready only now, so that it treats its first HTTP request like every later one.
                     if relay.server_rules.allows_serving() {
                         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
@@ -76,7 +76,7 @@ impl Server {
     pub(in crate::server) fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
-            self.with_streams(now, |sources, cx| sources.move_off(cx, conn, MoveReason::Voluntary));
+            self.with_streams(now, |streams, cx| streams.move_off(cx, conn, MoveReason::Voluntary));
         }
         self.with_node_sessions(now, |sessions, cx| sessions.leave_servers(cx, |to| to == server));
         for id in self.forwarding.forwarded_to(|to| to == server) {
@@ -103,13 +103,13 @@ impl Server {
     /// Takes over a streaming call if a server has made it to the relay's own node. Returns `false` for any other.
     pub(super) fn intercept_agent_stream(&mut self, now: Instant, key: Key) -> bool {
         let Some(relay) = &self.relay else { return false };
-        let Some((conn, _, method, body)) = self.sources.starting(key) else { return false };
+        let Some((conn, _, method, body)) = self.streams.starting(key) else { return false };
         if !self.conns.represented_node(conn).is_some_and(|node_id| relay.node_sessions.is_own(&node_id)) {
             return false;
         }
-        self.with_streams(now, |sources, cx| match method.name {
-            "Agent.Monitor" => sources.on_outcome(cx, key, monitor_of_node(&body), 0),
-            name => sources.refuse(cx, key, &unsupported(name)),
+        self.with_streams(now, |streams, cx| match method.name {
+            "Agent.Monitor" => streams.on_outcome(cx, key, monitor_of_node(&body), 0),
+            name => streams.refuse(cx, key, &unsupported(name)),
         });
         true
     }

@@ -77,7 +77,7 @@ impl Server {
             }
             RelayRequest::Connections => self.conns.list_conns().to_shared(),
             RelayRequest::Table => {
-                calls::table(&self.forwarding, &relay.node_sessions, &self.sources, &self.conns).to_shared()
+                calls::table(&self.forwarding, &relay.node_sessions, &self.streams, &self.conns).to_shared()
             }
             RelayRequest::Leave => {
                 let server = calls::server_to_leave(&query.body, &self.forwarding.servers)?;

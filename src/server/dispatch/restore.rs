@@ -29,14 +29,14 @@ impl Server {
             Ok(unpacked)
         });
         let support = self.peers.check_all_support(&state, CommandTag::RestoreFinish as u64);
-        let (sealer, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
+        let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
         let target = Target {
             state: &state,
             wall: self.ctx.wall,
             clocks_disagree,
             support,
-            sealer: sealer.as_deref(),
+            cipher: cipher.as_deref(),
             leader: &name,
         };
         self.with_restores(now, |restores| restores.on_unpacked(id, run, result, &target));
@@ -107,6 +107,6 @@ impl Server {
             }
             Err((code, text)) => stream_error::response(code, &text),
         };
-        self.with_streams(now, |sources, cx| sources.send_last(cx, caller, message.into()));
+        self.with_streams(now, |streams, cx| streams.send_last(cx, caller, message.into()));
     }
 }

@@ -27,7 +27,7 @@ impl Server {
             http: &mut self.http,
             restores: &mut self.restores,
         };
-        (&mut self.sources, stream_cx)
+        (&mut self.streams, stream_cx)
     }
 
     /// Runs `work` on the served streams, then performs their actions.
@@ -36,19 +36,19 @@ impl Server {
         now: Instant,
         work: impl FnOnce(&mut ServedStreams, &mut StreamContext<'_>) -> R,
     ) -> R {
-        let (sources, mut stream_cx) = self.stream_context(now);
-        let result = work(sources, &mut stream_cx);
+        let (streams, mut stream_cx) = self.stream_context(now);
+        let result = work(streams, &mut stream_cx);
         self.apply_stream_actions(now);
         result
     }
 
     fn apply_stream_actions(&mut self, now: Instant) {
-        while let Some(action) = self.sources.poll_action() {
+        while let Some(action) = self.streams.poll_action() {
             match action {
                 StreamAction::Route(key) => self.route_stream(now, key),
                 StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
-                StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, sources| {
-                    forwarding.no_node_here(cx, sources, key, &to_node)
+                StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, streams| {
+                    forwarding.no_node_here(cx, streams, key, &to_node)
                 }),
             }
         }
@@ -60,7 +60,7 @@ impl Server {
         if self.intercept_agent_stream(now, key) {
             return;
         }
-        self.forward_stream(now, key, |forwarding, cx, sources| forwarding.route_stream(cx, sources, key));
+        self.forward_stream(now, key, |forwarding, cx, streams| forwarding.route_stream(cx, streams, key));
     }
 
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the stream.
@@ -70,24 +70,24 @@ impl Server {
         key: Key,
         work: impl FnOnce(&mut Forwarding, &mut ServerContext<'_>, &ServedStreams) -> StreamNext,
     ) {
-        match work(&mut self.forwarding, context!(self, now), &self.sources) {
+        match work(&mut self.forwarding, context!(self, now), &self.streams) {
             StreamNext::Wait => {}
             StreamNext::Sent => self.process_outbound(now),
             // This server cannot continue a stream that another region has served.
-            StreamNext::Run if self.sources.is_moving(key) => {
-                self.with_streams(now, |sources, cx| sources.refuse(cx, key, "No path to region"))
+            StreamNext::Run if self.streams.is_moving(key) => {
+                self.with_streams(now, |streams, cx| streams.refuse(cx, key, "No path to region"))
             }
             StreamNext::Unreached(to, error) => {
-                self.with_streams(now, |sources, cx| sources.on_attempt_failed(cx, key, &to, &error))
+                self.with_streams(now, |streams, cx| streams.on_attempt_failed(cx, key, &to, &error))
             }
             StreamNext::Run => self.run_streaming(now, key),
             StreamNext::ToNode(to_node) => {
-                self.with_streams(now, |sources, cx| sources.send_to_node(cx, key, &to_node))
+                self.with_streams(now, |streams, cx| streams.send_to_node(cx, key, &to_node))
             }
-            StreamNext::Refuse(text) => self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text)),
+            StreamNext::Refuse(text) => self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text)),
             StreamNext::Deny(text) => {
-                audit::refused_stream(context!(self, now), &self.sources, key, text.as_bytes());
-                self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text));
+                audit::refused_stream(context!(self, now), &self.streams, key, text.as_bytes());
+                self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
             }
         }
     }
@@ -101,10 +101,10 @@ impl Server {
 
     /// Submits the handler of a streaming call to the handler pool.
     fn run_streaming(&mut self, now: Instant, key: Key) {
-        let Some((conn, _, method, body)) = self.sources.starting(key) else { return };
+        let Some((conn, _, method, body)) = self.streams.starting(key) else { return };
         let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return };
         self.refresh_ctx(false);
-        let work = Work::Streaming { method, body, base: self.sources.base_of(key) };
+        let work = Work::Streaming { method, body, base: self.streams.base_of(key) };
         self.submit_job(work, caller, JobPurpose::Stream(key));
     }
 }

@@ -30,11 +30,11 @@ impl Server {
     pub(super) fn drive_tasks(&mut self, now: Instant, input: tasks::Input<'_>) {
         let state = self.current_state.load_full();
         let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
-        let active_key = self.ctx.sealer.as_ref().map(|sealer| &**sealer.active_id());
+        let active_key = self.ctx.sealer.as_ref().map(|cipher| &**cipher.active_id());
         let moment = TaskContext {
             now,
             wall: self.ctx.wall,
-            heard: self.stalls.heard_by(now),
+            read_until: self.stalls.read_until(now),
             state: &state,
             is_leader: self.leader.known.is_self,
             // Nothing may expire while its renewal would be refused.
@@ -52,7 +52,7 @@ impl Server {
                 TaskAction::Log(level, text) => self.outputs.log(level, text),
                 TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
                 TaskAction::RecheckPermissions => self.recheck_permissions(now),
-                TaskAction::Reseal { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reseal(run)),
+                TaskAction::Reencrypt { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reencrypt(run)),
                 TaskAction::BackUp { keep, take: false } => {
                     self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
                 }
@@ -72,7 +72,7 @@ impl Server {
     /// Proposes a task's write, or returns it with the reason if there is no disk space for it. Only re-encryption, the
     /// conversion of secrets and the expiry of nodes are refused here; all are retried later.
     fn propose_for_task(&mut self, command: Command, purpose: WritePurpose) -> Option<(WritePurpose, String)> {
-        if matches!(purpose, WritePurpose::Reseal | WritePurpose::Conversion | WritePurpose::NodeDown(_))
+        if matches!(purpose, WritePurpose::Reencrypt | WritePurpose::Conversion | WritePurpose::NodeDown(_))
             && let Some(text) = self.space.refusal_from(space::refused_from(&command))
         {
             return Some((purpose, text));
@@ -108,12 +108,12 @@ impl Server {
     }
 
     /// Puts loaded or generated keys to use.
-    pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, sealer: Arc<VariableCipher>) {
+    pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, cipher: Arc<VariableCipher>) {
         if self.settings.shares_log {
-            let key_ids = sealer.ids().map(str::to_owned).collect();
+            let key_ids = cipher.ids().map(str::to_owned).collect();
             self.writes.send_input(consensus::Input::Lease(lease::io::Input::KeysLoaded(key_ids)));
         }
-        self.with_keyring(now, |keys, facts| keys.on_keys(facts, signer, sealer));
+        self.with_keyring(now, |keys, cx| keys.on_keys(cx, signer, cipher));
         self.check_key_files(now);
         self.drive_tasks(now, tasks::Input::KeysLoaded);
     }
@@ -121,7 +121,7 @@ impl Server {
     /// Handles the result of storing a key from another server.
     pub(super) fn on_key_kept(&mut self, now: Instant, key_id: &str, error: Option<String>) {
         self.with_peers(now, |peers, cx| {
-            peers.exchange(cx, |keys, ring, lines| keys.on_kept(ring, lines, key_id, error))
+            peers.exchange(cx, |keys, ring, links| keys.on_kept(ring, links, key_id, error))
         });
         if self.keys.files.is_removed(&self.current_state.load(), key_id) {
             self.reload_keys(now);
@@ -179,14 +179,14 @@ impl Server {
     /// Runs `work` on the key ring, then performs its actions.
     pub(super) fn with_keyring(&mut self, now: Instant, work: impl FnOnce(&mut KeyManager, &KeyringContext<'_>)) {
         let state = self.current_state.load_full();
-        let facts = KeyringContext {
+        let cx = KeyringContext {
             wall: self.ctx.wall,
             state: &state,
             leads: self.leader.known.is_self,
             is_shared: self.peers.shares_keys(),
             signer: self.ctx.signer.as_deref(),
         };
-        work(&mut self.keys, &facts);
+        work(&mut self.keys, &cx);
         while let Some(action) = self.keys.poll_action() {
             match action {
                 KeyringAction::Load { key_id, fresh } => self.outputs.output(Output::MakeSigningKey { key_id, fresh }),
@@ -195,8 +195,8 @@ impl Server {
                 KeyringAction::FetchMissing => {
                     self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.look_anew(ring)))
                 }
-                KeyringAction::Use(signer, sealer) => {
-                    use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer)
+                KeyringAction::Use(signer, cipher) => {
+                    use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher)
                 }
                 KeyringAction::Serve => self.begin_to_serve(now),
                 KeyringAction::Refuse(call, text) => {

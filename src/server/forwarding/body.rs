@@ -39,8 +39,9 @@ pub(super) fn body_for(
         ..Patch::default()
     };
     if active.fields.min_query_index > 0 {
-        let asked = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
-        let wait = if asked.is_zero() { settings.default_query_time } else { asked }.min(settings.max_query_time);
+        let requested = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
+        let wait =
+            if requested.is_zero() { settings.default_query_time } else { requested }.min(settings.max_query_time);
         let until = *active.until.get_or_insert(now + wait);
         let until = if node_proof::is_wanted(active, settings, state) { now } else { until };
         // Zero would select the default wait time.

@@ -170,7 +170,7 @@ pub(super) fn for_client(settings: &Settings, method: &Method, body: Box<[u8]>) 
     if !settings.is_relay() || !method.heartbeat {
         return body;
     }
-    let servers = NodeUpdateResponse::from_bytes(&body).ok().and_then(|told| told.servers);
+    let servers = NodeUpdateResponse::from_bytes(&body).ok().and_then(|reply| reply.servers);
     let Some(first) = servers.and_then(|servers| servers.into_iter().next()) else { return body };
     let itself = NodeServerInfo { rpc_advertise_addr: settings.advertise_rpc.clone(), ..first };
     let patch = Patch { servers: Some(&[itself]), ..Patch::default() };

@@ -324,7 +324,7 @@ impl Forwarding {
     /// answer.
     pub(in crate::server) fn reroute_forward(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
         // A deposed leader that still runs resolves its writes within an election; a stopped one never answers.
-        let patience = (cx.settings.election_timeout * 2).max(MIN_DEPOSED_WAIT).min(cx.settings.hold_timeout);
+        let timeout = (cx.settings.election_timeout * 2).max(MIN_DEPOSED_WAIT).min(cx.settings.hold_timeout);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let Some(elsewhere) = active.forwarded_mut() else { return Next::Wait };
         let stays = match elsewhere.destination {
@@ -350,7 +350,7 @@ impl Forwarding {
             cx.outputs.metrics.count(Id::ForwardRetry);
             return Next::Route;
         }
-        cx.calls.set_forward_deadline(id, deadline.min(cx.now + patience));
+        cx.calls.set_forward_deadline(id, deadline.min(cx.now + timeout));
         Next::Wait
     }
 

@@ -12,8 +12,8 @@ use crate::wire::rpc::request_head_bytes_max;
 /// Logs and fails a call for a region of which no server is known.
 pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
-    let (asked, method) = (active.fields.region.clone(), active.query.method.name);
-    cx.outputs.log_cause(cx.now, Cause::Region, format_args!("region={asked:?} method={method}"));
+    let (region, method) = (active.fields.region.clone(), active.query.method.name);
+    cx.outputs.log_cause(cx.now, Cause::Region, format_args!("region={region:?} method={method}"));
     Next::fail("No path to region")
 }
 

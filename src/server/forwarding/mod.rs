@@ -54,7 +54,7 @@ const REFRESH_AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct Forwarding {
     pub(super) outbound: Outbound<Purpose>,
     pub(super) servers: Servers,
-    pub(super) asks: NodeSearches,
+    pub(super) searches: NodeSearches,
     streams: PendingStreams,
     queries: QueryMoves,
     pub(super) stamps: OwnSessions,
@@ -103,7 +103,7 @@ impl Forwarding {
         Forwarding {
             outbound: Outbound::new(settings.pool_idle_timeout),
             servers,
-            asks: NodeSearches::default(),
+            searches: NodeSearches::default(),
             streams: PendingStreams::default(),
             queries: QueryMoves::default(),
             stamps: OwnSessions::default(),
@@ -190,8 +190,8 @@ impl Forwarding {
     // Regions.
 
     /// Merges the regions that another server reported. Returns whether any region is new.
-    pub(super) fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
-        let is_new = self.servers.learn(told);
+    pub(super) fn learn(&mut self, reported: &[(String, Vec<String>)]) -> bool {
+        let is_new = self.servers.learn(reported);
         if is_new {
             self.refresh_at.get_or_insert(Instant::ZERO);
         }

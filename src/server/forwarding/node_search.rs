@@ -23,7 +23,7 @@ use super::Purpose;
 /// Time after which a server that has not answered is assumed to have no connection to the node.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum number of servers asked in one search.
-const MAX_ASKED: usize = 16;
+const MAX_SERVERS: usize = 16;
 
 /// The searches for nodes that are in progress.
 #[derive(Debug, Default)]
@@ -65,8 +65,8 @@ impl NodeSearches {
     /// Registers a search that expects `left` replies, and returns its ID.
     fn begin(&mut self, who: SearchOwner, no_path: &str, left: usize) -> u64 {
         self.last += 1;
-        let asked = NodeSearch { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new() };
-        self.by_id.insert(self.last, asked);
+        let search = NodeSearch { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new() };
+        self.by_id.insert(self.last, search);
         self.last
     }
 
@@ -77,8 +77,8 @@ impl NodeSearches {
         address: &Arc<str>,
         how: OutboundResult,
     ) -> Option<SearchResult> {
-        let asked = self.by_id.get_mut(&ask)?;
-        asked.left = asked.left.saturating_sub(1);
+        let search = self.by_id.get_mut(&ask)?;
+        search.left = search.left.saturating_sub(1);
         if how == OutboundResult::TimedOut {
             return self.end(ask);
         }
@@ -86,19 +86,19 @@ impl NodeSearches {
         match result.and_then(|body| NodeConnQueryResponse::from_bytes(&body).map_err(|error| error.to_string())) {
             Ok(reply) if reply.connected => {
                 let since = go_time_unix_nanos(&reply.established.0).unwrap_or(0);
-                if asked.newest.as_ref().is_none_or(|(other, _)| since > *other) {
-                    asked.newest = Some((since, Arc::clone(address)));
+                if search.newest.as_ref().is_none_or(|(other, _)| since > *other) {
+                    search.newest = Some((since, Arc::clone(address)));
                 }
             }
             Ok(_) => {}
-            Err(error) => asked.errors.push(format!("failed querying server {:?}: {error}", &**address)),
+            Err(error) => search.errors.push(format!("failed querying server {:?}: {error}", &**address)),
         }
         self.end(ask)
     }
 
     /// Ends a search and returns its result, if all servers have answered, failed or timed out.
     fn end(&mut self, ask: u64) -> Option<SearchResult> {
-        self.by_id.get(&ask).filter(|asked| asked.left == 0)?;
+        self.by_id.get(&ask).filter(|search| search.left == 0)?;
         let NodeSearch { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
         let error = if errors.is_empty() { no_path.clone() } else { errors.join("; ") };
         Some(SearchResult { ask, who, to: newest.map(|(_, to)| to), no_path, error })
@@ -115,9 +115,9 @@ impl Forwarding {
         to_node: &ToNode,
         hop: bool,
     ) -> Option<SearchResult> {
-        let most = if hop || cx.settings.is_relay() { 0 } else { MAX_ASKED };
+        let most = if hop || cx.settings.is_relay() { 0 } else { MAX_SERVERS };
         let others: Vec<Arc<str>> = self.servers.alive().take(most).cloned().collect();
-        let ask = self.asks.begin(who, &to_node.no_path, others.len());
+        let ask = self.searches.begin(who, &to_node.no_path, others.len());
         if let SearchOwner::Call(id) = who {
             cx.calls.enter(id, Step::LocatingNode { ask });
         }
@@ -128,7 +128,7 @@ impl Forwarding {
             let outgoing = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
             self.call(cx, address, Purpose::NodeSearch(ask), outgoing, Some(Deadline::at(cx.now + ASK_LIMIT)));
         }
-        self.asks.end(ask)
+        self.searches.end(ask)
     }
 
     /// Forwards a call to the server that the search found, or fails it if there is none.

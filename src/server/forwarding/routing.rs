@@ -32,14 +32,14 @@ enum Fallback {
 }
 
 impl ActiveCall {
-    /// Returns the alternative to sending a local handler's error, if there is one. `patience` is how long the call may
+    /// Returns the alternative to sending a local handler's error, if there is one. `timeout` is how long the call may
     /// wait, and is zero during shutdown.
     fn fallback_for(
         &mut self,
         now: Instant,
         ErrorCode { class, kind }: ErrorCode,
         known: RouteStatus,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Fallback> {
         match self.query.method.access {
             // A server that has just started, or a key that is new: the leader has it, and this server gets it soon.
@@ -47,8 +47,8 @@ impl ActiveCall {
                 if known.elsewhere && !self.fields.hop {
                     return Some(Fallback::AtLeader);
                 }
-                let may_wait = !known.here && !patience.is_zero();
-                (may_wait && now.since(*self.keyless_since.get_or_insert(now)) < patience).then_some(Fallback::Later)
+                let may_wait = !known.here && !timeout.is_zero();
+                (may_wait && now.since(*self.keyless_since.get_or_insert(now)) < timeout).then_some(Fallback::Later)
             }
             // An agent that has just registered through this server can be called through it at once.
             Access::AnyServer if kind == ErrorKind::UnknownNode && known.elsewhere && !self.caught_up => {
@@ -160,7 +160,7 @@ impl Forwarding {
     /// Turns a handler's reply into the call's answer, unless it is an error that calls for forwarding or a retry.
     pub(in crate::server) fn on_reply(&mut self, cx: &mut ServerContext<'_>, id: CallId, reply: Reply) -> Next {
         let ReplyResult::Error(_) = &reply.result else { return Next::Answer(reply) };
-        let patience = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
+        let timeout = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
         let known = self.known_leader(cx);
         // A token that has just been created may not have reached this replica.
         let unconfirmed = cx.calls.active(id).filter(|active| !active.caught_up);
@@ -170,7 +170,7 @@ impl Forwarding {
         {
             return holding::catch_up(cx, id);
         }
-        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, reply.code(), known, patience)) {
+        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, reply.code(), known, timeout)) {
             None => Next::Answer(reply),
             Some(Fallback::AtLeader) => self.forward_to_leader(cx, id),
             Some(Fallback::Later) => Next::Hold,

@@ -88,8 +88,8 @@ impl PendingStreams {
 /// Returns whether an event subscriber starts further beyond the entry at `applied` than a follower normally lags.
 fn is_far_ahead(body: &[u8], applied: u64) -> bool {
     const USUAL_LAG_ENTRIES: u64 = 256;
-    let asked = EventStreamRequest::from_bytes(body);
-    asked.is_ok_and(|asked| !means_from_now(asked.index) && lead(asked.index, applied) > USUAL_LAG_ENTRIES)
+    let request = EventStreamRequest::from_bytes(body);
+    request.is_ok_and(|request| !means_from_now(request.index) && lead(request.index, applied) > USUAL_LAG_ENTRIES)
 }
 
 /// The next step for a streaming call.
@@ -116,10 +116,10 @@ impl Forwarding {
     pub(in crate::server) fn route_stream(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
     ) -> StreamNext {
-        let Some((conn, via, method, body)) = sources.starting(key) else { return StreamNext::Wait };
+        let Some((conn, via, method, body)) = streams.starting(key) else { return StreamNext::Wait };
         if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
                 ToNode { node_id, method: method.name.to_owned(), body, no_path: "No path to node".to_owned() };
@@ -129,11 +129,11 @@ impl Forwarding {
             self.stop_waiting(cx, key);
             return StreamNext::Deny(with_status(403, DENIED));
         }
-        let told = route_fields(&body, 0).unwrap_or_default();
+        let fields = route_fields(&body, 0).unwrap_or_default();
         let own = cx.settings.region.clone();
         // No region means this one. Only an unknown token makes a stream wait until this replica has caught up.
-        let region = if told.region.is_empty() { own.clone() } else { told.region };
-        let fields = RouteFields { region, consistent: false, seen: 0, ..told };
+        let region = if fields.region.is_empty() { own.clone() } else { fields.region };
+        let fields = RouteFields { region, consistent: false, seen: 0, ..fields };
         let is_monitor = method.name == "Agent.Monitor";
         // A server that is barred for not requiring ACL tokens still streams its own log, but nothing else.
         let known = self.known_leader(cx);
@@ -147,7 +147,7 @@ impl Forwarding {
         match route(access, &fields, &own, known) {
             Decision::Here | Decision::HereOnceCaughtUp => match named_server(&self.servers, &body) {
                 Some(to) if is_monitor && !fields.hop => {
-                    self.open_stream(cx, sources, key, to, StreamDestination::Server(true))
+                    self.open_stream(cx, streams, key, to, StreamDestination::Server(true))
                 }
                 _ if may_have_new_token(cx, known, method.access, &body) => self.catch_up_for_stream(cx, key),
                 _ => self.serve_stream(cx, key),
@@ -155,26 +155,26 @@ impl Forwarding {
             // A relay asks any server if the leader has just failed: another one may still reach it.
             Decision::Leader if !(known.is_relay && self.servers.leader_has_failed()) => {
                 match self.servers.leader().cloned() {
-                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Leader),
-                    None => self.hold_stream(cx, sources, key),
+                    Some(to) => self.open_stream(cx, streams, key, to, StreamDestination::Leader),
+                    None => self.hold_stream(cx, streams, key),
                 }
             }
             Decision::Leader | Decision::AnyServer => {
                 let mut rest = self.servers.alive_drawn(cx.rng);
-                sources.rank_servers(key, &mut rest);
+                streams.rank_servers(key, &mut rest);
                 match rest.pop() {
-                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Any(rest)),
-                    None => self.hold_stream(cx, sources, key),
+                    Some(to) => self.open_stream(cx, streams, key, to, StreamDestination::Any(rest)),
+                    None => self.hold_stream(cx, streams, key),
                 }
             }
-            Decision::Region if cx.leader.awaits_admission => self.hold_stream(cx, sources, key),
+            Decision::Region if cx.leader.awaits_admission => self.hold_stream(cx, streams, key),
             Decision::Region if self.servers.knows(&fields.region) => {
                 let mut rest = self.servers.drawn(&fields.region, cx.rng);
-                sources.rank_servers(key, &mut rest);
+                streams.rank_servers(key, &mut rest);
                 cx.outputs.metrics.count_labelled(Id::RpcCrossRegion, &fields.region);
                 match rest.pop() {
-                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Region(rest, Vec::new())),
-                    None if sources.is_moving(key) => self.hold_stream(cx, sources, key),
+                    Some(to) => self.open_stream(cx, streams, key, to, StreamDestination::Region(rest, Vec::new())),
+                    None if streams.is_moving(key) => self.hold_stream(cx, streams, key),
                     None => self.serve_stream(cx, key),
                 }
             }
@@ -185,10 +185,10 @@ impl Forwarding {
                 self.serve_stream(cx, key)
             }
             // Followers may learn of a new leader before it is ready, and they do not retry a stream that it refuses.
-            Decision::Hold if cx.leader.view().is_self => self.hold_stream(cx, sources, key),
+            Decision::Hold if cx.leader.view().is_self => self.hold_stream(cx, streams, key),
             // The forwarder gets the handler's error.
             Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(cx, key),
-            Decision::Hold => self.hold_stream(cx, sources, key),
+            Decision::Hold => self.hold_stream(cx, streams, key),
             Decision::Refuse(text) => StreamNext::Refuse(text.to_owned()),
         }
     }
@@ -242,11 +242,11 @@ impl Forwarding {
 
     /// Holds a streaming call while there is no leader. After the hold timeout, the local handler runs and reports the
     /// error; a relay or a barred server refuses the call instead. A moving stream is held until its move ends.
-    fn hold_stream(&mut self, cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) -> StreamNext {
+    fn hold_stream(&mut self, cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key) -> StreamNext {
         let now = cx.now;
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let hold = cx.settings.hold_timeout;
-        if !sources.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
+        if !streams.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
             let is_barred = self.known_leader(cx).is_barred || cx.settings.is_relay();
             return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
         }
@@ -260,13 +260,13 @@ impl Forwarding {
     fn open_stream(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
         to: Arc<str>,
         toward: StreamDestination,
     ) -> StreamNext {
         let now = cx.now;
-        let Some((conn, _, method, body)) = sources.starting(key) else { return StreamNext::Wait };
+        let Some((conn, _, method, body)) = streams.starting(key) else { return StreamNext::Wait };
         let Some(caller) = caller_of_stream(cx, conn, &body) else { return StreamNext::Wait };
         let in_region = !matches!(toward, StreamDestination::Region(..) | StreamDestination::Any(_));
         let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
@@ -275,7 +275,8 @@ impl Forwarding {
         let resumes = method.row().events && cx.settings.migrates() && !may_serve;
         let note = Note { settings: cx.settings, caller: &caller, node: None, resumes };
         // A server that a relay has picked must still forward a stream for another region.
-        let is_abroad = || route_fields(&body, 0).is_ok_and(|told| !["", &cx.settings.region].contains(&&*told.region));
+        let is_abroad =
+            || route_fields(&body, 0).is_ok_and(|fields| !["", &cx.settings.region].contains(&&*fields.region));
         let forwarded = !(matches!(toward, StreamDestination::Any(_)) && is_abroad());
         let patch = Patch { forwarded, hop: in_region, server_id, ..Patch::default() };
         let Some(argument) = note.attach(&body, &patch) else {
@@ -288,7 +289,7 @@ impl Forwarding {
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let next = if matches!(toward, StreamDestination::Leader) {
             since + cx.settings.hold_timeout
-        } else if sources.is_moving(key) {
+        } else if streams.is_moving(key) {
             now + attempt_limit(cx.settings)
         } else {
             now + OPEN_LIMIT
@@ -303,12 +304,12 @@ impl Forwarding {
     pub(in crate::server) fn on_stream_unsent(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
         ticket: Ticket,
         error: &str,
     ) -> StreamNext {
-        if sources.starting(key).is_none() {
+        if streams.starting(key).is_none() {
             // The caller is gone, or the stream's move has been given up.
             self.stop_waiting(cx, key);
         }
@@ -319,17 +320,17 @@ impl Forwarding {
         // The timeout of an attempt is no result of an outbound call, so nothing else records it.
         self.servers.note_failure(cx.now, &waiting.to);
         match waiting.toward.clone() {
-            _ if sources.is_moving(key) => {
+            _ if streams.is_moving(key) => {
                 let to = Arc::clone(&waiting.to);
                 self.stop_waiting(cx, key);
                 StreamNext::Unreached(to, error.to_owned())
             }
             StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::CaughtUp(_) => {
-                self.hold_stream(cx, sources, key)
+                self.hold_stream(cx, streams, key)
             }
             StreamDestination::Any(mut rest) => match rest.pop() {
-                Some(next) => self.open_stream(cx, sources, key, next, StreamDestination::Any(rest)),
-                None => self.hold_stream(cx, sources, key),
+                Some(next) => self.open_stream(cx, streams, key, next, StreamDestination::Any(rest)),
+                None => self.hold_stream(cx, streams, key),
             },
             StreamDestination::Server(_) => {
                 self.stop_waiting(cx, key);
@@ -338,10 +339,10 @@ impl Forwarding {
             StreamDestination::Region(mut rest, mut causes) => {
                 causes.push(format!("{}: {error}", waiting.to));
                 if let Some(next) = rest.pop() {
-                    return self.open_stream(cx, sources, key, next, StreamDestination::Region(rest, causes));
+                    return self.open_stream(cx, streams, key, next, StreamDestination::Region(rest, causes));
                 }
                 self.stop_waiting(cx, key);
-                let body = sources.starting(key).map(|(_, _, _, body)| body).unwrap_or_default();
+                let body = streams.starting(key).map(|(_, _, _, body)| body).unwrap_or_default();
                 let region = route_fields(&body, 0).unwrap_or_default().region;
                 StreamNext::Refuse(region_unreachable(cx, &region, &causes, error))
             }
@@ -357,18 +358,18 @@ impl Forwarding {
     pub(in crate::server) fn on_stream_due(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
     ) -> StreamNext {
-        if sources.starting(key).is_none() {
+        if streams.starting(key).is_none() {
             self.stop_waiting(cx, key);
         }
         match self.streams.waiting.get(&key).map(|waiting| waiting.ticket) {
             None => StreamNext::Wait,
-            Some(None) => self.route_stream(cx, sources, key),
+            Some(None) => self.route_stream(cx, streams, key),
             Some(Some(ticket)) => {
                 self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
-                self.on_stream_unsent(cx, sources, key, ticket, "i/o timeout")
+                self.on_stream_unsent(cx, streams, key, ticket, "i/o timeout")
             }
         }
     }
@@ -385,25 +386,25 @@ impl Forwarding {
     pub(in crate::server) fn no_node_here(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
         to_node: &ToNode,
     ) -> StreamNext {
         let hop = route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop);
         let verdict = self.locate_node(cx, SearchOwner::Stream(key), to_node, hop);
-        verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(cx, sources, key, verdict))
+        verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(cx, streams, key, verdict))
     }
 
     /// Forwards a stream to the server that the search found, or refuses it if there is none.
     pub(in crate::server) fn on_found_for_stream(
         &mut self,
         cx: &mut ServerContext<'_>,
-        sources: &ServedStreams,
+        streams: &ServedStreams,
         key: Key,
         verdict: SearchResult,
     ) -> StreamNext {
         match verdict.to {
-            Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Server(false)),
+            Some(to) => self.open_stream(cx, streams, key, to, StreamDestination::Server(false)),
             None => StreamNext::Refuse(verdict.error),
         }
     }

@@ -27,7 +27,7 @@ pub struct LargeRequest {
 #[derive(Clone)]
 pub(in crate::server) enum Source {
     Rpc { method: &'static Method, body: Arc<Vec<u8>>, base: u64 },
-    Http { request: Arc<HttpRequest>, facts: HttpInfo },
+    Http { request: Arc<HttpRequest>, info: HttpInfo },
 }
 
 /// A large request in the form in which it can be routed.
@@ -65,8 +65,8 @@ impl LargeRequest {
         LargeRequest { source: Source::Rpc { method, body: Arc::new(body), base }, is_audited }
     }
 
-    pub(in crate::server) fn http(request: HttpRequest, facts: HttpInfo, is_audited: bool) -> LargeRequest {
-        LargeRequest { source: Source::Http { request: Arc::new(request), facts }, is_audited }
+    pub(in crate::server) fn http(request: HttpRequest, info: HttpInfo, is_audited: bool) -> LargeRequest {
+        LargeRequest { source: Source::Http { request: Arc::new(request), info }, is_audited }
     }
 
     /// Returns the size of the body.

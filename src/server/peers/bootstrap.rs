@@ -135,26 +135,26 @@ impl Bootstrap {
     }
 
     /// Returns the next step, if any. `is_linked` says whether a server is currently reachable.
-    pub(super) fn step(&mut self, book: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
+    pub(super) fn step(&mut self, table: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
         if self.keeping.is_some() {
             return None;
         }
         if !self.kept.cluster_id.is_empty() {
-            return self.bootstrap_group(book);
+            return self.bootstrap_group(table);
         }
         if self.disk == Disk::Unread {
             return None;
         }
-        if let Some(step) = self.join_existing(book) {
+        if let Some(step) = self.join_existing(table) {
             return Some(step);
         }
         if self.disk != Disk::Empty || !self.allowed {
             return None;
         }
         if self.kept.founders.is_empty() {
-            return self.promise(book, is_linked);
+            return self.promise(table, is_linked);
         }
-        self.conclude(book).or_else(|| self.replace_promise(book))
+        self.conclude(table).or_else(|| self.replace_promise(table))
     }
 
     fn keep(&mut self, file: ClusterFile, line: String) -> Option<BootstrapStep> {
@@ -163,16 +163,16 @@ impl Bootstrap {
     }
 
     /// Returns the step that bootstraps the group, once the founders have agreed and this replica is still empty.
-    fn bootstrap_group(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
+    fn bootstrap_group(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
         let founders = &self.kept.founders;
         let is_founder = founders.contains(&self.own_id) && self.kept.cluster_id == cluster_id_of(founders);
         if self.founded || self.disk != Disk::Empty || !is_founder {
             return None;
         }
-        let own = book.own();
+        let own = table.own();
         let replica = |id: &String| match *id == own.id {
             true => Some(own.replica),
-            false => book.peer(id).map(|peer| peer.server.replica),
+            false => table.peer(id).map(|peer| peer.server.replica),
         };
         let mut voters: Vec<ReplicaId> =
             founders.iter().map(replica).collect::<Option<Vec<u64>>>()?.into_iter().map(ReplicaId).collect();
@@ -182,15 +182,15 @@ impl Bootstrap {
     }
 
     /// Joins the cluster of another server, unless this server has promised a different group that may still form.
-    fn join_existing(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
-        let told = book.peers().filter_map(|(id, peer)| Some((id, peer.told.as_ref()?)));
-        let mut clusters = told.filter(|(_, told)| !told.cluster_id.is_empty() && !told.removed);
+    fn join_existing(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
+        let hello = table.peers().filter_map(|(id, peer)| Some((id, peer.hello.as_ref()?)));
+        let mut clusters = hello.filter(|(_, hello)| !hello.cluster_id.is_empty() && !hello.removed);
         let promised = !self.kept.founders.is_empty();
         let own_cluster = promised.then(|| cluster_id_of(&self.kept.founders));
-        let is_void = self.is_void(book);
+        let is_void = self.is_void(table);
         let fits = |cluster: &str| own_cluster.as_deref().is_none_or(|own| own == cluster || is_void);
-        let (from, told) = clusters.find(|(_, told)| fits(&told.cluster_id))?;
-        let cluster_id = told.cluster_id.clone();
+        let (from, hello) = clusters.find(|(_, hello)| fits(&hello.cluster_id))?;
+        let cluster_id = hello.cluster_id.clone();
         let line = format!("joining the cluster of another server: cluster_id={cluster_id} server={from}");
         let founders = if own_cluster.as_ref() == Some(&cluster_id) { self.kept.founders.clone() } else { Vec::new() };
         let file = ClusterFile { cluster_id, founders, ..self.kept.clone() };
@@ -199,24 +199,24 @@ impl Bootstrap {
 
     /// Whether the promised group can never form, because one of its founders belongs to another cluster or has
     /// promised a smaller set.
-    fn is_void(&self, book: &PeerTable) -> bool {
+    fn is_void(&self, table: &PeerTable) -> bool {
         let own = cluster_id_of(&self.kept.founders);
-        self.kept.founders.iter().filter_map(|id| book.hello_of(id)).any(|told| {
-            let gave_way = !told.founders.is_empty() && told.founders < self.kept.founders;
-            gave_way || !told.cluster_id.is_empty() && told.cluster_id != own
+        self.kept.founders.iter().filter_map(|id| table.hello_of(id)).any(|hello| {
+            let gave_way = !hello.founders.is_empty() && hello.founders < self.kept.founders;
+            gave_way || !hello.cluster_id.is_empty() && hello.cluster_id != own
         })
     }
 
     /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
-    fn fits(&self, book: &PeerTable, id: &str) -> bool {
-        book.hello_of(id).is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
+    fn fits(&self, table: &PeerTable, id: &str) -> bool {
+        table.hello_of(id).is_some_and(|hello| hello.cluster_id.is_empty() && hello.bootstrap_expect == self.expect)
     }
 
     /// Returns the smallest set that includes this server and that another server has promised.
-    fn proposed<'a>(&self, book: &'a PeerTable) -> Option<&'a Vec<String>> {
+    fn proposed<'a>(&self, table: &'a PeerTable) -> Option<&'a Vec<String>> {
         let expect = usize::try_from(self.expect).ok()?;
-        let proposed = book.peers().filter(|(id, _)| self.fits(book, id)).filter_map(|(id, peer)| {
-            let founders = &peer.told.as_ref()?.founders;
+        let proposed = table.peers().filter(|(id, _)| self.fits(table, id)).filter_map(|(id, peer)| {
+            let founders = &peer.hello.as_ref()?.founders;
             let whole = founders.len() == expect && founders.is_sorted_by(|a, b| a < b);
             (whole && founders.contains(&self.own_id) && founders.contains(id)).then_some(founders)
         });
@@ -224,8 +224,8 @@ impl Bootstrap {
     }
 
     /// Replaces the promise with a smaller set, once the promised group can never form.
-    fn replace_promise(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
-        let smaller = self.proposed(book).filter(|founders| **founders < self.kept.founders && self.is_void(book))?;
+    fn replace_promise(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
+        let smaller = self.proposed(table).filter(|founders| **founders < self.kept.founders && self.is_void(table))?;
         let line = format!("founding a cluster together with others instead: servers={}", smaller.join(","));
         let file = ClusterFile { founders: smaller.clone(), ..self.kept.clone() };
         self.keep(file, line)
@@ -233,13 +233,13 @@ impl Bootstrap {
 
     /// Makes the first promise: the set that another server proposed or, if enough servers are linked and this one has
     /// the lowest ID, the servers with the lowest IDs.
-    fn promise(&mut self, book: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
+    fn promise(&mut self, table: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
         let expect = usize::try_from(self.expect).ok()?;
-        let founders = match self.proposed(book) {
+        let founders = match self.proposed(table) {
             Some(founders) => founders.clone(),
             None => {
-                let linked = |id: &&String| self.fits(book, id) && is_linked(id);
-                let others = book.peers().map(|(id, _)| id).filter(linked).cloned();
+                let linked = |id: &&String| self.fits(table, id) && is_linked(id);
+                let others = table.peers().map(|(id, _)| id).filter(linked).cloned();
                 let mut unfounded: Vec<String> = others.chain([self.own_id.clone()]).collect();
                 unfounded.sort();
                 if unfounded.len() < expect || unfounded.first() != Some(&self.own_id) {
@@ -255,13 +255,13 @@ impl Bootstrap {
     }
 
     /// Whether a founder has promised the same set as this server.
-    fn has_agreed(&self, book: &PeerTable, id: &str) -> bool {
-        id == self.own_id || book.hello_of(id).is_some_and(|told| told.founders == self.kept.founders)
+    fn has_agreed(&self, table: &PeerTable, id: &str) -> bool {
+        id == self.own_id || table.hello_of(id).is_some_and(|hello| hello.founders == self.kept.founders)
     }
 
     /// Assigns the cluster ID once all founders have promised the same set.
-    fn conclude(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
-        if !self.kept.founders.iter().all(|id| self.has_agreed(book, id)) {
+    fn conclude(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
+        if !self.kept.founders.iter().all(|id| self.has_agreed(table, id)) {
             return None;
         }
         let cluster_id = cluster_id_of(&self.kept.founders);
@@ -271,21 +271,21 @@ impl Bootstrap {
 
     /// Returns a message that tells operators what bootstrap is waiting for. `unanswered` are the addresses in
     /// `cluster.join` without a link.
-    pub(super) fn missing(&self, book: &PeerTable, unanswered: &[&str]) -> String {
+    pub(super) fn missing(&self, table: &PeerTable, unanswered: &[&str]) -> String {
         if !self.allowed {
             return "bootstrap_expect is not more than half of the servers that join names: nothing is founded; set it to \
                     how many of them found the cluster, alike on all"
                 .to_owned();
         }
         if self.kept.founders.is_empty() {
-            let known: Vec<String> = book.known().into_iter().map(|server| server.name).collect();
+            let known: Vec<String> = table.known().into_iter().map(|server| server.name).collect();
             let names = if known.is_empty() { "only this one".to_owned() } else { known.join(",") };
             let awaited =
                 if unanswered.is_empty() { String::new() } else { format!("; awaited: {}", unanswered.join(",")) };
             return format!("waiting for {} servers, know {}: {names}{awaited}", self.expect, known.len() + 1);
         }
-        let silent = self.kept.founders.iter().filter(|id| !self.has_agreed(book, id));
-        let silent: Vec<&str> = silent.map(|id| book.peer(id).map_or(id, |peer| &peer.server.name).as_str()).collect();
+        let silent = self.kept.founders.iter().filter(|id| !self.has_agreed(table, id));
+        let silent: Vec<&str> = silent.map(|id| table.peer(id).map_or(id, |peer| &peer.server.name).as_str()).collect();
         format!(
             "waiting for founders that have not agreed: {}; one that is lost for good, or began anew with an empty data \
              directory, never will: then stop all of them, empty their data directories and start them together",

@@ -69,7 +69,7 @@ impl Peers {
         if let (Some(replica), Resolution::Applied { .. }) = (change.removes, &resolution) {
             self.changes.removed.insert(replica);
         }
-        let (level, text) = change.told(&resolution);
+        let (level, text) = change.log_line(&resolution);
         cx.outputs.log(level, text);
         self.schedule_member_check(cx);
         let Some((call, reply)) = change.call else { return };
@@ -102,7 +102,7 @@ impl Peers {
             ClusterChange::RemovePeer { id } => (id, false),
             ClusterChange::TransferLeadership { to: Some(id) } => (id, true),
             ClusterChange::TransferLeadership { to: None } => {
-                self.transfer(cx.writes, None, Change::asked(call, reply, "handing leadership over".to_owned()));
+                self.transfer(cx.writes, None, Change::requested(call, reply, "handing leadership over".to_owned()));
                 return Next::Wait;
             }
             ClusterChange::RotateSecret => {
@@ -119,15 +119,15 @@ impl Peers {
             true if is_self => return Next::Answer(reply),
             true => {
                 let what = format!("handing leadership over: to={id}");
-                self.transfer(cx.writes, Some(replica), Change::asked(call, reply, what));
+                self.transfer(cx.writes, Some(replica), Change::requested(call, reply, what));
             }
             false if is_self => {
                 let what = format!("handing leadership over before removal: id={id}");
-                self.transfer(cx.writes, None, Change { again: true, ..Change::asked(call, reply, what) });
+                self.transfer(cx.writes, None, Change { again: true, ..Change::requested(call, reply, what) });
             }
             false => {
                 let what = format!("removing a server as asked: id={id}");
-                let waits = Change { removes: Some(replica.0), ..Change::asked(call, reply, what) };
+                let waits = Change { removes: Some(replica.0), ..Change::requested(call, reply, what) };
                 self.change_member(cx, MemberChange::Remove(replica), waits);
             }
         }
@@ -158,7 +158,7 @@ impl Peers {
 
 impl Change {
     /// Returns the log line for the change's resolution.
-    fn told(&self, resolution: &Resolution) -> (Level, String) {
+    fn log_line(&self, resolution: &Resolution) -> (Level, String) {
         let what = &self.what;
         match resolution {
             Resolution::Applied { .. } => (Level::Info, format!("cluster changed: {what}")),
@@ -172,7 +172,7 @@ impl Change {
         }
     }
 
-    fn asked(call: CallId, reply: Reply, what: String) -> Change {
+    fn requested(call: CallId, reply: Reply, what: String) -> Change {
         Change { call: Some((call, Box::new(reply))), ..Change::own(what) }
     }
 

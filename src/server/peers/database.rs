@@ -12,8 +12,10 @@ impl Peers {
         if let Some(own) = cx.leader.database.timeline {
             // A server that is no member may be running on a promoted copy, as in a restore drill.
             let members = self.machine.peer_table.peers().filter(|(_, peer)| self.is_member(peer.server.replica));
-            let told = members.filter_map(|(_, peer)| peer.beat.timeline);
-            if let Some(newest) = told.filter(|told| own.is_before(*told)).max_by_key(|told| told.number) {
+            let reported = members.filter_map(|(_, peer)| peer.beat.timeline);
+            if let Some(newest) =
+                reported.filter(|reported| own.is_before(*reported)).max_by_key(|reported| reported.number)
+            {
                 cx.writes.send_input(Input::Lease(io::Input::PeerTimeline(newest)));
             }
         }

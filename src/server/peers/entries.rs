@@ -123,7 +123,7 @@ impl Peers {
         // A server that answers this leader has started, although its last heartbeat may be from before that.
         let answered = progress.and_then(|progress| progress.heard).is_some_and(|at| cx.now.since(at) < limit);
         let conditions = peer.beat.conditions.iter().filter(|condition| !answered || condition.name != STARTING);
-        let has_left = peer.beat.leaving || peer.told.as_ref().is_some_and(|told| told.removed);
+        let has_left = peer.beat.leaving || peer.hello.as_ref().is_some_and(|hello| hello.removed);
         let status = match heard {
             _ if has_left => ServerStatus::Left,
             Some(silence) if silence < limit => ServerStatus::Alive,

@@ -42,7 +42,7 @@ impl PeerMachine {
     pub(super) fn hello(&mut self, conn: ConnId) -> Hello {
         let cluster_id = self.bootstrap.cluster_id().to_owned();
         let is_dialled = self.links.address_of(conn).is_some();
-        let challenge = self.proofs.greet(conn, is_dialled, &cluster_id);
+        let challenge = self.proofs.begin_handshake(conn, is_dialled, &cluster_id);
         Hello {
             version: VERSION,
             cluster_id,
@@ -75,7 +75,7 @@ impl PeerMachine {
 
     /// Sends a new proof on every established link, after the secret has changed.
     pub(super) fn prove_again(&mut self) {
-        for conn in self.links.greeted() {
+        for conn in self.links.with_hello_sent() {
             if matches!(self.links.kind(conn), Some(LinkKind::Outgoing(Some(_)) | LinkKind::Incoming(Some(_)))) {
                 self.send_proof(conn);
             }
@@ -108,7 +108,7 @@ impl PeerMachine {
         let answer = if is_incoming { Some(self.hello(conn)) } else { None };
         let is_first = self.proofs.hear(conn, hello);
         if hello.challenge.0.is_empty() {
-            return self.judge(now, conn, kind, hello);
+            return self.admit_or_refuse(now, conn, kind, hello);
         }
         match answer {
             _ if !is_first => {}
@@ -132,11 +132,11 @@ impl PeerMachine {
             self.refuse(now, conn, matches!(kind, LinkKind::Incoming(_)), &hello, why);
             return None;
         }
-        self.judge(now, conn, kind, &hello)
+        self.admit_or_refuse(now, conn, kind, &hello)
     }
 
     /// Admits or refuses the other side of a link.
-    fn judge(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
+    fn admit_or_refuse(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
         let is_incoming = matches!(kind, LinkKind::Incoming(_));
         let is_proved = self.admits(conn, &hello.server);
         let objection = if is_proved { self.fork_objection(hello) } else { Some(NO_PROOF.to_owned()) };
@@ -281,7 +281,7 @@ impl PeerMachine {
     /// Returns the credentials that other servers present to this one, by server ID: the challenges that this server
     /// sent on their inbound links.
     pub(in crate::server) fn passes(&self) -> BTreeMap<String, SessionKey> {
-        let linked = self.links.greeted().into_iter().filter_map(|conn| match self.links.kind(conn)? {
+        let linked = self.links.with_hello_sent().into_iter().filter_map(|conn| match self.links.kind(conn)? {
             LinkKind::Incoming(Some(id)) => Some((id, SessionKey(self.proofs.own_challenge(conn)))),
             _ => None,
         });
@@ -309,7 +309,7 @@ impl PeerMachine {
             return;
         }
         self.check_at = None;
-        for conn in self.links.greeted() {
+        for conn in self.links.with_hello_sent() {
             let (id, is_incoming) = match self.links.kind(conn) {
                 Some(LinkKind::Outgoing(Some(id))) => (id, false),
                 Some(LinkKind::Incoming(Some(id))) => (id, true),

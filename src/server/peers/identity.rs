@@ -131,7 +131,7 @@ impl PeerMachine {
     pub(super) fn verdict(&mut self, now: Instant, conn: ConnId, claimant: &ServerHello) -> Verdict {
         let id = &claimant.id;
         let peer = self.peer_table.peer(id);
-        if peer.is_some_and(|peer| peer.told.is_some() && peer.server == *claimant) {
+        if peer.is_some_and(|peer| peer.hello.is_some() && peer.server == *claimant) {
             return Verdict::Admit;
         }
         let remembered = || self.bootstrap.address_of(id).filter(|_| !self.ignores_former_peers);
@@ -218,7 +218,7 @@ impl PeerMachine {
     }
 
     /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
-    pub(super) fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
+    pub(super) fn on_removal_notice(&mut self, now: Instant, id: &str, reason: &str) {
         let Some(peer) = self.peer_table.peer(id) else { return };
         let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
         if LinkRefusal::of(reason) == LinkRefusal::Removed && leads {

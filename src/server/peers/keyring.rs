@@ -111,51 +111,51 @@ impl KeyManager {
     /// unless a newer one is in use.
     pub(in crate::server) fn on_keys(
         &mut self,
-        facts: &KeyringContext<'_>,
+        cx: &KeyringContext<'_>,
         signer: Arc<Signer>,
-        sealer: Arc<VariableCipher>,
+        cipher: Arc<VariableCipher>,
     ) {
-        if self.files.is_removed(facts.state, signer.key_id()) {
+        if self.files.is_removed(cx.state, signer.key_id()) {
             // The key was removed while it was being loaded, and must not be taken for a new one.
             return self.actions.push_back(KeyringAction::FetchMissing);
         }
-        let place = |id: &str| facts.state.signing_keys().iter().position(|key| key.key_id == id);
+        let place = |id: &str| cx.state.signing_keys().iter().position(|key| key.key_id == id);
         let known = place(signer.key_id());
-        let (key_id, create_time) = (signer.key_id().to_owned(), facts.wall.unix_nanos());
+        let (key_id, create_time) = (signer.key_id().to_owned(), cx.wall.unix_nanos());
         if known.is_none()
             && let Some(making) = self.rotation.as_mut().filter(|making| making.fresh.is_none())
         {
             // A plain rotation takes over an unfinished full one, whose key may then be removed like any other.
             let is_full = making.finish == Finish::KeyringRotate { full: true };
-            let rekey = is_full || facts.state.rows_to_reencrypt() > 0;
+            let rekey = is_full || cx.state.rows_to_reencrypt() > 0;
             let public_key = Bytes(signer.public_key().to_vec());
             let key = RootKey { key_id: key_id.clone(), public_key, create_time, rekey };
-            making.fresh = Some((signer, sealer));
+            making.fresh = Some((signer, cipher));
             let (command, internal) = (Command::RootKeyAdd(key), OwnProposal::NewKey);
             return self.actions.push_back(KeyringAction::Spread(FreshKey { key_id, command, internal, keys: None }));
         }
         if known.is_none() {
-            if facts.is_shared && !facts.leads {
+            if cx.is_shared && !cx.leads {
                 return;
             }
             let public_key = signer.public_key().to_vec();
             let command = Command::SigningKeyAdd { key_id: key_id.clone(), public_key, create_time };
-            let fresh = FreshKey { key_id, command, internal: OwnProposal::Other, keys: Some((signer, sealer)) };
+            let fresh = FreshKey { key_id, command, internal: OwnProposal::Other, keys: Some((signer, cipher)) };
             return self.actions.push_back(KeyringAction::Spread(fresh));
         }
         // The result of an earlier load may arrive after a newer key is in use.
-        let held = facts.signer.and_then(|held| place(held.key_id()));
+        let held = cx.signer.and_then(|held| place(held.key_id()));
         if known >= held {
-            self.actions.push_back(KeyringAction::Use(signer, sealer));
+            self.actions.push_back(KeyringAction::Use(signer, cipher));
         }
         self.actions.push_back(KeyringAction::Serve);
     }
 
     /// Puts the newest shared key to use on a new leader, first generating or fetching it if necessary.
-    pub(in crate::server) fn use_shared(&mut self, facts: &KeyringContext<'_>) {
-        self.actions.push_back(match facts.state.signing_keys().last() {
+    pub(in crate::server) fn use_shared(&mut self, cx: &KeyringContext<'_>) {
+        self.actions.push_back(match cx.state.signing_keys().last() {
             None => KeyringAction::Load { key_id: None, fresh: false },
-            Some(newest) if facts.signer.is_some_and(|signer| signer.key_id() == newest.key_id) => KeyringAction::Serve,
+            Some(newest) if cx.signer.is_some_and(|signer| signer.key_id() == newest.key_id) => KeyringAction::Serve,
             Some(_) => KeyringAction::FetchMissing,
         });
     }
@@ -172,9 +172,9 @@ impl KeyManager {
         let Some(KeyRotation { call, finish, fresh, .. }) = self.rotation.take() else { return };
         let text = match resolution {
             Resolution::Applied { index, result } => {
-                if let Some((signer, sealer)) = fresh.filter(|_| result == ApplyResult::Done) {
+                if let Some((signer, cipher)) = fresh.filter(|_| result == ApplyResult::Done) {
                     let text = format!("new key in use: key_id={} index={index}", signer.key_id());
-                    self.actions.extend([KeyringAction::Log(Level::Info, text), KeyringAction::Use(signer, sealer)]);
+                    self.actions.extend([KeyringAction::Log(Level::Info, text), KeyringAction::Use(signer, cipher)]);
                 }
                 return self.actions.push_back(KeyringAction::Finish(call, finish, Resolved { index, result }));
             }
@@ -224,14 +224,14 @@ mod tests {
             (Box::new(move |keys| keys.on_settled(applied.clone())), "finish"),
         ];
         let mut keys = KeyManager::default();
-        for (end, told) in ends {
+        for (end, expected) in ends {
             assert!(keys.make(Instant::ZERO, CallId(1), rotate.clone()));
             assert!(!keys.make(Instant::ZERO, CallId(2), rotate.clone()), "one at a time");
             assert_eq!(names(&mut keys), ["make"]);
             keys.on_due(Instant::ZERO);
             assert!(keys.next().is_some() && names(&mut keys).is_empty());
             end(&mut keys);
-            assert_eq!((names(&mut keys), keys.next()), (vec![told], None));
+            assert_eq!((names(&mut keys), keys.next()), (vec![expected], None));
         }
     }
 }

@@ -64,7 +64,7 @@ enum ReplacementKey {
     /// Create one at this time, unless a key has arrived by then.
     At(Instant),
     /// A key was requested, which happens once per leadership. The disk worker retries until it has created one.
-    Asked,
+    Requested,
 }
 
 /// Purpose of a read of key files.
@@ -159,8 +159,8 @@ impl KeyExchange {
     pub(in crate::server) fn look(&mut self, ring: &KeyContext<'_>) {
         let index = ring.state.signing_keys_index().0;
         let is_checked = self.checked == Some(index);
-        let is_asked = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
-        if ring.is_shared && !is_checked && !is_asked {
+        let is_requested = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
+        if ring.is_shared && !is_checked && !is_requested {
             self.reload(ring);
         }
     }
@@ -212,17 +212,17 @@ impl KeyExchange {
     pub(in crate::server) fn on_files(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         files: Vec<(String, KeyFile)>,
     ) {
         self.reading = false;
         let Some((what, key_ids)) = self.reads.pop_front() else { return };
         match what {
-            Read::Check(index) => self.on_checked(ring, lines, index, &key_ids, &files),
+            Read::Check(index) => self.on_checked(ring, links, index, &key_ids, &files),
             Read::Restore(id) => self.actions.push_back(KeyAction::Found(id, files)),
             Read::Give(conn) => {
                 for (key_id, secret) in files {
-                    lines.send(conn, &RaftFrame::Key { key_id, secret });
+                    links.send(conn, &RaftFrame::Key { key_id, secret });
                 }
             }
             Read::Spread => {
@@ -230,7 +230,7 @@ impl KeyExchange {
                     let file = files.into_iter().find(|(key_id, _)| *key_id == spread.key.key_id);
                     spread.file = file.map(|(_, file)| file);
                     spread.again_at = ring.now;
-                    self.spread_on(ring, lines);
+                    self.spread_on(ring, links);
                 }
             }
         }
@@ -241,7 +241,7 @@ impl KeyExchange {
     fn on_checked(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         index: u64,
         key_ids: &[String],
         files: &[(String, KeyFile)],
@@ -263,18 +263,18 @@ impl KeyExchange {
             let text = format!("asking other servers for missing keys: keys={}", self.wanted.len());
             self.actions.push_back(KeyAction::Log(Level::Info, text));
             (self.ask_at, self.backoff) = (Some(ring.now), Backoff::default());
-            self.ask(ring.now, lines);
+            self.ask(ring.now, links);
         }
     }
 
-    fn ask(&mut self, now: Instant, lines: &mut impl LinkSender) {
+    fn ask(&mut self, now: Instant, links: &mut impl LinkSender) {
         if self.ask_at.is_none_or(|at| now < at) {
             return;
         }
         self.ask_at = Some(self.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX));
         let key_ids: Vec<String> = self.wanted.iter().take(KEYS_MAX).cloned().collect();
-        for conn in lines.usable() {
-            lines.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });
+        for conn in links.usable() {
+            links.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });
         }
     }
 
@@ -282,7 +282,7 @@ impl KeyExchange {
     pub(in crate::server) fn on_frame(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         conn: ConnId,
         replica: u64,
         frame: RaftFrame,
@@ -310,7 +310,7 @@ impl KeyExchange {
                     && spread.key.key_id == key_id
                 {
                     spread.kept.insert(replica);
-                    self.spread_on(ring, lines);
+                    self.spread_on(ring, links);
                 }
             }
             _ => {}
@@ -321,7 +321,7 @@ impl KeyExchange {
     pub(in crate::server) fn on_kept(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         key_id: &str,
         error: Option<String>,
     ) {
@@ -331,7 +331,7 @@ impl KeyExchange {
             return self.actions.push_back(KeyAction::Log(Level::Error, text));
         }
         if let Some(conn) = conn {
-            lines.send(conn, &RaftFrame::KeyKept { key_id: key_id.to_owned() });
+            links.send(conn, &RaftFrame::KeyKept { key_id: key_id.to_owned() });
         }
         if self.wanted.remove(key_id) {
             if self.wanted.is_empty() {
@@ -357,13 +357,13 @@ impl KeyExchange {
     }
 
     /// Sends the new key to the voters that lack it, or proposes it if a majority has it.
-    fn spread_on(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
+    fn spread_on(&mut self, ring: &KeyContext<'_>, links: &mut impl LinkSender) {
         let Some(spread) = &mut self.spread else { return };
         let (kept, mut lacking): (Vec<u64>, Vec<u64>) =
             ring.voters.iter().map(|replica| replica.0).partition(|replica| spread.kept.contains(replica));
         if ring.waits && ring.shares_log {
             // Nothing is served until there is a key, and those that are gone may stay away.
-            lacking.retain(|replica| lines.to_replica(*replica).is_some());
+            lacking.retain(|replica| links.to_replica(*replica).is_some());
         }
         if kept.len() > lacking.len() {
             if let Some(spread) = self.spread.take() {
@@ -377,26 +377,26 @@ impl KeyExchange {
         spread.again_at = ring.now + RETRY_MAX;
         let key_id = spread.key.key_id.clone();
         let Some(secret) = spread.file.clone() else { return self.read(Read::Spread, vec![key_id]) };
-        for conn in lacking.into_iter().filter_map(|replica| lines.to_replica(replica)).collect::<Vec<_>>() {
-            lines.send(conn, &RaftFrame::Key { key_id: key_id.clone(), secret: secret.clone() });
+        for conn in lacking.into_iter().filter_map(|replica| links.to_replica(replica)).collect::<Vec<_>>() {
+            links.send(conn, &RaftFrame::Key { key_id: key_id.clone(), secret: secret.clone() });
         }
     }
 
     fn end(&mut self, key: FreshKey) {
         self.actions.push_back(KeyAction::Propose(key.command, key.internal));
-        self.actions.extend(key.keys.map(|(signer, sealer)| KeyAction::Use(signer, sealer)));
+        self.actions.extend(key.keys.map(|(signer, cipher)| KeyAction::Use(signer, cipher)));
     }
 
     /// Handles any deadlines that have passed.
-    pub(in crate::server) fn on_due(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
-        self.ask(ring.now, lines);
+    pub(in crate::server) fn on_due(&mut self, ring: &KeyContext<'_>, links: &mut impl LinkSender) {
+        self.ask(ring.now, links);
         if matches!(self.another, ReplacementKey::At(at) if at <= ring.now) {
-            self.another = ReplacementKey::Asked;
+            self.another = ReplacementKey::Requested;
             let newest = ring.state.signing_keys().last().filter(|_| ring.waits && self.spread.is_none());
             self.actions.extend(newest.map(|key| KeyAction::Load(key.key_id.clone())));
         }
         if self.spread.as_ref().is_some_and(|spread| spread.again_at <= ring.now) {
-            self.spread_on(ring, lines);
+            self.spread_on(ring, links);
         }
     }
 }

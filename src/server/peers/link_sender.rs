@@ -19,7 +19,7 @@ pub(in crate::server) trait LinkSender {
     /// Sends a frame; false when the link is gone or has too much to send.
     fn send(&mut self, conn: ConnId, frame: &RaftFrame) -> bool;
     /// Whether this server's disk has enough free space for a snapshot.
-    fn has_room(&self) -> bool;
+    fn has_space(&self) -> bool;
 }
 
 /// The implementation of [`LinkSender`] on a server's connection table.
@@ -27,7 +27,7 @@ pub(in crate::server) struct ServerLinkSender<'a> {
     pub(in crate::server) now: Instant,
     pub(in crate::server) links: &'a Links,
     pub(in crate::server) conns: &'a mut Table<ConnInfo>,
-    pub(in crate::server) has_room: bool,
+    pub(in crate::server) has_space: bool,
 }
 
 impl LinkSender for ServerLinkSender<'_> {
@@ -47,7 +47,7 @@ impl LinkSender for ServerLinkSender<'_> {
         self.conns.work(conn, |c| c.send_raft(self.now, frame)).unwrap_or(false)
     }
 
-    fn has_room(&self) -> bool {
-        self.has_room
+    fn has_space(&self) -> bool {
+        self.has_space
     }
 }

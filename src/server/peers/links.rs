@@ -241,7 +241,7 @@ impl Links {
     }
 
     /// Extends a link's deadline after bytes have arrived on it.
-    pub(super) fn on_heard(&mut self, now: Instant, conn: ConnId) {
+    pub(super) fn on_received(&mut self, now: Instant, conn: ConnId) {
         if let Some(link) = self.outgoing.get_mut(&conn) {
             link.answered = now;
         } else if let Some(link) = self.incoming.get_mut(&conn)
@@ -347,7 +347,7 @@ impl Links {
     }
 
     /// Returns the live outbound links and the established inbound links, on all of which this server has sent a hello.
-    pub(super) fn greeted(&self) -> Vec<ConnId> {
+    pub(super) fn with_hello_sent(&self) -> Vec<ConnId> {
         let dialled = self.outgoing.iter().filter(|(_, link)| !link.over).map(|(conn, _)| *conn);
         let answered = self.incoming.iter().filter(|(_, link)| !link.over && link.id.is_some()).map(|(conn, _)| *conn);
         dialled.chain(answered).collect()

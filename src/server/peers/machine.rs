@@ -99,7 +99,7 @@ pub(in crate::server) struct PeerMachine {
     /// Servers of other regions, by region, as sent in hellos.
     pub(in crate::server) regions: BTreeMap<String, Vec<String>>,
     pub(super) actions: VecDeque<PeerAction>,
-    said: BTreeMap<String, Instant>,
+    logged: BTreeMap<String, Instant>,
     /// Whether the contents of the hello have changed since it was last sent.
     pub(super) hello_is_old: bool,
     /// Time of the next report of what bootstrap is waiting for.
@@ -129,13 +129,13 @@ impl PeerMachine {
         };
         let named = settings.join.iter().filter(|address| **address != settings.advertise_rpc).count();
         let allowed = is_majority(settings.bootstrap_expect, named + 1);
-        let founding = Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed);
+        let bootstrap = Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed);
         let rng = Rng::from_seed(settings.seed ^ settings.replica.0.rotate_left(17));
         let mut links = Links::new(LinkTiming::of(settings.election_timeout), rng, &own.rpc_addr);
         for address in &settings.join {
             links.add_target(now, address, None, true);
         }
-        let last = founding.address_of(&own.id).or(recorded.get(&own.id).map(String::as_str));
+        let last = bootstrap.address_of(&own.id).or(recorded.get(&own.id).map(String::as_str));
         let former = last.filter(|last| *last != own.rpc_addr);
         let ignores_former_peers = named > 0 && last != Some(&own.rpc_addr);
         for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id && !ignores_former_peers) {
@@ -155,7 +155,7 @@ impl PeerMachine {
             lost_entries,
             peer_table: PeerTable::new(own),
             links,
-            bootstrap: founding,
+            bootstrap,
             proofs: Proofs::new(settings),
             secret_versions: BTreeMap::new(),
             check_at: None,
@@ -172,7 +172,7 @@ impl PeerMachine {
             removed: false,
             regions: settings.regions.iter().cloned().collect(),
             actions,
-            said: BTreeMap::new(),
+            logged: BTreeMap::new(),
             hello_is_old: false,
             waiting_at: now + FIRST_WAIT,
             last_refusal: None,
@@ -232,9 +232,9 @@ impl PeerMachine {
 
     /// Logs a line unless it was logged recently.
     pub(super) fn log_seldom(&mut self, now: Instant, level: Level, text: String) {
-        self.said.retain(|_, at| now.since(*at) < SAME_LINE);
-        if self.said.len() < LINES_MAX && !self.said.contains_key(&text) {
-            self.said.insert(text.clone(), now);
+        self.logged.retain(|_, at| now.since(*at) < SAME_LINE);
+        if self.logged.len() < LINES_MAX && !self.logged.contains_key(&text) {
+            self.logged.insert(text.clone(), now);
             self.log(level, text);
         }
     }
@@ -282,7 +282,7 @@ impl PeerMachine {
         }
         if std::mem::take(&mut self.hello_is_old) {
             // Inbound links too, so that an older hello in flight there is superseded.
-            for conn in self.links.greeted() {
+            for conn in self.links.with_hello_sent() {
                 self.send_hello(conn);
             }
         }
@@ -357,7 +357,7 @@ impl PeerMachine {
     /// Handles a frame, and returns anything that the owner must act on.
     pub(super) fn on_frame(&mut self, now: Instant, conn: ConnId, frame: RaftFrame) -> Option<FrameOutcome> {
         let kind = self.links.kind(conn)?;
-        self.links.on_heard(now, conn);
+        self.links.on_received(now, conn);
         let (id, frame) = match (&kind, frame) {
             (_, RaftFrame::Hello(hello)) => return self.on_hello(now, conn, &kind, &hello),
             (_, RaftFrame::Proof { macs }) => return self.on_proof(now, conn, &kind, macs),
@@ -399,7 +399,7 @@ impl PeerMachine {
                 return None;
             }
             (LinkKind::Incoming(Some(id)), RaftFrame::Refused { reason }) => {
-                self.on_told_removed(now, id, &reason);
+                self.on_removal_notice(now, id, &reason);
                 return None;
             }
             (LinkKind::Outgoing(Some(id)), frame) => {
@@ -425,17 +425,17 @@ impl PeerMachine {
     /// Takes part of a frame as a sign of life. The time limits of the handshake are not extended.
     pub(super) fn on_bytes(&mut self, now: Instant, conn: ConnId) {
         if let Some(LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id))) = self.links.kind(conn) {
-            self.links.on_heard(now, conn);
+            self.links.on_received(now, conn);
             self.hear(now, &id, None);
             self.answer(now, conn, None);
         }
     }
 
-    /// Sends a heartbeat back on an inbound link if one is due. `asked` is the number of the heartbeat being answered,
+    /// Sends a heartbeat back on an inbound link if one is due. `number` is the number of the heartbeat being answered,
     /// if any.
-    fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {
-        if self.links.answers(now, conn, asked.is_some()) {
-            self.send_beat(conn, asked.unwrap_or(0));
+    fn answer(&mut self, now: Instant, conn: ConnId, number: Option<u64>) {
+        if self.links.answers(now, conn, number.is_some()) {
+            self.send_beat(conn, number.unwrap_or(0));
         }
     }
 

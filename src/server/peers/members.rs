@@ -90,7 +90,7 @@ fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Op
 
 /// Whether a server's build can read a state.
 fn can_read(peer: &Peer, state: &State) -> bool {
-    peer.told.as_ref().is_some_and(|told| is_known_to(told.newest_command, state.newest_command()))
+    peer.hello.as_ref().is_some_and(|hello| is_known_to(hello.newest_command, state.newest_command()))
 }
 
 fn record_of(server: &ServerHello, newest_command: u64) -> ServerRecord {
@@ -158,10 +158,10 @@ impl Peers {
         let machine = &self.machine;
         let mut commands = Vec::new();
         let heard = machine.peer_table.peers().filter(|(id, peer)| {
-            let is_ours = peer.told.as_ref().is_some_and(|told| told.cluster_id == machine.cluster_id());
+            let is_ours = peer.hello.as_ref().is_some_and(|hello| hello.cluster_id == machine.cluster_id());
             is_ours && machine.links.to_server(id).is_some()
         });
-        let servers = heard.filter_map(|(_, peer)| Some((&peer.server, peer.told.as_ref()?.newest_command)));
+        let servers = heard.filter_map(|(_, peer)| Some((&peer.server, peer.hello.as_ref()?.newest_command)));
         let servers = servers.chain([(machine.peer_table.own(), NEWEST_COMMAND)]);
         for (server, newest_command) in servers.filter(|(server, _)| self.is_member(server.replica)) {
             let record = record_of(server, newest_command);
@@ -170,7 +170,7 @@ impl Peers {
             }
         }
         for record in state.servers() {
-            let joins = machine.peer_table.hello_of(&record.id).is_some_and(|told| !told.removed)
+            let joins = machine.peer_table.hello_of(&record.id).is_some_and(|hello| !hello.removed)
                 && machine.links.to_server(&record.id).is_some();
             if !self.is_member(record.replica) && (!joins || self.changes.removed.contains(&record.replica)) {
                 commands.push(Command::ServerRemove { id: record.id.clone() });

@@ -76,7 +76,7 @@ pub(super) enum PeerEvent {
     /// The cluster has not been bootstrapped, for the given reason.
     Waits(String),
     /// A message from the leader arrived.
-    LeaderHeard,
+    LeaderContact,
     /// Keys that are on enough disks to be used.
     Keys(Arc<Signer>, Arc<VariableCipher>),
     /// The key files that were found for the restore with this ID.
@@ -202,18 +202,18 @@ impl Peers {
         self.news.pop_front()
     }
 
-    /// Handles due deadlines. Link timeouts are measured against `heard`, the time up to which all input has been read.
-    pub(super) fn on_due(&mut self, cx: &mut ServerContext<'_>, heard: Instant) {
+    /// Handles due deadlines. Link timeouts are measured against `read_until`, the time up to which all input has been read.
+    pub(super) fn on_due(&mut self, cx: &mut ServerContext<'_>, read_until: Instant) {
         let now = cx.now;
 
-        if self.next().is_none_or(|due| heard < due) {
+        if self.next().is_none_or(|due| read_until < due) {
             return;
         }
         self.refresh_own_beat(cx);
-        self.machine.on_due(heard);
+        self.machine.on_due(read_until);
         self.perform(cx);
-        self.transfers(cx, |transfers, lines| transfers.on_due(now, lines));
-        self.exchange(cx, |keys, ring, lines| keys.on_due(ring, lines));
+        self.transfers(cx, |transfers, links| transfers.on_due(now, links));
+        self.exchange(cx, |keys, ring, links| keys.on_due(ring, links));
         self.check_members(cx);
         if self.look_at.is_some_and(|at| at <= now) {
             self.look_at = None;
@@ -338,7 +338,7 @@ impl Peers {
             Some(FrameOutcome::Up(replica)) => {
                 cx.writes.send_input(raft::Input::LinkChanged(ReplicaId(replica)).into());
                 self.unreachable.remove(&replica);
-                self.transfers(cx, |transfers, lines| transfers.begin(lines, replica));
+                self.transfers(cx, |transfers, links| transfers.begin(links, replica));
                 self.warn_of_clear_keys(cx);
                 let peer = self.machine.peer_table.by_replica(replica);
                 self.news.extend(peer.map(|peer| PeerEvent::Linked(peer.server.rpc_addr.clone())));
@@ -350,10 +350,10 @@ impl Peers {
                 RaftFrame::KeysWanted { .. } | RaftFrame::Key { .. } | RaftFrame::KeyKept { .. } => {
                     // Keys are for members alone.
                     if self.is_member(replica) {
-                        self.exchange(cx, |keys, ring, lines| keys.on_frame(ring, lines, id, replica, frame));
+                        self.exchange(cx, |keys, ring, links| keys.on_frame(ring, links, id, replica, frame));
                     }
                 }
-                _ => self.transfers(cx, |transfers, lines| transfers.on_frame(now, lines, id, replica, frame)),
+                _ => self.transfers(cx, |transfers, links| transfers.on_frame(now, links, id, replica, frame)),
             },
         }
     }
@@ -365,10 +365,10 @@ impl Peers {
         work: impl FnOnce(&mut Transfers, &mut ServerLinkSender<'_>),
     ) {
         let now = cx.now;
-        let has_room = cx.space.takes_snapshots();
+        let has_space = cx.space.takes_snapshots();
         self.transfers.lacks_space = !cx.space.fits_leader_snapshot();
         let Peers { transfers, machine, .. } = self;
-        work(transfers, &mut ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room });
+        work(transfers, &mut ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_space });
         while let Some(action) = self.transfers.poll_action() {
             match action {
                 snapshots::TransferAction::File(output) => cx.outputs.output(output),
@@ -385,14 +385,14 @@ impl Peers {
         work: impl FnOnce(&mut KeyExchange, &KeyContext<'_>, &mut ServerLinkSender<'_>),
     ) {
         let now = cx.now;
-        let (state, is_shared, has_room) =
+        let (state, is_shared, has_space) =
             (cx.current_state.load_full(), self.shares_keys(), cx.space.takes_snapshots());
         let (replica, shares_log, waits) = (cx.settings.replica.0, cx.settings.shares_log, cx.leader.lacks_keys());
         let Peers { keys, machine, members, .. } = self;
         let voters = members.as_ref().map_or(&[][..], |members| &members.voters);
-        let mut lines = ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room };
+        let mut links = ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_space };
         let ring = KeyContext { now, state: &state, replica, voters, is_shared, shares_log, waits };
-        work(keys, &ring, &mut lines);
+        work(keys, &ring, &mut links);
         while let Some(action) = self.keys.poll_action() {
             match action {
                 keys::KeyAction::File(output) => cx.outputs.output(output),
@@ -400,7 +400,7 @@ impl Peers {
                     cx.outputs.output(Output::MakeSigningKey { key_id: Some(key_id), fresh: false })
                 }
                 keys::KeyAction::Propose(command, internal) => cx.writes.propose_own(command, internal),
-                keys::KeyAction::Use(signer, sealer) => self.news.push_back(PeerEvent::Keys(signer, sealer)),
+                keys::KeyAction::Use(signer, cipher) => self.news.push_back(PeerEvent::Keys(signer, cipher)),
                 keys::KeyAction::Found(id, files) => self.news.push_back(PeerEvent::KeyFiles(id, files)),
                 keys::KeyAction::Log(level, text) => cx.outputs.log(level, text),
             }
@@ -425,7 +425,7 @@ impl Peers {
     /// Hands a message to the consensus thread.
     fn take_message(&mut self, cx: &mut ServerContext<'_>, from: u64, message: RaftMessage) {
         if cx.leader.known.leader == Some(ReplicaId(from)) {
-            self.news.push_back(PeerEvent::LeaderHeard);
+            self.news.push_back(PeerEvent::LeaderContact);
         }
         cx.writes.send_message(message);
     }
@@ -465,10 +465,10 @@ impl Peers {
     }
 
     /// Returns the latest time at which any currently silent member was heard, or `None` if no member is silent.
-    pub(super) fn silent_server(&self, heard: Instant) -> Option<Instant> {
+    pub(super) fn silent_server(&self, read_until: Instant) -> Option<Instant> {
         let peers = self.machine.peer_table.peers().map(|(_, peer)| peer);
         let members = peers.filter(|peer| self.is_member(peer.server.replica));
-        members.filter_map(|peer| peer.heard).filter(|word| heard.since(*word) > SERVER_SILENCE).max()
+        members.filter_map(|peer| peer.heard).filter(|word| read_until.since(*word) > SERVER_SILENCE).max()
     }
 
     /// Dials the leader at the address that the database reports, so that servers need not be configured with each

@@ -182,9 +182,9 @@ impl Proofs {
 
     /// Returns this server's challenge for a link, creating it on first use. Every hello on the link carries the same
     /// one.
-    pub(super) fn greet(&mut self, conn: ConnId, is_dialled: bool, cluster_id: &str) -> Vec<u8> {
-        if let Some(greeting) = self.handshakes.get(&conn) {
-            return greeting.own.challenge.clone();
+    pub(super) fn begin_handshake(&mut self, conn: ConnId, is_dialled: bool, cluster_id: &str) -> Vec<u8> {
+        if let Some(handshake) = self.handshakes.get(&conn) {
+            return handshake.own.challenge.clone();
         }
         let challenge = self.draw("challenge");
         let own =
@@ -195,27 +195,27 @@ impl Proofs {
 
     /// Records the other side's hello. Returns whether it is the first on this link, which must be answered.
     pub(super) fn hear(&mut self, conn: ConnId, hello: &Hello) -> bool {
-        let Some(greeting) = self.handshakes.get_mut(&conn) else { return false };
-        let is_first = greeting.other.is_none();
+        let Some(handshake) = self.handshakes.get_mut(&conn) else { return false };
+        let is_first = handshake.other.is_none();
         if is_first {
-            greeting.other = Some(SignedHello {
+            handshake.other = Some(SignedHello {
                 id: hello.server.id.clone(),
                 cluster_id: hello.cluster_id.clone(),
                 challenge: hello.challenge.0.clone(),
             });
         }
-        if !hello.challenge.0.is_empty() && (is_first || greeting.waits.is_some()) {
-            greeting.waits = Some(Box::new(hello.clone()));
+        if !hello.challenge.0.is_empty() && (is_first || handshake.waits.is_some()) {
+            handshake.waits = Some(Box::new(hello.clone()));
         }
         is_first
     }
 
     /// Records the other side's proof. Returns its hello, if that was waiting for the proof.
     pub(super) fn on_proof(&mut self, conn: ConnId, macs: Vec<u8>) -> Option<Box<Hello>> {
-        let greeting = self.handshakes.get_mut(&conn)?;
-        greeting.macs = macs;
-        greeting.macs.truncate(MACS_MAX * BYTES);
-        greeting.waits.take()
+        let handshake = self.handshakes.get_mut(&conn)?;
+        handshake.macs = macs;
+        handshake.macs.truncate(MACS_MAX * BYTES);
+        handshake.waits.take()
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
@@ -224,8 +224,8 @@ impl Proofs {
 
     /// Returns this server's proof for a link, or `None` if the other side sent no challenge.
     pub(super) fn own_proof(&self, conn: ConnId) -> Option<Vec<u8>> {
-        let greeting = self.handshakes.get(&conn)?;
-        let text = greeting.text(greeting.is_dialled)?;
+        let handshake = self.handshakes.get(&conn)?;
+        let text = handshake.text(handshake.is_dialled)?;
         let mut secrets = vec![&self.kept.secret, &self.kept.before, &self.given];
         secrets.retain(|secret| !secret.0.is_empty());
         Some(secrets.into_iter().flat_map(|secret| hmac::sign(&key(secret), &text).as_ref().to_vec()).collect())
@@ -239,22 +239,22 @@ impl Proofs {
     /// Returns the challenge that this server sent on a link, or an empty one if the other side does not support
     /// proofs.
     pub(super) fn own_challenge(&self, conn: ConnId) -> Vec<u8> {
-        let greeting = self.handshakes.get(&conn).filter(|_| self.knows_proofs(conn));
-        greeting.map(|greeting| greeting.own.challenge.clone()).unwrap_or_default()
+        let handshake = self.handshakes.get(&conn).filter(|_| self.knows_proofs(conn));
+        handshake.map(|handshake| handshake.own.challenge.clone()).unwrap_or_default()
     }
 
     /// Whether the other side of a link supports proofs, and therefore secrets.
     pub(super) fn knows_proofs(&self, conn: ConnId) -> bool {
-        let other = self.handshakes.get(&conn).and_then(|greeting| greeting.other.as_ref());
+        let other = self.handshakes.get(&conn).and_then(|handshake| handshake.other.as_ref());
         other.is_some_and(|other| !other.challenge.is_empty())
     }
 
     fn shown(&self, conn: ConnId) -> ProvedSecret {
-        let Some(greeting) = self.handshakes.get(&conn) else { return ProvedSecret::Nothing };
-        let Some(text) = greeting.text(!greeting.is_dialled) else { return ProvedSecret::Nothing };
+        let Some(handshake) = self.handshakes.get(&conn) else { return ProvedSecret::Nothing };
+        let Some(text) = handshake.text(!handshake.is_dialled) else { return ProvedSecret::Nothing };
         let shows = |secret: &KeyFile| {
             let key = key(secret);
-            let mut macs = greeting.macs.chunks(BYTES);
+            let mut macs = handshake.macs.chunks(BYTES);
             !secret.0.is_empty() && macs.any(|mac| hmac::verify(&key, &text, mac).is_ok())
         };
         // A secret from the members supersedes the operator's, which may have been rotated because it leaked.

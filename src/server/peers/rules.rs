@@ -63,7 +63,7 @@ impl Peers {
         let machine = &self.machine;
         let rules_of = |id: &str| match machine.peer_table.peer(id) {
             _ if id == cx.settings.server_id => Some(&machine.rules),
-            peer => peer?.told.as_ref()?.rules.as_ref(),
+            peer => peer?.hello.as_ref()?.rules.as_ref(),
         };
         let voters = entries.iter().filter(|entry| entry.voter && entry.is_member);
         let count = voters.clone().count();
@@ -82,10 +82,10 @@ impl Peers {
             && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
         // No member has reported its rules yet. If ACLs were ever bootstrapped, the others may require tokens.
         let members = entries.iter().filter(|entry| entry.is_member && entry.id != cx.settings.server_id);
-        let is_told = |entry: &ServerEntry| machine.peer_table.hello_of(&entry.id).is_some();
+        let has_hello = |entry: &ServerEntry| machine.peer_table.hello_of(&entry.id).is_some();
         let is_unsure = !machine.rules.acl_enabled
             && members.clone().next().is_some()
-            && !members.clone().any(is_told)
+            && !members.clone().any(has_hello)
             && cx.current_state.load().acl_bootstrap_index().0 > 0;
         for (entry, lax) in entries.iter_mut().zip(all) {
             entry.lax = lax;

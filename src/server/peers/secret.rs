@@ -86,7 +86,7 @@ impl PeerMachine {
         let others = self.others();
         let have = others
             .iter()
-            .filter(|replica| self.secret_versions.get(replica).is_some_and(|told| *told >= number))
+            .filter(|replica| self.secret_versions.get(replica).is_some_and(|stored| *stored >= number))
             .count();
         self.proofs.kept().number >= number && (have + 1) * 2 > others.len() + 1
     }

@@ -42,7 +42,7 @@ const AFTER_REFUSAL: Delays = Duration::from_secs(2)..=Duration::from_secs(16);
 /// ignored one after [`STALLED`].
 const IGNORES_OFFERS: Duration = Duration::from_millis(500);
 /// A receiver's error while its disk has no room for a snapshot.
-const NO_ROOM: &str = "the disk has no room for a snapshot";
+const NO_SPACE: &str = "the disk has no room for a snapshot";
 
 /// All transfers.
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ struct Sending {
     /// The chunk that was read and not sent.
     chunk: Option<Chunk>,
     /// A chunk was asked for.
-    asked: bool,
+    is_reading: bool,
     next: u32,
     /// The receiver takes chunks below this number.
     limit: u32,
@@ -159,7 +159,7 @@ impl Transfers {
     pub(in crate::server) fn send(
         &mut self,
         now: Instant,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         message: RaftMessage,
         state: Arc<State>,
     ) {
@@ -170,7 +170,7 @@ impl Transfers {
         }
         self.end(to);
         self.refused.entry(to).and_modify(|(at, _)| *at = None);
-        if self.sending.len() >= SENDING_MAX || lines.to_replica(to).is_none() {
+        if self.sending.len() >= SENDING_MAX || links.to_replica(to).is_none() {
             return self.tell_sent(to, false);
         }
         let index = message.snapshot.as_ref().map_or(0, |place| place.index);
@@ -181,7 +181,7 @@ impl Transfers {
             state,
             ticket: None,
             chunk: None,
-            asked: false,
+            is_reading: false,
             next: 0,
             limit: 0,
             ended: false,
@@ -189,22 +189,22 @@ impl Transfers {
             look_at: None,
         };
         self.sending.insert(to, sending);
-        self.begin(lines, to);
+        self.begin(links, to);
     }
 
     /// Announces the transfer to its receiver, initially and after a lost link.
-    pub(in crate::server) fn begin(&mut self, lines: &mut impl LinkSender, to: u64) {
+    pub(in crate::server) fn begin(&mut self, links: &mut impl LinkSender, to: u64) {
         let Some(one) = self.sending.get(&to) else { return };
         let frame = RaftFrame::SnapshotBegin { transfer: one.transfer, message: one.message.clone() };
-        if let Some(conn) = lines.to_replica(to) {
-            lines.send(conn, &frame);
+        if let Some(conn) = links.to_replica(to) {
+            links.send(conn, &frame);
         }
     }
 
     /// Stops reading the snapshot until the lost link to its receiver is replaced.
     pub(in crate::server) fn pause(&mut self, to: u64) {
         let Some(one) = self.sending.get_mut(&to) else { return };
-        (one.chunk, one.asked, one.ended, one.limit, one.look_at) = (None, false, false, 0, None);
+        (one.chunk, one.is_reading, one.ended, one.limit, one.look_at) = (None, false, false, 0, None);
         if let Some(ticket) = one.ticket.take() {
             self.want(ClusterOutput::EndSnapshot { ticket });
         }
@@ -213,7 +213,7 @@ impl Transfers {
     fn on_ack(
         &mut self,
         now: Instant,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         to: u64,
         transfer: u64,
         (next, window): (u32, u32),
@@ -224,30 +224,30 @@ impl Transfers {
         if one.ticket.is_none() {
             self.last_ticket += 1;
             let ticket = self.last_ticket;
-            (one.ticket, one.next, one.asked, one.ended) = (Some(ticket), next, false, false);
+            (one.ticket, one.next, one.is_reading, one.ended) = (Some(ticket), next, false, false);
             let state = Arc::clone(&one.state);
             self.want(ClusterOutput::ReadSnapshot { ticket, state, from: next });
         }
-        self.send_chunks(now, lines, to);
+        self.send_chunks(now, links, to);
     }
 
     /// Handles a chunk that has been read for sending.
-    pub(in crate::server) fn on_chunk(&mut self, now: Instant, lines: &mut impl LinkSender, ticket: u64, chunk: Chunk) {
+    pub(in crate::server) fn on_chunk(&mut self, now: Instant, links: &mut impl LinkSender, ticket: u64, chunk: Chunk) {
         let Some((to, one)) = self.sending.iter_mut().find(|(_, one)| one.ticket == Some(ticket)) else { return };
-        one.asked = false;
+        one.is_reading = false;
         one.chunk = Some(chunk);
         let to = *to;
-        self.send_chunks(now, lines, to);
+        self.send_chunks(now, links, to);
     }
 
     /// Sends the chunk that is there, and asks for the next one while the receiver takes more.
-    fn send_chunks(&mut self, now: Instant, lines: &mut impl LinkSender, to: u64) {
+    fn send_chunks(&mut self, now: Instant, links: &mut impl LinkSender, to: u64) {
         let Some(one) = self.sending.get_mut(&to) else { return };
         one.look_at = None;
         if let Some((number, bytes, last)) = one.chunk.take() {
-            let Some(conn) = lines.to_replica(to) else { return };
+            let Some(conn) = links.to_replica(to) else { return };
             let frame = RaftFrame::SnapshotChunk { transfer: one.transfer, number, bytes, last };
-            if lines.waiting(conn) > LINK_BYTES || !lines.send(conn, &frame) {
+            if links.waiting(conn) > LINK_BYTES || !links.send(conn, &frame) {
                 let RaftFrame::SnapshotChunk { bytes, .. } = frame else { return };
                 one.chunk = Some((number, bytes, last));
                 one.look_at = Some(now + LOOK_AGAIN);
@@ -256,11 +256,11 @@ impl Transfers {
             (one.next, one.ended, one.progress) = (number + 1, last, now);
         }
         if let Some(ticket) = one.ticket
-            && !one.asked
+            && !one.is_reading
             && !one.ended
             && one.next < one.limit
         {
-            one.asked = true;
+            one.is_reading = true;
             self.want(ClusterOutput::NextChunk { ticket });
         }
     }
@@ -303,18 +303,18 @@ impl Transfers {
     fn on_begin(
         &mut self,
         now: Instant,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         conn: ConnId,
         transfer: u64,
         message: Box<RaftMessage>,
     ) {
         if self.done.take_if(|done| *done == transfer).is_some() {
-            lines.send(conn, &RaftFrame::SnapshotDone { transfer, error: String::new() });
+            links.send(conn, &RaftFrame::SnapshotDone { transfer, error: String::new() });
             return;
         }
         let is_new = self.receiving.as_ref().is_none_or(|one| one.transfer != transfer);
-        if !lines.has_room() || (is_new && self.lacks_space) {
-            return self.refuse(now, lines, conn, transfer);
+        if !links.has_space() || (is_new && self.lacks_space) {
+            return self.refuse(now, links, conn, transfer);
         }
         if std::mem::take(&mut self.backs_off) {
             return self.forget();
@@ -337,29 +337,29 @@ impl Transfers {
         let Some(one) = &mut self.receiving else { return };
         // Keep the newest message: raft would reject the snapshot with one from an older term.
         (one.conn, one.progress, one.message) = (conn, now, message);
-        lines.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
+        links.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
     }
 
-    fn take_chunk(&mut self, now: Instant, lines: &mut impl LinkSender, conn: ConnId, transfer: u64, chunk: Chunk) {
+    fn take_chunk(&mut self, now: Instant, links: &mut impl LinkSender, conn: ConnId, transfer: u64, chunk: Chunk) {
         let Some(one) = self.receiving.as_mut().filter(|one| one.transfer == transfer) else { return };
         let (number, bytes, last) = chunk;
-        if !lines.has_room() {
+        if !links.has_space() {
             // The log needs the space that the chunks take.
-            return self.refuse(now, lines, conn, transfer);
+            return self.refuse(now, links, conn, transfer);
         }
         if number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
             return;
         }
         one.next += 1;
         (one.progress, one.ended, one.ack_at) = (now, last, last.then(|| now + REPEAT_ACK));
-        lines.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
+        links.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
         self.want(ClusterOutput::KeepChunk { ticket: transfer, number, bytes, last });
     }
 
     /// Handles the result of decoding a completely received snapshot, and reports it to the sender.
     pub(in crate::server) fn on_received(
         &mut self,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         ticket: u64,
         result: Result<Arc<State>, String>,
     ) {
@@ -380,14 +380,14 @@ impl Transfers {
                 error
             }
         };
-        lines.send(one.conn, &RaftFrame::SnapshotDone { transfer: one.transfer, error });
+        links.send(one.conn, &RaftFrame::SnapshotDone { transfer: one.transfer, error });
     }
 
     /// Gives up a transfer for lack of room, and tells its sender.
-    fn refuse(&mut self, now: Instant, lines: &mut impl LinkSender, conn: ConnId, transfer: u64) {
+    fn refuse(&mut self, now: Instant, links: &mut impl LinkSender, conn: ConnId, transfer: u64) {
         self.forget();
         if self.refused_at.replace(now).is_none_or(|at| now.since(at) >= IGNORES_OFFERS) {
-            lines.send(conn, &RaftFrame::SnapshotDone { transfer, error: NO_ROOM.to_owned() });
+            links.send(conn, &RaftFrame::SnapshotDone { transfer, error: NO_SPACE.to_owned() });
         }
     }
 
@@ -403,20 +403,20 @@ impl Transfers {
     pub(in crate::server) fn on_frame(
         &mut self,
         now: Instant,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         conn: ConnId,
         from: u64,
         frame: RaftFrame,
     ) {
         match frame {
             RaftFrame::SnapshotBegin { transfer, message } if message.from == from => {
-                self.on_begin(now, lines, conn, transfer, message);
+                self.on_begin(now, links, conn, transfer, message);
             }
             RaftFrame::SnapshotChunk { transfer, number, bytes, last } => {
-                self.take_chunk(now, lines, conn, transfer, (number, bytes, last));
+                self.take_chunk(now, links, conn, transfer, (number, bytes, last));
             }
             RaftFrame::SnapshotAck { transfer, next, window } => {
-                self.on_ack(now, lines, from, transfer, (next, window));
+                self.on_ack(now, links, from, transfer, (next, window));
             }
             RaftFrame::SnapshotDone { transfer, error } => self.on_done(now, from, transfer, &error),
             _ => {}
@@ -424,7 +424,7 @@ impl Transfers {
     }
 
     /// Handles any deadlines that have passed.
-    pub(in crate::server) fn on_due(&mut self, now: Instant, lines: &mut impl LinkSender) {
+    pub(in crate::server) fn on_due(&mut self, now: Instant, links: &mut impl LinkSender) {
         let which = |is_due: &dyn Fn(&Sending) -> bool| -> Vec<u64> {
             self.sending.iter().filter(|(_, one)| is_due(one)).map(|(to, _)| *to).collect()
         };
@@ -439,10 +439,10 @@ impl Transfers {
         for to in self.refused.iter_mut().filter_map(is_due).collect::<Vec<_>>() {
             self.tell_sent(to, false);
         }
-        looks.into_iter().for_each(|to| self.send_chunks(now, lines, to));
+        looks.into_iter().for_each(|to| self.send_chunks(now, links, to));
         if let Some(one) = self.receiving.as_mut().filter(|one| one.ack_at.is_some_and(|at| at <= now)) {
             one.ack_at = Some(now + REPEAT_ACK);
-            lines.send(one.conn, &RaftFrame::SnapshotAck { transfer: one.transfer, next: one.next, window: WINDOW });
+            links.send(one.conn, &RaftFrame::SnapshotAck { transfer: one.transfer, next: one.next, window: WINDOW });
         }
         if self.receiving.as_ref().is_some_and(|one| one.progress + KEPT <= now) {
             self.forget();

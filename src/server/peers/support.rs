@@ -27,9 +27,9 @@ impl Peers {
         let all = [&members.voters, &members.learners, &members.voters_outgoing].into_iter().flatten();
         for replica in all.map(|replica| replica.0).filter(|replica| *replica != table.own().replica) {
             if let Some(peer) = table.by_replica(replica)
-                && let Some(told) = &peer.told
+                && let Some(hello) = &peer.hello
             {
-                if !is_known_to(told.newest_command, command) {
+                if !is_known_to(hello.newest_command, command) {
                     return refusal(format!("{} runs an earlier one", peer.server.name));
                 }
                 continue;

@@ -19,7 +19,7 @@ pub(in crate::server) struct Peer {
     /// Identity and addresses of the server.
     pub(in crate::server) server: ServerHello,
     /// Details from the server's last hello to this process; `None` if it is known only through others.
-    pub(in crate::server) told: Option<HelloInfo>,
+    pub(in crate::server) hello: Option<HelloInfo>,
     /// Time of the last frame from the server.
     pub(in crate::server) heard: Option<Instant>,
     /// Status from the server's last heartbeat.
@@ -37,7 +37,7 @@ pub(in crate::server) struct Peer {
 impl Peer {
     /// Whether the server has said that it belongs to this cluster and has not been removed.
     pub(super) fn belongs_to(&self, cluster_id: &str) -> bool {
-        self.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == cluster_id)
+        self.hello.as_ref().is_some_and(|hello| !hello.removed && hello.cluster_id == cluster_id)
     }
 }
 
@@ -82,7 +82,7 @@ impl PeerTable {
 
     /// Returns the details of a server's last hello to this process.
     pub(super) fn hello_of(&self, id: &str) -> Option<&HelloInfo> {
-        self.peer(id)?.told.as_ref()
+        self.peer(id)?.hello.as_ref()
     }
 
     /// Applies `change` to every peer.
@@ -137,22 +137,21 @@ impl PeerTable {
             self.learn(server);
         }
         let Some(peer) = self.peers.get_mut(&hello.server.id) else { return false };
-        let news = peer.told.is_none() || peer.server != hello.server;
+        let news = peer.hello.is_none() || peer.server != hello.server;
         if news {
             // The conditions were those of an earlier process.
             peer.beat.conditions.clear();
         }
         peer.server = hello.server.clone();
         peer.reported.clear();
-        let told = HelloInfo {
+        peer.hello = Some(HelloInfo {
             cluster_id: hello.cluster_id.clone(),
             bootstrap_expect: hello.bootstrap_expect,
             founders: hello.founders.clone(),
             removed: hello.removed,
             rules: hello.rules.clone(),
             newest_command: hello.newest_command,
-        };
-        peer.told = Some(told);
+        });
         peer.heard = Some(now);
         // A hello comes from a running process, so the server is no longer leaving.
         peer.beat.leaving = false;
@@ -161,7 +160,7 @@ impl PeerTable {
 
     /// Returns the descriptions of the servers that this process has heard from, for inclusion in a hello.
     pub(super) fn known(&self) -> Vec<ServerHello> {
-        self.peers.values().filter(|peer| peer.told.is_some()).map(|peer| peer.server.clone()).collect()
+        self.peers.values().filter(|peer| peer.hello.is_some()).map(|peer| peer.server.clone()).collect()
     }
 
     /// Returns what each server is known to have stored, for inclusion in a hello.
@@ -241,17 +240,17 @@ mod tests {
     #[test]
     fn peer_table_is_bounded() {
         // R6.9
-        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
+        let mut table = PeerTable::new(server("a", 1, "a:1", 1));
         for n in 2..200 {
-            book.learn(&server(&format!("s{n}"), n, "x:1", 1));
+            table.learn(&server(&format!("s{n}"), n, "x:1", 1));
         }
-        assert_eq!(book.peers().count(), SERVERS_MAX);
+        assert_eq!(table.peers().count(), SERVERS_MAX);
     }
 
     #[test]
     fn incompatible_hello_is_refused_with_its_reason() {
-        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
-        book.learn(&server("c", 3, "c:1", 1));
+        let mut table = PeerTable::new(server("a", 1, "a:1", 1));
+        table.learn(&server("c", 3, "c:1", 1));
         let hello = |change: fn(&mut Hello)| {
             let mut hello =
                 Hello { version: 1, cluster_id: "x".to_owned(), server: server("b", 2, "b:1", 1), ..Hello::default() };
@@ -269,7 +268,7 @@ mod tests {
             ("clash", |h| h.server.replica = 3, Some("another server")),
         ];
         for (name, change, expected) in cases {
-            let got = book.refusal_reason(&hello(change), 1, "x");
+            let got = table.refusal_reason(&hello(change), 1, "x");
             match expected {
                 None => assert_eq!(got, None, "{name}"),
                 Some(part) => assert!(got.as_ref().is_some_and(|text| text.contains(part)), "{name}: {got:?}"),

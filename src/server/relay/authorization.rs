@@ -37,7 +37,7 @@ const NOT_LOCAL: &str = "Permission denied: a relay accepts this command only fr
 
 wire_structs! {
     /// Arguments of every question to the servers.
-    pub struct Question {
+    pub struct TokenQuery {
         /// The kind of profile, for Agent.Profile. Other methods ignore it.
         profile: String = "ReqType",
         ..query: QueryOptions,
@@ -127,7 +127,7 @@ fn ask(active: &mut ActiveCall, command: PendingCommand, method: &str, region: &
     let auth_token = token_of(&command.query).to_owned();
     // A caller must not be able to choose a region whose servers are more generous.
     let query = QueryOptions { region: region.to_owned(), allow_stale: true, auth_token, ..QueryOptions::default() };
-    let body = Question { profile: "cmdline".to_owned(), query }.to_shared();
+    let body = TokenQuery { profile: "cmdline".to_owned(), query }.to_shared();
     active.fields = route_fields(&body, 0).ok()?;
     active.query =
         Query { method: api::method(method).ok()?, body, base: 0, caller: Arc::clone(&command.query.caller) };

@@ -131,21 +131,21 @@ pub(in crate::server) fn agent_self(settings: &Settings, forwarding: &Forwarding
 pub(in crate::server) fn table(
     forwarding: &Forwarding,
     node_sessions: &NodeSessions,
-    sources: &ServedStreams,
+    streams: &ServedStreams,
     conns: &Connections,
 ) -> RelayResponse {
-    let streams = sources.list_bridged(conns);
+    let bridged = streams.list_bridged(conns);
     let row = |server: &Neighbour| RelayServer {
         address: server.address.to_string(),
         name: server.name.clone(),
         alive: server.is_alive && !forwarding.servers.reachability.is_silent(&server.address),
         leader: server.leads,
         calls: forwarding.outbound.under_way().filter(|(_, to, _)| **to == server.address).count() as u64,
-        streams: streams.iter().filter(|stream| *stream.server == *server.address).count() as u64,
+        streams: bridged.iter().filter(|stream| *stream.server == *server.address).count() as u64,
         nodes: node_sessions.at(&server.address) as u64,
     };
     let mut servers: Vec<RelayServer> = forwarding.servers.neighbours().iter().map(row).collect();
     servers.sort_by(|one, other| one.address.cmp(&other.address));
-    let total = streams.len() as u64;
-    RelayResponse { servers, streams: streams.into_iter().take(LISTED_MAX).collect(), total }
+    let total = bridged.len() as u64;
+    RelayResponse { servers, streams: bridged.into_iter().take(LISTED_MAX).collect(), total }
 }

@@ -56,7 +56,7 @@ pub(in crate::server) struct ServerRules {
     origins: Vec<TrustedOrigin>,
     is_wrong_region: bool,
     /// Whether an inquiry has ended, with or without success.
-    has_asked: bool,
+    has_inquired: bool,
     /// Whether a call is in flight.
     is_asking: bool,
     /// Whether the call in flight, or else the next one, asks for the origins.
@@ -90,7 +90,7 @@ impl ServerRules {
 
     /// Whether the relay knows enough to declare itself ready.
     pub(in crate::server) fn allows_serving(&self) -> bool {
-        self.has_asked && !self.is_wrong_region
+        self.has_inquired && !self.is_wrong_region
     }
 
     /// Whether the servers are known to require tokens.
@@ -136,7 +136,7 @@ impl ServerRules {
         let acls = match result {
             Ok(body) if self.wants_origins => {
                 self.origins = origins_in(&body).unwrap_or_default();
-                (self.wants_origins, self.has_asked, self.backoff) = (false, true, Backoff::default());
+                (self.wants_origins, self.has_inquired, self.backoff) = (false, true, Backoff::default());
                 return;
             }
             Ok(body) => match token_in(&body) {
@@ -160,13 +160,13 @@ impl ServerRules {
         if self.wants_origins {
             self.due = cx.now;
         } else {
-            (self.has_asked, self.backoff) = (true, Backoff::default());
+            (self.has_inquired, self.backoff) = (true, Backoff::default());
         }
     }
 
     fn on_failure(&mut self, now: Instant) {
         self.due = self.backoff.next_attempt(now, INTERVAL_MIN..=INTERVAL);
-        (self.wants_origins, self.has_asked) = (false, true);
+        (self.wants_origins, self.has_inquired) = (false, true);
     }
 
     /// Returns the condition that follows from the relay's region or token, if any.

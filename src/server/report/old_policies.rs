@@ -12,7 +12,7 @@ use crate::state::State;
 use crate::server::outputs::Outputs;
 
 /// Maximum number of policies logged by one check, one line each.
-const TOLD_MAX: usize = 20;
+const LOGGED_MAX: usize = 20;
 
 /// The progress of the check for outdated policies.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub(in crate::server) struct OldPolicies {
     /// Index of the policy table at the last check.
     looked_at: Option<Index>,
     /// Names and modify indexes of the policies already reported.
-    told: BTreeSet<(String, u64)>,
+    logged: BTreeSet<(String, u64)>,
 }
 
 impl OldPolicies {
@@ -35,10 +35,10 @@ impl OldPolicies {
             Some((key, policy.rules.refused()?.to_owned()))
         });
         let mut old: Vec<_> = old.collect();
-        let told = std::mem::replace(&mut self.told, old.iter().map(|(key, _)| key.clone()).collect());
-        old.retain(|(key, _)| !told.contains(key));
-        let left_out = old.len().saturating_sub(TOLD_MAX);
-        for ((name, _), why) in old.into_iter().take(TOLD_MAX) {
+        let logged = std::mem::replace(&mut self.logged, old.iter().map(|(key, _)| key.clone()).collect());
+        old.retain(|(key, _)| !logged.contains(key));
+        let left_out = old.len().saturating_sub(LOGGED_MAX);
+        for ((name, _), why) in old.into_iter().take(LOGGED_MAX) {
             let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
             outputs.log(Level::Warn, text);
         }
@@ -66,7 +66,7 @@ mod tests {
         rig.lead(3);
     }
 
-    fn told(rig: &mut Rig) -> Vec<String> {
+    fn logged(rig: &mut Rig) -> Vec<String> {
         let lines = std::mem::take(&mut rig.lines);
         lines.into_iter().filter(|line| line.contains("polic")).collect()
     }
@@ -78,18 +78,18 @@ mod tests {
             &mut rig,
             &[("good", "node { policy = \"read\" }"), ("old", "node { policy = \"read\" polcy = \"deny\" }")],
         );
-        let lines = told(&mut rig);
+        let lines = logged(&mut rig);
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].contains("name=\"old\" error=\"line 1: "), "{lines:?}");
         rig.lead(4);
-        assert_eq!(told(&mut rig), Vec::<String>::new());
+        assert_eq!(logged(&mut rig), Vec::<String>::new());
         // It has changed, or another one came: only what is new.
         store(&mut rig, &[("older", "x {}")]);
-        assert_eq!(told(&mut rig).len(), 1);
+        assert_eq!(logged(&mut rig).len(), 1);
         let names: Vec<String> = (0..100).map(|nth| format!("p{nth}")).collect();
         let many: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "x {}")).collect();
         store(&mut rig, &many);
-        let lines = told(&mut rig);
+        let lines = logged(&mut rig);
         assert_eq!(lines.len(), 21);
         assert!(lines[20].ends_with("left_out=80"), "{}", lines[20]);
     }

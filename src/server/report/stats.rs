@@ -23,7 +23,7 @@ pub(in crate::server) fn stats_json(
     cx: &ServerContext<'_>,
     peers: &Peers,
     parked: &Parked,
-    sources: &ServedStreams,
+    streams: &ServedStreams,
 ) -> Arc<str> {
     let known = &cx.leader.known;
     let state = cx.current_state.load();
@@ -86,7 +86,7 @@ pub(in crate::server) fn stats_json(
             "connections": cx.conns.table.len().to_string(),
             "calls": cx.calls.len().to_string(),
             "parked": parked.waiters().to_string(),
-            "subscribers": sources.subscribers().to_string(),
+            "subscribers": streams.subscribers().to_string(),
             "disk_free_bytes": cx.space.own.unwrap_or_default().free_bytes.to_string(),
             "writes_refused": cx.space.refusal().unwrap_or_default(),
             "digest_index": digest_index.to_string(),
@@ -117,19 +117,19 @@ pub(in crate::server) fn dump_metrics(outputs: &mut Outputs) {
 }
 
 /// Sets the gauges of the process.
-pub(in crate::server) fn note_process(metrics: &mut Metrics, facts: &ProcessStats) {
-    metrics.set(Id::Resident, facts.resident_bytes as f64);
-    metrics.set(Id::Descriptors, facts.descriptors as f64);
-    metrics.set(Id::HandlerQueue, facts.handler_queue as f64);
-    metrics.set(Id::LogLost, facts.log_lines_lost as f64);
-    metrics.set(Id::AuditLost, facts.audit_lines_lost as f64);
-    for (id, times) in [(Id::CertificateExpiry, &facts.certificates), (Id::CertificateStart, &facts.tls.starts)] {
+pub(in crate::server) fn note_process(metrics: &mut Metrics, stats: &ProcessStats) {
+    metrics.set(Id::Resident, stats.resident_bytes as f64);
+    metrics.set(Id::Descriptors, stats.descriptors as f64);
+    metrics.set(Id::HandlerQueue, stats.handler_queue as f64);
+    metrics.set(Id::LogLost, stats.log_lines_lost as f64);
+    metrics.set(Id::AuditLost, stats.audit_lines_lost as f64);
+    for (id, times) in [(Id::CertificateExpiry, &stats.certificates), (Id::CertificateStart, &stats.tls.starts)] {
         // A certificate that a reload has removed must not go on to expire.
         metrics.clear_labelled(id);
         times.iter().for_each(|(file, time)| metrics.set_labelled(id, file, *time as f64));
     }
-    metrics.set(Id::ListsDue, facts.tls.lists_due.unwrap_or(0) as f64);
-    if let Some((lease_age, write)) = facts.database {
+    metrics.set(Id::ListsDue, stats.tls.lists_due.unwrap_or(0) as f64);
+    if let Some((lease_age, write)) = stats.database {
         metrics.set(Id::LeaseAge, lease_age.as_secs_f64());
         metrics.set(Id::DatabaseWrite, write.as_secs_f64());
     }

@@ -144,19 +144,19 @@ impl ServedStreams {
     /// Lists the streams that are bridged or are moving between servers.
     pub(in crate::server) fn list_bridged(&self, conns: &Connections) -> Vec<RelayStream> {
         let is_carried =
-            |source: &&ServedStream| source.resumable.is_some() || matches!(source.kind, StreamKind::Bridge(_));
-        let row = |source: &ServedStream| {
+            |served: &&ServedStream| served.resumable.is_some() || matches!(served.kind, StreamKind::Bridge(_));
+        let row = |served: &ServedStream| {
             let to =
-                if let StreamKind::Bridge(bridge) = &source.kind { conns.server_of(bridge.to.0) } else { "".into() };
+                if let StreamKind::Bridge(bridge) = &served.kind { conns.server_of(bridge.to.0) } else { "".into() };
             RelayStream {
-                client: conns.peer_of(source.conn),
-                method: source.method.name.to_owned(),
+                client: conns.peer_of(served.conn),
+                method: served.method.name.to_owned(),
                 server: to.to_string(),
-                moves: source.resumable.as_ref().is_some_and(|carriage| carriage.can_move()),
-                index: source.resumable.as_ref().map_or(0, |carriage| carriage.seen()),
+                moves: served.resumable.as_ref().is_some_and(|resumable| resumable.can_move()),
+                index: served.resumable.as_ref().map_or(0, |resumable| resumable.seen()),
             }
         };
-        self.by_key.iter().map(|(_, source)| source).filter(is_carried).map(row).collect()
+        self.by_key.iter().map(|(_, served)| served).filter(is_carried).map(row).collect()
     }
 
     /// Bridges a streaming call to a node over one of its connections here, or asks for a search of the other servers.
@@ -166,11 +166,11 @@ impl ServedStreams {
             let Some(Ok(stream)) = cx.with_conn(conn, |now, c| c.open_streaming(now, &to_node.method)) else {
                 continue;
             };
-            cx.conns.set_busy(conn, stream, Some(StreamUse::Source(key)));
-            if let Some(source) = self.by_key.get_mut(key) {
+            cx.conns.set_busy(conn, stream, Some(StreamUse::Stream(key)));
+            if let Some(served) = self.by_key.get_mut(key) {
                 let mut bridge = Bridge::new((conn, stream), to_node.body.clone(), false);
                 bridge.take(early);
-                source.kind = StreamKind::Bridge(Box::new(bridge));
+                served.kind = StreamKind::Bridge(Box::new(bridge));
             }
             return;
         }
@@ -190,23 +190,23 @@ impl ServedStreams {
         is_nomad: bool,
     ) {
         let mut bridge = Bridge::new(to, argument, true);
-        let Some(source) = self.by_key.get_mut(key).filter(|source| !source.ending) else { return cx.release(to) };
-        if source.method.row().events && route_fields(&bridge.argument, 0).is_ok_and(|it| resumes(&it)) {
+        let Some(served) = self.by_key.get_mut(key).filter(|served| !served.ending) else { return cx.release(to) };
+        if served.method.row().events && route_fields(&bridge.argument, 0).is_ok_and(|it| resumes(&it)) {
             return self.try_candidate(cx, key, bridge, is_nomad);
         }
-        let StreamKind::Starting { early, finished, .. } = &mut source.kind else { return cx.release(to) };
+        let StreamKind::Starting { early, finished, .. } = &mut served.kind else { return cx.release(to) };
         let (early, finished) = (std::mem::take(early), *finished);
-        let conn = source.conn;
+        let conn = served.conn;
         // An upload by HTTP is the bare archive; between servers it comes in frames.
-        let uploads = source.http.is_some() && source.method.row().uploads;
+        let uploads = served.http.is_some() && served.method.row().uploads;
         bridge.framed = uploads.then(VecDeque::new);
         bridge.take(early);
         if finished {
             bridge.finish();
         }
-        source.kind = StreamKind::Bridge(Box::new(bridge));
-        cx.conns.set_busy(to.0, to.1, Some(StreamUse::Source(key)));
-        self.set_source_timer(key, Some(cx.now + ACK_LIMIT));
+        served.kind = StreamKind::Bridge(Box::new(bridge));
+        cx.conns.set_busy(to.0, to.1, Some(StreamUse::Stream(key)));
+        self.set_due(key, Some(cx.now + ACK_LIMIT));
         if uploads {
             cx.with_conn(conn, |now, c| c.http_continue(now));
         }
@@ -219,18 +219,18 @@ impl ServedStreams {
         stream: StreamId,
         error: &str,
     ) {
-        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if source.is_candidate((conn, stream)) {
+        let Some(StreamUse::Stream(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if served.is_candidate((conn, stream)) {
             return self.on_candidate_acked(cx, key, error);
         }
         if !error.is_empty() {
             cx.conns.set_busy(conn, stream, None);
             return self.refuse(cx, key, error);
         }
-        if let StreamKind::Bridge(bridge) = &mut source.kind {
+        if let StreamKind::Bridge(bridge) = &mut served.kind {
             bridge.on_acked();
-            self.set_source_timer(key, None);
+            self.set_due(key, None);
         }
         self.pump_upstream(cx, key);
     }
@@ -245,28 +245,28 @@ impl ServedStreams {
 
     /// Passes on bytes that arrived from the upstream (`from_far`) or from the caller.
     pub(super) fn on_bridge_bytes(&mut self, cx: &mut StreamContext<'_>, key: Key, from_far: bool, bytes: Vec<u8>) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let StreamKind::Bridge(bridge) = &mut source.kind else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let StreamKind::Bridge(bridge) = &mut served.kind else { return };
         if from_far {
             bridge.received = true;
             bridge.came += bytes.len();
-            match &mut source.resumable {
-                None => source.unsent.push_back((bytes.into(), 0)),
-                Some(carriage) => {
-                    let taken = carriage.take(&bytes, cx.settings.conn.max_message_bytes);
+            match &mut served.resumable {
+                None => served.unsent.push_back((bytes.into(), 0)),
+                Some(resumable) => {
+                    let taken = resumable.take(&bytes, cx.settings.conn.max_message_bytes);
                     // The server cannot serve the stream at present, or sent something undecodable: try another.
-                    let tries_another = carriage.is_refused() || taken.is_err();
+                    let tries_another = resumable.is_refused() || taken.is_err();
                     let mut messages = taken.unwrap_or_default();
                     let error = messages.pop_if(|_| tries_another);
-                    source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                    served.unsent.extend(messages.into_iter().map(|message| (message, 0)));
                     if tries_another && self.resume_elsewhere(cx, key) {
                         return self.pump(cx, key);
                     }
-                    let Some(source) = self.by_key.get_mut(key) else { return };
-                    source.unsent.extend(error.map(|message| (message, 0)));
-                    if source.resumable.as_ref().is_some_and(|resumable| !resumable.can_move()) {
-                        source.take_move(cx);
-                        self.set_source_timer(key, None);
+                    let Some(served) = self.by_key.get_mut(key) else { return };
+                    served.unsent.extend(error.map(|message| (message, 0)));
+                    if served.resumable.as_ref().is_some_and(|resumable| !resumable.can_move()) {
+                        served.take_move(cx);
+                        self.set_due(key, None);
                     }
                 }
             }
@@ -289,9 +289,9 @@ impl ServedStreams {
 
     /// Sends the caller's queued bytes upstream, and grants the caller credit for them.
     pub(super) fn pump_upstream(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let (conn, stream) = (source.conn, source.stream);
-        let StreamKind::Bridge(bridge) = &mut source.kind else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let (conn, stream) = (served.conn, served.stream);
+        let StreamKind::Bridge(bridge) = &mut served.kind else { return };
         let (to, credit) = (bridge.to, bridge.send_onward(cx));
         let over = bridge.acked && bridge.finishing && bridge.onward.is_empty();
         if credit > 0 {
@@ -305,20 +305,20 @@ impl ServedStreams {
     /// Handles the loss of the upstream stream: resumes it elsewhere, or sends the method's error if the caller has
     /// received nothing from the server yet. Returns `false` if neither applies.
     pub(super) fn on_upstream_lost(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: (ConnId, StreamId)) -> bool {
-        let Some(source) = self.by_key.get(key) else { return false };
-        let StreamKind::Bridge(bridge) = &source.kind else { return false };
+        let Some(served) = self.by_key.get(key) else { return false };
+        let StreamKind::Bridge(bridge) = &served.kind else { return false };
         if bridge.to == ended {
             self.actions.push_back(StreamAction::ServerFailed(cx.conns.server_of(ended.0)));
             if self.resume_elsewhere(cx, key) {
                 return true;
             }
         }
-        let Some(source) = self.by_key.get(key) else { return false };
-        let StreamKind::Bridge(bridge) = &source.kind else { return false };
-        if !bridge.to_server || bridge.received || bridge.to != ended || source.ending {
+        let Some(served) = self.by_key.get(key) else { return false };
+        let StreamKind::Bridge(bridge) = &served.kind else { return false };
+        if !bridge.to_server || bridge.received || bridge.to != ended || served.ending {
             return false;
         }
-        let restores = source.method.row().uploads;
+        let restores = served.method.row().uploads;
         let text = if restores { LOST_AFTER_SENT.to_owned() } else { told("stream closed") };
         self.refuse(cx, key, &text);
         true

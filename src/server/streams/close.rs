@@ -10,23 +10,23 @@ use super::{ServedStream, ServedStreams, StreamKind};
 impl ServedStreams {
     /// Marks a stream to be half-closed once its queued messages have been sent.
     pub(super) fn end_after_sending(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        self.set_source_timer(key, None);
-        if let Some(source) = self.by_key.get_mut(key) {
-            source.ending = true;
-            source.take_move(cx);
+        self.set_due(key, None);
+        if let Some(served) = self.by_key.get_mut(key) {
+            served.ending = true;
+            served.take_move(cx);
         }
         self.pump(cx, key);
     }
 
-    pub(super) fn close_source(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.remove(key) else { return };
-        if let Some(at) = source.timer {
+    pub(super) fn close_stream(&mut self, cx: &mut StreamContext<'_>, key: Key) {
+        let Some(served) = self.by_key.remove(key) else { return };
+        if let Some(at) = served.timer {
             self.timers.cancel(at, key);
         }
-        let (conn, stream) = (source.conn, source.stream);
-        cx.conns.count_source_bytes(conn, source.counted_bytes, 0);
+        let (conn, stream) = (served.conn, served.stream);
+        cx.conns.count_stream_bytes(conn, served.counted_bytes, 0);
         cx.conns.set_busy(conn, stream, None);
-        if let Some(http) = &source.http {
+        if let Some(http) = &served.http {
             http.answer_ended(cx, conn);
         }
         cx.with_conn(conn, |now, c| c.finish(now, stream));
@@ -34,21 +34,21 @@ impl ServedStreams {
     }
 
     pub(in crate::server) fn on_finished(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
-        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if source.is_candidate((conn, stream)) {
+        let Some(StreamUse::Stream(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if served.is_candidate((conn, stream)) {
             return self.on_candidate_lost(cx, key);
         }
-        match &mut source.kind {
+        match &mut served.kind {
             // A snapshot call has a single reply, which a caller that half-closes still waits for.
-            StreamKind::Starting { finished, .. } if source.method.row().is_of_snapshots() => {
+            StreamKind::Starting { finished, .. } if served.method.row().is_of_snapshots() => {
                 *finished = true;
                 return;
             }
             StreamKind::Restore(_) => {
                 return self.upload(cx, key, |restores, upload| restores.on_finished(key, upload));
             }
-            StreamKind::Bridge(bridge) if source.method.row().is_of_snapshots() && bridge.to != (conn, stream) => {
+            StreamKind::Bridge(bridge) if served.method.row().is_of_snapshots() && bridge.to != (conn, stream) => {
                 return self.on_bridged_upload(cx, key);
             }
             // A node behind a relay gets all that the server has sent, and decides itself when the call ends.
@@ -57,7 +57,7 @@ impl ServedStreams {
             }
             _ => {}
         }
-        if matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to == (conn, stream))
+        if matches!(&served.kind, StreamKind::Bridge(bridge) if bridge.to == (conn, stream))
             && self.resume_elsewhere(cx, key)
         {
             return;
@@ -78,28 +78,28 @@ impl ServedStreams {
 
     /// Handles the reset of a call's own or upstream stream, or the end of that stream's connection.
     pub(in crate::server) fn on_gone(&mut self, cx: &mut StreamContext<'_>, key: Key, conn: ConnId, stream: StreamId) {
-        if self.by_key.get(key).is_some_and(|source| source.is_candidate((conn, stream))) {
+        if self.by_key.get(key).is_some_and(|served| served.is_candidate((conn, stream))) {
             return self.on_candidate_lost(cx, key);
         }
         if self.on_upstream_lost(cx, key, (conn, stream)) {
             return;
         }
-        self.remove_source(cx, key, Some((conn, stream)));
+        self.remove_stream(cx, key, Some((conn, stream)));
     }
 
     /// Removes a served stream, and resets its own and its upstream stream except the one that has `ended`.
-    pub(super) fn remove_source(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
-        let Some(mut source) = self.by_key.remove(key) else { return };
-        source.take_move(cx);
-        if let Some(at) = source.timer {
+    pub(super) fn remove_stream(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
+        let Some(mut served) = self.by_key.remove(key) else { return };
+        served.take_move(cx);
+        if let Some(at) = served.timer {
             self.timers.cancel(at, key);
         }
-        if matches!(source.kind, StreamKind::Restore(_)) {
+        if matches!(served.kind, StreamKind::Restore(_)) {
             cx.restores.abandon(key);
         }
-        cx.conns.count_source_bytes(source.conn, source.counted_bytes, 0);
-        let mut ends = vec![(source.conn, source.stream)];
-        if let StreamKind::Bridge(bridge) = source.kind {
+        cx.conns.count_stream_bytes(served.conn, served.counted_bytes, 0);
+        let mut ends = vec![(served.conn, served.stream)];
+        if let StreamKind::Bridge(bridge) = served.kind {
             ends.push(bridge.to);
         }
         ends.into_iter().filter(|end| Some(*end) != ended).for_each(|end| cx.release(end));
@@ -120,6 +120,6 @@ impl ServedStreams {
 }
 
 /// Returns whether a snapshot download has begun. Its first part is useless without the rest.
-fn is_half_saved(source: &ServedStream) -> bool {
-    source.method.row().downloads && !matches!(source.kind, StreamKind::Starting { .. })
+fn is_half_saved(served: &ServedStream) -> bool {
+    served.method.row().downloads && !matches!(served.kind, StreamKind::Starting { .. })
 }

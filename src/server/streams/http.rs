@@ -38,22 +38,22 @@ impl ServedStreams {
             http: Some(Box::new(stream)),
             ..ServedStream::new(conn, STREAM, call.method, kind)
         });
-        cx.conns.set_busy(conn, STREAM, Some(StreamUse::Source(key)));
+        cx.conns.set_busy(conn, STREAM, Some(StreamUse::Stream(key)));
         self.actions.push_back(super::StreamAction::Route(key));
     }
 
     /// Returns whether the stream is an HTTP response that continues for as long as its client listens.
     pub(in crate::server) fn is_endless_reply(&self, key: Key) -> bool {
-        self.by_key.get(key).and_then(|source| source.http.as_ref()).is_some_and(|http| http.is_endless())
+        self.by_key.get(key).and_then(|served| served.http.as_ref()).is_some_and(|http| http.is_endless())
     }
 
     /// Begins the reply before there is anything to send.
     pub(super) fn begin_reply(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if let Some(http) = &mut source.http
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if let Some(http) = &mut served.http
             && let Some(action) = http.begin()
         {
-            http.apply_action(cx, source.conn, action);
+            http.apply_action(cx, served.conn, action);
         }
     }
 }

@@ -202,7 +202,7 @@ impl ServedStreams {
             Ok(method) => {
                 cx.outputs.metrics.count(Id::StreamingRequest);
                 let key = self.by_key.insert(ServedStream::new(conn, stream, method, StreamKind::AwaitsArgument));
-                cx.conns.set_busy(conn, stream, Some(StreamUse::Source(key)));
+                cx.conns.set_busy(conn, stream, Some(StreamUse::Stream(key)));
                 cx.with_conn(conn, |now, c| c.streaming_ack(now, stream, ""));
             }
             Err(unknown) => {
@@ -221,22 +221,22 @@ impl ServedStreams {
         body: Box<[u8]>,
         base: u64,
     ) {
-        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let StreamKind::AwaitsArgument = source.kind else { return };
-        source.kind = StreamKind::Starting { body: body.into(), base, early: Vec::new(), finished: false };
+        let Some(StreamUse::Stream(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let StreamKind::AwaitsArgument = served.kind else { return };
+        served.kind = StreamKind::Starting { body: body.into(), base, early: Vec::new(), finished: false };
         self.actions.push_back(StreamAction::Route(key));
     }
 
     /// Starts serving a stream according to its handler's outcome. `since` is the state's index at that time.
     pub(super) fn on_outcome(&mut self, cx: &mut StreamContext<'_>, key: Key, outcome: StreamOutcome, since: u64) {
         let end = self.events.end();
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let (conn, stream) = (source.conn, source.stream);
-        let (early, finished, is_passed_on, resumes) = match &mut source.kind {
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let (conn, stream) = (served.conn, served.stream);
+        let (early, finished, is_passed_on, resumes) = match &mut served.kind {
             StreamKind::Starting { body, base, early, finished } => {
                 let fields = route_fields(body, *base).unwrap_or_default();
-                source.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
+                served.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
                 // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
                 // note.
                 (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), resumable::resumes(&fields))
@@ -260,10 +260,10 @@ impl ServedStreams {
                     }
                     false => events::heartbeat_message(),
                 };
-                source.unsent.push_back((first, 0));
+                served.unsent.push_back((first, 0));
                 if let Some((from, to)) = gap {
                     cx.outputs.metrics.count(Id::EventsGap);
-                    source.unsent.push_back((events::gap_message(from, to), 0));
+                    served.unsent.push_back((events::gap_message(from, to), 0));
                 }
                 debug_assert!(position <= end);
                 let heartbeat_at = match lead(filter.index, since) {
@@ -271,8 +271,8 @@ impl ServedStreams {
                     FAR_AHEAD.. if cx.is_leader => cx.now,
                     _ => cx.now + AHEAD_MAX,
                 };
-                source.kind = StreamKind::Events { filter, position, seen, since, heartbeat_at };
-                self.set_source_timer(key, Some(heartbeat_at));
+                served.kind = StreamKind::Events { filter, position, seen, since, heartbeat_at };
+                self.set_due(key, Some(heartbeat_at));
                 self.pump(cx, key);
             }
             StreamOutcome::Monitor(options) => {
@@ -280,10 +280,10 @@ impl ServedStreams {
                 let lines = Queue::new(MONITOR_LINES);
                 if options.plain && is_passed_on {
                     // A plain monitor has no heartbeats, so tell the forwarder that the stream has begun.
-                    source.unsent.push_back((monitor::begun(), 0));
+                    served.unsent.push_back((monitor::begun(), 0));
                 }
-                source.kind = StreamKind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
-                self.set_source_timer(key, Some(heartbeat_at));
+                served.kind = StreamKind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
+                self.set_due(key, Some(heartbeat_at));
                 self.update_monitor_level(cx);
                 self.begin_reply(cx, key);
                 self.pump(cx, key);
@@ -292,19 +292,19 @@ impl ServedStreams {
             StreamOutcome::Send(messages) => {
                 cx.outputs.metrics.count(Id::SnapshotSaved);
                 let download = self.new_download(cx.now);
-                let Some(source) = self.by_key.get_mut(key) else { return };
-                source.download = Some(Box::new(download));
-                source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                let Some(served) = self.by_key.get_mut(key) else { return };
+                served.download = Some(Box::new(download));
+                served.unsent.extend(messages.into_iter().map(|message| (message, 0)));
                 self.end_after_sending(cx, key);
             }
             StreamOutcome::Restore => {
-                let max_frame = source.http.is_none().then_some(cx.settings.conn.max_message_bytes);
-                source.kind = StreamKind::Restore(Upload::new(max_frame));
-                let args = source.granted.as_deref().and_then(|body| SnapshotRestoreRequest::from_bytes(body).ok());
+                let max_frame = served.http.is_none().then_some(cx.settings.conn.max_message_bytes);
+                served.kind = StreamKind::Restore(Upload::new(max_frame));
+                let args = served.granted.as_deref().and_then(|body| SnapshotRestoreRequest::from_bytes(body).ok());
                 if let Err((code, text)) = cx.restores.begin(key, cx.is_leader, args.is_some_and(|args| args.force)) {
                     return self.send_last(cx, key, stream_error::response(code, &text).into());
                 }
-                self.set_source_timer(key, Some(cx.now + UPLOAD_IDLE));
+                self.set_due(key, Some(cx.now + UPLOAD_IDLE));
                 cx.with_conn(conn, |now, c| c.http_continue(now));
                 self.take_upload(cx, key, &early);
                 if finished {
@@ -326,18 +326,18 @@ impl ServedStreams {
     /// Consumes bytes of an upload, and grants the sender credit for as many.
     fn take_upload(&mut self, cx: &mut StreamContext<'_>, key: Key, bytes: &[u8]) {
         self.upload(cx, key, |restores, upload| restores.on_bytes(key, upload, bytes));
-        let Some(source) = self.by_key.get(key) else { return };
-        let (conn, stream) = (source.conn, source.stream);
-        let idle = !source.ending && !cx.restores.is_running(key);
-        let due = source.due.map_or(cx.now + UPLOAD_IDLE, |due| extended(due, cx.now, bytes.len(), UPLOAD_IDLE));
-        self.set_source_timer(key, idle.then_some(due));
+        let Some(served) = self.by_key.get(key) else { return };
+        let (conn, stream) = (served.conn, served.stream);
+        let idle = !served.ending && !cx.restores.is_running(key);
+        let due = served.due.map_or(cx.now + UPLOAD_IDLE, |due| extended(due, cx.now, bytes.len(), UPLOAD_IDLE));
+        self.set_due(key, idle.then_some(due));
         cx.with_conn(conn, |now, c| c.consumed(now, stream, bytes.len()));
     }
 
     /// Sends a stream's last message.
     pub(super) fn send_last(&mut self, cx: &mut StreamContext<'_>, key: Key, message: Arc<[u8]>) {
-        if let Some(source) = self.by_key.get_mut(key) {
-            source.unsent.push_back((message, 0));
+        if let Some(served) = self.by_key.get_mut(key) {
+            served.unsent.push_back((message, 0));
         }
         self.end_after_sending(cx, key);
     }
@@ -347,19 +347,19 @@ impl ServedStreams {
         if self.give_up_move(cx, key, text) {
             return;
         }
-        let Some(source) = self.by_key.get(key) else { return };
-        let message = stream_error(source.method.name, text);
+        let Some(served) = self.by_key.get(key) else { return };
+        let message = stream_error(served.method.name, text);
         self.send_last(cx, key, message.into());
     }
 
     pub(super) fn on_bytes(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {
-        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if source.is_candidate((conn, stream)) {
+        let Some(StreamUse::Stream(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if served.is_candidate((conn, stream)) {
             return self.on_candidate_bytes(cx, key, &bytes);
         }
-        let from_node = (source.conn, source.stream) != (conn, stream);
-        match &mut source.kind {
+        let from_node = (served.conn, served.stream) != (conn, stream);
+        match &mut served.kind {
             StreamKind::Bridge(_) => self.on_bridge_bytes(cx, key, from_node, bytes),
             StreamKind::Starting { early, .. } => early.extend(bytes),
             StreamKind::Restore(_) => self.take_upload(cx, key, &bytes),
@@ -373,9 +373,9 @@ impl ServedStreams {
     /// Sends a stream's pending data, as far as flow control allows.
     fn pump(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         loop {
-            let Some(source) = self.by_key.get_mut(key) else { return };
-            let to = (source.conn, source.stream);
-            let ServedStream { unsent, http, .. } = source;
+            let Some(served) = self.by_key.get_mut(key) else { return };
+            let to = (served.conn, served.stream);
+            let ServedStream { unsent, http, .. } = served;
             let (sent, over) = match http {
                 Some(http) => http.send(cx, to.0, unsent),
                 None => (cx.send_queue(to, unsent), false),
@@ -383,31 +383,31 @@ impl ServedStreams {
             let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
             let queues = unsent.iter().chain(http.iter().flat_map(|http| &http.out));
             let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
-            let counted = source.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
-            let before = std::mem::replace(&mut source.counted_bytes, counted);
-            cx.conns.count_source_bytes(to.0, before, counted);
+            let counted = served.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
+            let before = std::mem::replace(&mut served.counted_bytes, counted);
+            cx.conns.count_stream_bytes(to.0, before, counted);
             if over {
                 // The HTTP response has ended before the stream's messages did.
                 cx.conns.set_busy(to.0, to.1, None);
-                return self.remove_source(cx, key, Some(to));
+                return self.remove_stream(cx, key, Some(to));
             }
             self.set_timer(key);
-            let Some(source) = self.by_key.get_mut(key) else { return };
-            if source.ending {
+            let Some(served) = self.by_key.get_mut(key) else { return };
+            if served.ending {
                 if !blocked {
-                    self.close_source(cx, key);
+                    self.close_stream(cx, key);
                 }
                 return;
             }
-            match &mut source.kind {
+            match &mut served.kind {
                 StreamKind::Bridge(bridge) => {
                     let (conn, stream) = bridge.to;
-                    let credit = match &source.resumable {
+                    let credit = match &served.resumable {
                         None => sent,
                         // A message may be larger than the window, so a part of one earns credit unless the client is
                         // behind.
                         Some(_) if unsent_bytes == 0 => bridge.passed_on(0),
-                        Some(carriage) => bridge.passed_on(unsent_bytes + carriage.held()),
+                        Some(resumable) => bridge.passed_on(unsent_bytes + resumable.held()),
                     };
                     if credit > 0 {
                         cx.with_conn(conn, |now, c| c.consumed(now, stream, credit));
@@ -432,7 +432,7 @@ impl ServedStreams {
                             events::gap_message(from, to)
                         }
                     };
-                    source.unsent.push_back((message, 0));
+                    served.unsent.push_back((message, 0));
                 }
                 _ => return,
             }
@@ -440,12 +440,12 @@ impl ServedStreams {
     }
 
     pub(super) fn on_writable(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
-        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if (source.conn, source.stream) == (conn, stream) {
+        let Some(StreamUse::Stream(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if (served.conn, served.stream) == (conn, stream) {
             self.pump(cx, key);
-        } else if source.is_candidate((conn, stream)) {
-            if let Some(bridge) = source.moving.as_mut().and_then(|moving| moving.bridge_mut()) {
+        } else if served.is_candidate((conn, stream)) {
+            if let Some(bridge) = served.moving.as_mut().and_then(|moving| moving.bridge_mut()) {
                 bridge.send_onward(cx);
             }
         } else {
@@ -455,7 +455,7 @@ impl ServedStreams {
 
     /// Returns the offset of a streaming call's argument in its stream, for the decoder's error messages.
     pub(super) fn base_of(&self, key: Key) -> u64 {
-        match self.by_key.get(key).map(|source| &source.kind) {
+        match self.by_key.get(key).map(|served| &served.kind) {
             Some(StreamKind::Starting { base, .. }) => *base,
             _ => 0,
         }
@@ -463,13 +463,13 @@ impl ServedStreams {
 
     /// Returns the connection, transport name, method and argument of a stream that waits to be routed.
     pub(super) fn starting(&self, key: Key) -> Option<(ConnId, &'static str, &'static StreamingMethod, Arc<[u8]>)> {
-        let source = self.by_key.get(key)?;
-        let via = if source.http.is_some() { "http" } else { "rpc" };
-        let body = match (&source.moving, &source.kind) {
+        let served = self.by_key.get(key)?;
+        let via = if served.http.is_some() { "http" } else { "rpc" };
+        let body = match (&served.moving, &served.kind) {
             (Some(moving), _) => moving.request()?,
-            (None, StreamKind::Starting { body, .. }) if source.resumable.is_none() => body,
+            (None, StreamKind::Starting { body, .. }) if served.resumable.is_none() => body,
             _ => return None,
         };
-        Some((source.conn, via, source.method, Arc::clone(body)))
+        Some((served.conn, via, served.method, Arc::clone(body)))
     }
 }

@@ -116,7 +116,7 @@ impl Moving {
     }
 
     /// Decides about the candidate, for a client that has everything up to the entry at index `seen`.
-    fn judge(&self, now: Instant, candidate: &Candidate, seen: u64) -> Verdict {
+    fn check(&self, now: Instant, candidate: &Candidate, seen: u64) -> Verdict {
         let preview = &candidate.preview;
         let trusted_at = candidate.trusted_at.filter(|_| {
             // The old server proves that nothing is skipped by reaching the candidate's first events.
@@ -177,13 +177,13 @@ impl ServedStream {
 impl ServedStreams {
     /// Returns whether a stream's attempts at servers are governed by a move.
     pub(in crate::server) fn is_moving(&self, key: Key) -> bool {
-        self.by_key.get(key).is_some_and(|source| source.moving.is_some())
+        self.by_key.get(key).is_some_and(|served| served.moving.is_some())
     }
 
     /// Adapts a list of servers, of which the last is tried first, to a stream's move: every server gets its turn
     /// before any is tried again, and a voluntary move does not return to its server.
     pub(in crate::server) fn rank_servers(&self, key: Key, servers: &mut Vec<Arc<str>>) {
-        let Some(moving) = self.by_key.get(key).and_then(|source| source.moving.as_ref()) else { return };
+        let Some(moving) = self.by_key.get(key).and_then(|served| served.moving.as_ref()) else { return };
         servers.retain(|server| moving.reason != MoveReason::Voluntary || *server != moving.record.from);
         servers.sort_by_key(|server| std::cmp::Reverse(moving.tried.iter().position(|tried| tried == server)));
     }
@@ -191,9 +191,9 @@ impl ServedStreams {
     /// Moves the event streams off a connection, and gives up the attempts to move others onto it.
     pub(in crate::server) fn move_off(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, reason: MoveReason) {
         for key in self.by_key.keys() {
-            let Some(source) = self.by_key.get(key) else { continue };
-            let is_served = matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
-            if source.moving.as_ref().and_then(|moving| moving.candidate_at()).is_some_and(|at| at.0 == conn) {
+            let Some(served) = self.by_key.get(key) else { continue };
+            let is_served = matches!(&served.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
+            if served.moving.as_ref().and_then(|moving| moving.candidate_at()).is_some_and(|at| at.0 == conn) {
                 self.reject(cx, key, &Defect::Unusable("the server is being left".to_owned()));
             }
             if is_served {
@@ -205,21 +205,21 @@ impl ServedStreams {
     /// Moves an event stream whose upstream stream is of no further use. Returns `false` if it cannot be resumed.
     pub(super) fn resume_elsewhere(&mut self, cx: &mut StreamContext<'_>, key: Key) -> bool {
         let moves = self.begin_move(cx, key, MoveReason::Forced);
-        if let Some(source) = self.by_key.get_mut(key).filter(|_| moves) {
-            source.release_upstream(cx);
+        if let Some(served) = self.by_key.get_mut(key).filter(|_| moves) {
+            served.release_upstream(cx);
         }
         moves
     }
 
     /// Begins to move a bridged event stream, unless it is moving already. Returns `false` if it cannot be resumed.
     fn begin_move(&mut self, cx: &mut StreamContext<'_>, key: Key, reason: MoveReason) -> bool {
-        let Some(source) = self.by_key.get_mut(key) else { return false };
-        let (StreamKind::Bridge(bridge), Some(resumable)) = (&source.kind, &source.resumable) else { return false };
-        if source.ending || cx.conns.is_draining || !resumable.can_move() {
+        let Some(served) = self.by_key.get_mut(key) else { return false };
+        let (StreamKind::Bridge(bridge), Some(resumable)) = (&served.kind, &served.resumable) else { return false };
+        if served.ending || cx.conns.is_draining || !resumable.can_move() {
             return false;
         }
         let mut moving = Box::new(Moving::new(cx, reason, cx.conns.server_of(bridge.to.0)));
-        match source.moving.take() {
+        match served.moving.take() {
             // The time that a voluntary move has used does not count against the forced one that follows it.
             Some(earlier) if earlier.reason == MoveReason::Voluntary && reason == MoveReason::Forced => {
                 if matches!(earlier.step, Step::Trying(_)) {
@@ -229,9 +229,9 @@ impl ServedStreams {
             Some(earlier) => moving = earlier,
             None => {}
         }
-        source.moving = Some(moving);
+        served.moving = Some(moving);
         // The timer continues the move, so that the caller can release the old stream first.
-        self.set_source_timer(key, Some(cx.now));
+        self.set_due(key, Some(cx.now));
         true
     }
 }
@@ -240,15 +240,15 @@ impl ServedStreams {
 impl ServedStreams {
     /// Makes a stream that was opened for an event stream its candidate.
     pub(super) fn try_candidate(&mut self, cx: &mut StreamContext<'_>, key: Key, bridge: Bridge, is_nomad: bool) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if let (StreamKind::Starting { body, .. }, None) = (&source.kind, &source.resumable) {
-            source.resumable = Some(Box::new(ResumableStream::new(Arc::clone(body))));
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        if let (StreamKind::Starting { body, .. }, None) = (&served.kind, &served.resumable) {
+            served.resumable = Some(Box::new(ResumableStream::new(Arc::clone(body))));
             let step = Step::Opening(Arc::clone(body), 0);
-            source.moving = Some(Box::new(Moving { step, ..Moving::new(cx, MoveReason::Opening, "".into()) }));
+            served.moving = Some(Box::new(Moving { step, ..Moving::new(cx, MoveReason::Opening, "".into()) }));
         }
-        let Some(moving) = &mut source.moving else { return cx.release(bridge.to) };
+        let Some(moving) = &mut served.moving else { return cx.release(bridge.to) };
         let Step::Opening(_, after) = moving.step else { return cx.release(bridge.to) };
-        cx.conns.set_busy(bridge.to.0, bridge.to.1, Some(StreamUse::Source(key)));
+        cx.conns.set_busy(bridge.to.0, bridge.to.1, Some(StreamUse::Stream(key)));
         moving.step = Step::Trying(Box::new(Candidate {
             server: cx.conns.server_of(bridge.to.0),
             request_bytes: bridge.argument_bytes(),
@@ -263,7 +263,7 @@ impl ServedStreams {
 
     /// Handles a candidate's ack, which carries an error if the server does not know the method.
     pub(super) fn on_candidate_acked(&mut self, cx: &mut StreamContext<'_>, key: Key, error: &str) {
-        let Some(moving) = self.by_key.get_mut(key).and_then(|source| source.moving.as_mut()) else { return };
+        let Some(moving) = self.by_key.get_mut(key).and_then(|served| served.moving.as_mut()) else { return };
         let Step::Trying(candidate) = &mut moving.step else { return };
         if !error.is_empty() {
             return match moving.reason {
@@ -279,7 +279,7 @@ impl ServedStreams {
 
     /// Handles bytes from a candidate.
     pub(super) fn on_candidate_bytes(&mut self, cx: &mut StreamContext<'_>, key: Key, bytes: &[u8]) {
-        let Some(moving) = self.by_key.get_mut(key).and_then(|source| source.moving.as_mut()) else { return };
+        let Some(moving) = self.by_key.get_mut(key).and_then(|served| served.moving.as_mut()) else { return };
         let Step::Trying(candidate) = &mut moving.step else { return };
         let had_begun = candidate.preview.has_begun();
         candidate.preview.take(bytes, cx.settings.conn.max_message_bytes);
@@ -296,10 +296,10 @@ impl ServedStreams {
 
     /// Takes the step of a move that is due, and sets the stream's timer for the next.
     pub(super) fn continue_move(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let (Some(moving), Some(resumable)) = (&mut source.moving, &source.resumable) else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let (Some(moving), Some(resumable)) = (&mut served.moving, &served.resumable) else { return };
         let next = match &moving.step {
-            Step::Trying(candidate) => match moving.judge(cx.now, candidate, resumable.seen()) {
+            Step::Trying(candidate) => match moving.check(cx.now, candidate, resumable.seen()) {
                 Verdict::Wait(until) => until,
                 Verdict::Accept => return self.accept(cx, key),
                 Verdict::Reject(defect) => return self.reject(cx, key, &defect),
@@ -307,8 +307,8 @@ impl ServedStreams {
             _ if moving.deadline <= cx.now && moving.reason == MoveReason::Forced && resumable.is_persistent() => {
                 moving.deadline = cx.now + cx.settings.transfer_timeout();
                 // The heartbeat keeps proxies from closing the connection, and reveals a client that has gone.
-                if source.unsent.is_empty() {
-                    source.unsent.push_back((events::heartbeat_message(), 0));
+                if served.unsent.is_empty() {
+                    served.unsent.push_back((events::heartbeat_message(), 0));
                 }
                 self.pump(cx, key);
                 cx.now
@@ -322,12 +322,12 @@ impl ServedStreams {
             }
             Step::Opening(..) => moving.deadline,
         };
-        self.set_source_timer(key, Some(next));
+        self.set_due(key, Some(next));
     }
 
     /// Gives up the candidate and schedules the next attempt.
     fn reject(&mut self, cx: &mut StreamContext<'_>, key: Key, defect: &Defect) {
-        let Some(moving) = self.by_key.get_mut(key).and_then(|source| source.moving.as_mut()) else { return };
+        let Some(moving) = self.by_key.get_mut(key).and_then(|served| served.moving.as_mut()) else { return };
         let Step::Trying(candidate) = &moving.step else { return };
         let server = Arc::clone(&candidate.server);
         cx.release(candidate.bridge.to);
@@ -347,16 +347,16 @@ impl ServedStreams {
         server: &Arc<str>,
         error: &str,
     ) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let Some(mut moving) = source.moving.take() else { return };
-        source.report(cx, &moving, MoveResult::Recoverable { to: server, error });
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let Some(mut moving) = served.moving.take() else { return };
+        served.report(cx, &moving, MoveResult::Recoverable { to: server, error });
         moving.tried.retain(|tried| tried != server);
         moving.tried.push(Arc::clone(server));
         // The streams of many clients fail at once.
-        let mut rng = Rng::from_seed(cx.now.as_nanos() ^ source.conn.0.rotate_left(32));
+        let mut rng = Rng::from_seed(cx.now.as_nanos() ^ served.conn.0.rotate_left(32));
         moving.step = Step::Backoff(cx.now + moving.backoff.next_delay(RETRY_MIN..=RETRY_MAX, &mut rng));
         moving.last_error = format!("{server}: {error}");
-        source.moving = Some(moving);
+        served.moving = Some(moving);
         self.continue_move(cx, key);
     }
 }
@@ -365,41 +365,41 @@ impl ServedStreams {
 impl ServedStreams {
     /// Lets the candidate take over: releases the old stream, and passes on what the candidate has sent.
     fn accept(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let Some(mut moving) = source.moving.take() else { return };
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let Some(mut moving) = served.moving.take() else { return };
         let Step::Trying(candidate) = std::mem::replace(&mut moving.step, Step::Backoff(cx.now)) else { return };
         let Candidate { mut bridge, server, request_bytes, preview, .. } = *candidate;
         match preview.defect() {
-            Some(Defect::Refused(error)) => source.report(cx, &moving, MoveResult::Fatal { error: &error }),
-            _ => source.report(cx, &moving, MoveResult::Arrived { to: &server, bytes: request_bytes }),
+            Some(Defect::Refused(error)) => served.report(cx, &moving, MoveResult::Fatal { error: &error }),
+            _ => served.report(cx, &moving, MoveResult::Arrived { to: &server, bytes: request_bytes }),
         }
-        source.release_upstream(cx);
-        if let StreamKind::Starting { early, .. } = &mut source.kind {
+        served.release_upstream(cx);
+        if let StreamKind::Starting { early, .. } = &mut served.kind {
             bridge.take(std::mem::take(early));
         }
-        source.kind = StreamKind::Bridge(Box::new(bridge));
-        if let Some(resumable) = &mut source.resumable {
+        served.kind = StreamKind::Bridge(Box::new(bridge));
+        if let Some(resumable) = &mut served.resumable {
             resumable.restart();
         }
-        self.set_source_timer(key, None);
+        self.set_due(key, None);
         self.pump_upstream(cx, key);
         self.on_bridge_bytes(cx, key, true, preview.into_bytes());
     }
 
     /// Gives up a stream's move, if it has one, because of `error`. Returns `true` if the old server keeps the stream.
     pub(super) fn give_up_move(&mut self, cx: &mut StreamContext<'_>, key: Key, error: &str) -> bool {
-        let Some(source) = self.by_key.get_mut(key) else { return false };
-        let Some(moving) = source.take_move(cx) else { return false };
+        let Some(served) = self.by_key.get_mut(key) else { return false };
+        let Some(moving) = served.take_move(cx) else { return false };
         let error = if ErrorKind::of_own(error) == ErrorKind::NoLeader { moving.last_error.as_str() } else { error };
         let stays = moving.reason == MoveReason::Voluntary;
         if stays {
             let error = format!("given up, the stream stays: {error}");
-            source.report(cx, &moving, MoveResult::Recoverable { to: &moving.record.from, error: &error });
+            served.report(cx, &moving, MoveResult::Recoverable { to: &moving.record.from, error: &error });
         } else {
-            source.report(cx, &moving, MoveResult::Fatal { error });
-            source.release_upstream(cx);
+            served.report(cx, &moving, MoveResult::Fatal { error });
+            served.release_upstream(cx);
         }
-        self.set_source_timer(key, None);
+        self.set_due(key, None);
         stays
     }
 }

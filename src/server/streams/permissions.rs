@@ -22,12 +22,12 @@ impl ServedStreams {
         ctx: &Ctx,
         caller: &Arc<Caller>,
     ) {
-        let may_go_on = |source: &ServedStream| {
-            let Some(body) = &source.granted else { return true };
-            let request = Request { method: source.method.name, body, base: 0, caller, last_run: true };
-            (source.method.may_go_on)(&request, state, ctx)
+        let may_go_on = |served: &ServedStream| {
+            let Some(body) = &served.granted else { return true };
+            let request = Request { method: served.method.name, body, base: 0, caller, last_run: true };
+            (served.method.may_go_on)(&request, state, ctx)
         };
-        let lost = self.by_key.iter().filter(|(_, source)| !may_go_on(source)).map(|(key, _)| key);
+        let lost = self.by_key.iter().filter(|(_, served)| !may_go_on(served)).map(|(key, _)| key);
         for key in lost.collect::<Vec<_>>() {
             self.deny_stream(cx, key);
         }
@@ -35,11 +35,11 @@ impl ServedStreams {
 
     /// Ends the forwarded streams whose original caller presented a certificate that has been revoked.
     pub(in crate::server) fn end_revoked(&mut self, cx: &mut StreamContext<'_>) {
-        let is_revoked = |source: &ServedStream| {
-            let note = source.granted.as_deref().and_then(CallerNote::find);
+        let is_revoked = |served: &ServedStream| {
+            let note = served.granted.as_deref().and_then(CallerNote::find);
             note.is_some_and(|note| cx.settings.certificates.revokes(note.certificate_ids()))
         };
-        let revoked = self.by_key.iter().filter(|(_, source)| is_revoked(source)).map(|(key, _)| key);
+        let revoked = self.by_key.iter().filter(|(_, served)| is_revoked(served)).map(|(key, _)| key);
         for key in revoked.collect::<Vec<_>>() {
             self.deny_stream(cx, key);
         }
@@ -51,14 +51,14 @@ impl ServedStreams {
             return;
         }
         cx.restores.abandon(key);
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        source.granted = None;
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        served.granted = None;
         // Reset instead of sending an error: a bridge knows no message boundaries, and the rest of an archive must not
         // go out.
-        if source.ending || matches!(source.kind, StreamKind::Bridge(_)) {
-            return self.remove_source(cx, key, None);
+        if served.ending || matches!(served.kind, StreamKind::Bridge(_)) {
+            return self.remove_stream(cx, key, None);
         }
-        source.kind = StreamKind::AwaitsArgument;
+        served.kind = StreamKind::AwaitsArgument;
         self.update_monitor_level(cx);
         self.refuse(cx, key, &with_status(403, PERMISSION_DENIED));
     }
@@ -66,10 +66,10 @@ impl ServedStreams {
     /// Ends the bridges over a connection that is no longer bound to its node.
     pub(in crate::server) fn end_bridges_over(&mut self, cx: &mut StreamContext<'_>, conn: ConnId) {
         let leads_there =
-            |source: &ServedStream| matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
-        let bridges = self.by_key.iter().filter(|(_, source)| leads_there(source)).map(|(key, _)| key);
+            |served: &ServedStream| matches!(&served.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
+        let bridges = self.by_key.iter().filter(|(_, served)| leads_there(served)).map(|(key, _)| key);
         for key in bridges.collect::<Vec<_>>() {
-            self.remove_source(cx, key, None);
+            self.remove_stream(cx, key, None);
         }
     }
 }

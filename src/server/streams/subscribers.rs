@@ -50,8 +50,8 @@ impl ServedStreams {
     pub(in crate::server) fn close_subscribers(&mut self, cx: &mut StreamContext<'_>, index: u64) {
         let end = self.events.end();
         for key in self.by_key.keys() {
-            let Some(source) = self.by_key.get_mut(key) else { continue };
-            let StreamKind::Events { filter, since, position, seen, .. } = &mut source.kind else { continue };
+            let Some(served) = self.by_key.get_mut(key) else { continue };
+            let StreamKind::Events { filter, since, position, seen, .. } = &mut served.kind else { continue };
             let is_outdated = *since < index;
             if is_outdated && !is_persistent(filter.topics.iter().map(|(topic, _)| topic)) {
                 self.close_subscription(cx, key, SUBSCRIPTION_CLOSED);
@@ -64,7 +64,7 @@ impl ServedStreams {
             (*position, *seen) = (end, index);
             if let Some(from) = missing {
                 cx.outputs.metrics.count(Id::EventsGap);
-                source.unsent.push_back((events::gap_message(from, index), 0));
+                served.unsent.push_back((events::gap_message(from, index), 0));
                 self.pump(cx, key);
             }
         }
@@ -73,7 +73,7 @@ impl ServedStreams {
     /// Closes, with an error, the subscriptions whose caller has lost the permission for their events (R1.103).
     pub(in crate::server) fn recheck_subscribers(&mut self, cx: &mut StreamContext<'_>, state: &State, ctx: &Ctx) {
         let lost: Vec<(Key, String)> = (self.by_key.iter())
-            .filter_map(|(key, source)| match &source.kind {
+            .filter_map(|(key, served)| match &served.kind {
                 StreamKind::Events { filter, .. } => still_allowed(filter, state, ctx).err().map(|why| (key, why)),
                 _ => None,
             })
@@ -90,6 +90,6 @@ impl ServedStreams {
 
     /// Returns the number of event subscribers.
     pub(in crate::server) fn subscribers(&self) -> usize {
-        self.by_key.iter().filter(|(_, source)| matches!(source.kind, StreamKind::Events { .. })).count()
+        self.by_key.iter().filter(|(_, served)| matches!(served.kind, StreamKind::Events { .. })).count()
     }
 }

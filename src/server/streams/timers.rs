@@ -23,21 +23,21 @@ impl ServedStream {
 }
 
 impl ServedStreams {
-    pub(super) fn set_source_timer(&mut self, key: Key, at: Option<Instant>) {
-        if let Some(source) = self.by_key.get_mut(key) {
-            source.due = at;
+    pub(super) fn set_due(&mut self, key: Key, at: Option<Instant>) {
+        if let Some(served) = self.by_key.get_mut(key) {
+            served.due = at;
             self.set_timer(key);
         }
     }
 
     /// Sets a stream's timer to the earlier of its own deadline and the timeout of its blocked reader.
     pub(super) fn set_timer(&mut self, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let at = source.due.into_iter().chain(source.reader_deadline()).min();
-        if at == source.timer {
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let at = served.due.into_iter().chain(served.reader_deadline()).min();
+        if at == served.timer {
             return;
         }
-        if let Some(old) = std::mem::replace(&mut source.timer, at) {
+        if let Some(old) = std::mem::replace(&mut served.timer, at) {
             self.timers.cancel(old, key);
         }
         if let Some(at) = at {
@@ -53,19 +53,19 @@ impl ServedStreams {
     }
 
     fn on_due(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        source.timer = None;
-        if source.reader_deadline().is_some_and(|until| until <= cx.now) {
-            return self.remove_source(cx, key, None);
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        served.timer = None;
+        if served.reader_deadline().is_some_and(|until| until <= cx.now) {
+            return self.remove_stream(cx, key, None);
         }
-        if source.due.is_none_or(|due| due > cx.now) {
+        if served.due.is_none_or(|due| due > cx.now) {
             return self.set_timer(key);
         }
-        if source.moving.is_some() {
+        if served.moving.is_some() {
             return self.continue_move(cx, key);
         }
-        let is_behind = !source.unsent.is_empty() || source.http.as_ref().is_some_and(|http| !http.out.is_empty());
-        let next = match &mut source.kind {
+        let is_behind = !served.unsent.is_empty() || served.http.as_ref().is_some_and(|http| !http.out.is_empty());
+        let next = match &mut served.kind {
             StreamKind::Events { heartbeat_at, filter, position, seen, since } => {
                 if *heartbeat_at <= cx.now {
                     *heartbeat_at = cx.now + EVENT_HEARTBEAT;
@@ -79,10 +79,10 @@ impl ServedStreams {
                         cx.outputs.metrics.count(Id::EventsGap);
                         let (start, gone) = self.events.begin(i64::try_from(*since + 1).unwrap_or(i64::MAX));
                         (filter.index, *position, *seen) = (0, start, gone.map_or(*since, |(_, to)| to));
-                        source.unsent.push_back((events::gap_message(0, *seen), 0));
+                        served.unsent.push_back((events::gap_message(0, *seen), 0));
                     } else if !is_behind {
                         // A reader that is behind needs no heartbeat.
-                        source.unsent.push_back((events::heartbeat_message(), 0));
+                        served.unsent.push_back((events::heartbeat_message(), 0));
                     }
                 }
                 Some(*heartbeat_at)
@@ -94,11 +94,11 @@ impl ServedStreams {
                 } else if send_at.take_if(|at| *at <= cx.now).is_some() {
                     *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                     let messages = monitor::messages(options, lines, std::mem::take(dropped));
-                    source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                    served.unsent.extend(messages.into_iter().map(|message| (message, 0)));
                 } else if *heartbeat_at <= cx.now {
                     *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                     if !options.plain {
-                        source.unsent.push_back((monitor::heartbeat(), 0));
+                        served.unsent.push_back((monitor::heartbeat(), 0));
                     }
                 }
                 Some(send_at.map_or(*heartbeat_at, |at| at.min(*heartbeat_at)))
@@ -107,7 +107,7 @@ impl ServedStreams {
             StreamKind::Bridge(_) => return self.on_ack_overdue(cx, key),
             _ => None,
         };
-        self.set_source_timer(key, next);
+        self.set_due(key, next);
         self.pump(cx, key);
     }
 
@@ -116,7 +116,7 @@ impl ServedStreams {
         let wanted = self
             .by_key
             .iter()
-            .filter_map(|(_, source)| match &source.kind {
+            .filter_map(|(_, served)| match &served.kind {
                 StreamKind::Monitor { options, .. } => Some(options.level),
                 _ => None,
             })
@@ -129,8 +129,8 @@ impl ServedStreams {
 
     pub(in crate::server) fn on_log_line(&mut self, cx: &mut StreamContext<'_>, line: &Arc<LogLine>) {
         for key in self.by_key.keys() {
-            let Some(source) = self.by_key.get_mut(key) else { continue };
-            let StreamKind::Monitor { options, lines, dropped, send_at, heartbeat_at } = &mut source.kind else {
+            let Some(served) = self.by_key.get_mut(key) else { continue };
+            let StreamKind::Monitor { options, lines, dropped, send_at, heartbeat_at } = &mut served.kind else {
                 continue;
             };
             if line.level > options.level {
@@ -143,7 +143,7 @@ impl ServedStreams {
                 let at = cx.now + MONITOR_BATCH;
                 *send_at = Some(at);
                 let next = at.min(*heartbeat_at);
-                self.set_source_timer(key, Some(next));
+                self.set_due(key, Some(next));
             }
         }
     }

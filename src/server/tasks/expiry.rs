@@ -108,11 +108,11 @@ impl LockExpiry {
         }
         let when = now + Duration::from_nanos(u64::try_from(due.saturating_sub(time)).unwrap_or(0));
         // A renewal may be waiting unread in a socket, so expire only up to the time by which all input has been read.
-        let unheard = i64::try_from(now.since(at.heard).as_nanos()).unwrap_or(i64::MAX);
-        let heard = time.saturating_sub(unheard);
-        if self.locks_not_before <= now && due <= heard {
-            self.end_locks(now, heard, state, actions);
-            self.end_kv_sessions(heard, state, actions);
+        let unread = i64::try_from(now.since(at.read_until).as_nanos()).unwrap_or(i64::MAX);
+        let read_until = time.saturating_sub(unread);
+        if self.locks_not_before <= now && due <= read_until {
+            self.end_locks(now, read_until, state, actions);
+            self.end_kv_sessions(read_until, state, actions);
         }
         self.next = (!self.is_in_flight()).then(|| when.max(self.locks_not_before));
     }

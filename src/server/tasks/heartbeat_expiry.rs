@@ -43,12 +43,12 @@ impl HeartbeatExpiry {
     /// While another server is silent, its agents may still be sending heartbeats to it. Nodes whose last heartbeat was
     /// forwarded therefore get the failover TTL to find another server.
     pub(super) fn on_due(&mut self, at: &TaskContext<'_>, silent_server: Option<Instant>, actions: &mut TaskActions) {
-        let patience = silent_server.map(|heard| heard + self.heartbeats.failover_ttl());
-        let patience = patience.filter(|until| *until > at.heard);
+        let grace_end = silent_server.map(|heard| heard + self.heartbeats.failover_ttl());
+        let grace_end = grace_end.filter(|until| *until > at.read_until);
         while self.in_flight < IN_FLIGHT_MAX
-            && let Some(MissedHeartbeat { node_id, passed_on }) = self.heartbeats.pop_missed(at.heard)
+            && let Some(MissedHeartbeat { node_id, passed_on }) = self.heartbeats.pop_missed(at.read_until)
         {
-            if let Some(until) = patience.filter(|_| passed_on) {
+            if let Some(until) = grace_end.filter(|_| passed_on) {
                 self.heartbeats.retry(until, &node_id);
                 continue;
             }

@@ -44,7 +44,7 @@ pub(super) struct TaskContext<'a> {
     pub(super) now: Instant,
     pub(super) wall: WallTime,
     /// Time up to which all input from the network has been read.
-    pub(super) heard: Instant,
+    pub(super) read_until: Instant,
     pub(super) state: &'a State,
     pub(super) is_leader: bool,
     /// Whether the leader has applied all entries from before its term.
@@ -79,9 +79,9 @@ pub(super) enum Input<'a> {
     /// The keys on disk were loaded again.
     KeysLoaded,
     /// A batch of re-encrypted variables is ready to be proposed.
-    Resealed { run: u64, batch: ReencryptedBatch },
+    Reencrypted { run: u64, batch: ReencryptedBatch },
     /// The job to re-encrypt a batch failed.
-    NotResealed { run: u64 },
+    ReencryptionFailed { run: u64 },
     /// A backup request has finished.
     BackedUp(&'a BackupReport),
 }
@@ -99,7 +99,7 @@ pub(super) enum TaskAction {
     /// Recheck the permissions of open streams and queries, because tokens have expired.
     RecheckPermissions,
     /// Re-encrypt a batch from the first `most` variables that are not under the newest key.
-    Reseal { run: u64, most: usize },
+    Reencrypt { run: u64, most: usize },
     /// Scan the backup folder and, with `take`, take a backup.
     BackUp { keep: usize, take: bool },
 }
@@ -125,7 +125,7 @@ pub(super) enum WritePurpose {
     /// Closes a session whose owner is gone.
     SessionClosed,
     /// Stores variables re-encrypted under the newest key.
-    Reseal,
+    Reencrypt,
     /// Converts the stored secrets to digests.
     Conversion,
 }
@@ -137,7 +137,7 @@ pub(super) struct LeaderTasks {
     tokens: TokenExpiry,
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
-    pub(super) resealing: Reencryption,
+    pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
     pub(super) backups: Backups,
     actions: TaskActions,
@@ -151,7 +151,7 @@ impl LeaderTasks {
             tokens: TokenExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
-            resealing: Reencryption::default(),
+            reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
             backups,
             actions: TaskActions::new(),
@@ -165,14 +165,14 @@ impl LeaderTasks {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
                     self.expiry.begin();
-                    self.resealing.forget_damage();
+                    self.reencryption.forget_damage();
                 }
                 self.expiry.check(at, actions);
                 self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
                 self.conversion.check(at, actions);
-                self.resealing.check(at, actions);
+                self.reencryption.check(at, actions);
             }
             Input::Due { silent_server } => {
                 self.heartbeat_expiry.on_due(at, silent_server, actions);
@@ -186,8 +186,8 @@ impl LeaderTasks {
                     self.owners.look(at, false, actions);
                     self.sessions.look(at, actions);
                 }
-                self.resealing.check(at, actions);
-                self.resealing.on_due(at.now, actions);
+                self.reencryption.check(at, actions);
+                self.reencryption.on_due(at.now, actions);
                 self.backups.on_due(at.now, actions);
             }
             Input::Settled(purpose, resolution) => match purpose {
@@ -198,7 +198,7 @@ impl LeaderTasks {
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
-                WritePurpose::Reseal => self.resealing.on_settled(at.now, resolution, actions),
+                WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
@@ -209,15 +209,15 @@ impl LeaderTasks {
                 self.expiry.check(at, actions);
             }
             Input::KeysLoaded => {
-                self.resealing.forget_damage();
-                self.resealing.check(at, actions);
+                self.reencryption.forget_damage();
+                self.reencryption.check(at, actions);
             }
             // The job saw an older state or other keys than the leader has now.
-            Input::Resealed { run, batch } if batch.is_empty() && at.state.rows_to_reencrypt() > 0 => {
-                self.resealing.on_failed(at.now, run)
+            Input::Reencrypted { run, batch } if batch.is_empty() && at.state.rows_to_reencrypt() > 0 => {
+                self.reencryption.on_failed(at.now, run)
             }
-            Input::Resealed { run, batch } => self.resealing.on_batch(at.now, run, batch, actions),
-            Input::NotResealed { run } => self.resealing.on_failed(at.now, run),
+            Input::Reencrypted { run, batch } => self.reencryption.on_batch(at.now, run, batch, actions),
+            Input::ReencryptionFailed { run } => self.reencryption.on_failed(at.now, run),
             Input::BackedUp(report) => self.backups.on_report(at.now, at.wall, report, actions),
         }
     }
@@ -233,7 +233,7 @@ impl LeaderTasks {
             ("heartbeats", self.heartbeat_expiry.next()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
-            ("variables under a new key", self.resealing.next()),
+            ("variables under a new key", self.reencryption.next()),
             ("backups", self.backups.next()),
         ]
     }

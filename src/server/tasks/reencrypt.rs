@@ -90,20 +90,20 @@ impl ReencryptedBatch {
 
 /// Re-encrypts as many of the first `most` variables that await it as fit into one entry. Those under a key that this
 /// server lacks count as damaged, but not towards `most`.
-pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> ReencryptedBatch {
+pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> ReencryptedBatch {
     let mut batch = ReencryptedBatch::default();
     let newest = state.signing_keys().last().map(|key| key.key_id.as_str());
-    let Some(sealer) = ctx.sealer.as_ref().filter(|sealer| Some(&**sealer.active_id()) == newest) else { return batch };
+    let Some(cipher) = ctx.sealer.as_ref().filter(|cipher| Some(&**cipher.active_id()) == newest) else { return batch };
     let mut key_ids = Vec::new();
     for (key_id, rows) in state.keys_to_reencrypt() {
-        if key_id == UNENCRYPTED || sealer.has(key_id) {
+        if key_id == UNENCRYPTED || cipher.has(key_id) {
             key_ids.push(key_id);
         } else {
             batch.damaged += rows as usize;
             batch.why = DecryptError::NoKey(key_id.to_owned()).to_string();
         }
     }
-    secrets::reseal(most, &key_ids, state, sealer, &mut batch);
+    secrets::reencrypt(most, &key_ids, state, cipher, &mut batch);
     if !batch.secrets.is_empty() {
         return batch;
     }
@@ -113,9 +113,9 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Reencr
         if batch.items.len() == BATCH_VARS || bytes > 0 && bytes + old.bytes.0.len() > BATCH_BYTES {
             break;
         }
-        let again = sealer
+        let again = cipher
             .open(&var.namespace, &var.path, old)
-            .and_then(|plain| sealer.seal(&var.namespace, &var.path, ctx.seed.wrapping_add(nth), &plain));
+            .and_then(|plain| cipher.seal(&var.namespace, &var.path, ctx.seed.wrapping_add(nth), &plain));
         match again {
             Ok(sealed) => {
                 bytes += sealed.bytes.0.len();
@@ -129,7 +129,7 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Reencr
         }
     }
     if batch.items.is_empty() {
-        kv::reseal(most, &key_ids, state, sealer, &mut batch);
+        kv::reencrypt(most, &key_ids, state, cipher, &mut batch);
     }
     batch
 }
@@ -203,7 +203,7 @@ impl Reencryption {
     fn go_on(&mut self, actions: &mut TaskActions) {
         self.run += 1;
         self.step = Step::Running;
-        actions.push_back(TaskAction::Reseal { run: self.run, most: BATCH_VARS + self.damaged });
+        actions.push_back(TaskAction::Reencrypt { run: self.run, most: BATCH_VARS + self.damaged });
     }
 
     fn is_awaited(&self, run: u64) -> bool {
@@ -225,7 +225,7 @@ impl Reencryption {
         ];
         if let Some(command) = commands.into_iter().flatten().next() {
             self.step = Step::Proposing;
-            return actions.push_back(TaskAction::Propose(command, WritePurpose::Reseal));
+            return actions.push_back(TaskAction::Propose(command, WritePurpose::Reencrypt));
         }
         if damaged > before && damaged < DAMAGED_MAX {
             // Every variable in this batch is damaged, but others may follow them.
@@ -287,7 +287,7 @@ mod tests {
     use crate::wire::entry::var::EncryptedItems;
 
     fn runs(actions: &mut TaskActions) -> Vec<(u64, usize)> {
-        let wanted = |action| if let TaskAction::Reseal { run, most } = action { Some((run, most)) } else { None };
+        let wanted = |action| if let TaskAction::Reencrypt { run, most } = action { Some((run, most)) } else { None };
         actions.drain(..).filter_map(wanted).collect()
     }
 
@@ -313,7 +313,7 @@ mod tests {
         all.on_batch(now, 2, batch, &mut actions);
         assert!(matches!(
             actions.pop_front(),
-            Some(TaskAction::Propose(Command::VarReseal { .. }, WritePurpose::Reseal))
+            Some(TaskAction::Propose(Command::VarReseal { .. }, WritePurpose::Reencrypt))
         ));
         all.on_settled(now, &Resolution::Unknown, &mut actions);
         assert_eq!(all.next(), Some(now + RETRY));

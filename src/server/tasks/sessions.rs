@@ -103,7 +103,7 @@ impl SessionExpiry {
             if seen.0 != session.active {
                 *seen = (session.active, at.now);
             }
-            if at.heard.since(seen.1) >= wait_of(session) {
+            if at.read_until.since(seen.1) >= wait_of(session) {
                 over.push(session.id);
             } else {
                 later = time;

@@ -15,9 +15,9 @@ fn download(rig: &mut Rig) -> ConnId {
     let conn = rig.dial(5);
     rig.say(conn, &StreamingHeader { method: "Operator.SnapshotSave".to_owned() }.to_bytes());
     rig.deaf = Some(conn);
-    let Some(StreamUse::Source(key)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no stream") };
+    let Some(StreamUse::Stream(key)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no stream") };
     let archive = StreamOutcome::Send(vec![Arc::from(vec![0; 1 << 20]); 64]);
-    rig.server.with_streams(rig.now, |sources, cx| sources.on_outcome(cx, key, archive, 0));
+    rig.server.with_streams(rig.now, |streams, cx| streams.on_outcome(cx, key, archive, 0));
     conn
 }
 

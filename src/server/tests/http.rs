@@ -52,9 +52,9 @@ fn stream_to_a_client_that_never_reads_is_closed() {
     assert!(rig.server.to_send(slow).len() < 400_000, "{}", rig.server.to_send(slow).len());
     assert!(rig.heard(quick).len() > 1_000_000);
     rig.wait(BLOCKED_MAX - Duration::from_millis(1));
-    assert_eq!(rig.server.sources.subscribers(), 2);
+    assert_eq!(rig.server.streams.subscribers(), 2);
     rig.wait(Duration::from_millis(1));
-    assert_eq!(rig.server.sources.subscribers(), 1);
+    assert_eq!(rig.server.streams.subscribers(), 1);
     assert!(rig.server.to_send(slow).is_empty(), "what it did not read is dropped");
     // The other one hears on; one that reads in between is not given up.
     rig.wait(Duration::from_secs(30));
@@ -69,7 +69,7 @@ fn stream_to_a_client_that_never_reads_is_closed() {
         rig.server.sent(rig.now, quick, some);
         rig.feed(Input::Timeout);
     }
-    assert_eq!(rig.server.sources.subscribers(), 1);
+    assert_eq!(rig.server.streams.subscribers(), 1);
 }
 
 // Whoever watches over a machine that has used up its connections is answered all the same.
@@ -121,11 +121,11 @@ fn large_replies_are_rendered_on_the_pool_unless_it_is_full() {
         let (_, plain) = plain.split_once("\r\n\r\n").unwrap();
         assert!(plain.len() > 120_000 && plain.starts_with("[{") && plain.ends_with("}]"));
         get(&mut rig, conn, "/v1/nodes", "Accept-Encoding: gzip\r\n");
-        let packed = rig.heard(conn);
-        let at = packed.windows(4).position(|four| four == b"\r\n\r\n").unwrap() + 4;
-        assert!(String::from_utf8_lossy(&packed[..at]).contains("\r\nContent-Encoding: gzip\r\n"));
+        let compressed = rig.heard(conn);
+        let at = compressed.windows(4).position(|four| four == b"\r\n\r\n").unwrap() + 4;
+        assert!(String::from_utf8_lossy(&compressed[..at]).contains("\r\nContent-Encoding: gzip\r\n"));
         let mut text = String::new();
-        flate2::read::GzDecoder::new(&packed[at..]).read_to_string(&mut text).unwrap();
+        flate2::read::GzDecoder::new(&compressed[at..]).read_to_string(&mut text).unwrap();
         assert_eq!(text, plain);
         assert_eq!(rig.server.metrics().counter(Id::HandlerOverload), overloads);
     }
@@ -137,12 +137,12 @@ fn filters_are_read_on_the_pool() {
     let mut rig = rig();
     register(&mut rig, 1, 10);
     let conn = rig.dial_http();
-    for (has_room, filter, answer) in [
+    for (has_capacity, filter, answer) in [
         (false, "", "[{"),
         (false, "Name+matches+%22n%22", "server is overloaded"),
         (true, "Name+matches+%22n%22", "[{"),
     ] {
-        rig.runs = has_room;
+        rig.runs = has_capacity;
         get(&mut rig, conn, &format!("/v1/nodes?filter={filter}"), "");
         let heard = heard(&mut rig, conn);
         assert!(heard.split_once("\r\n\r\n").unwrap().1.starts_with(answer), "{heard}");
@@ -171,7 +171,7 @@ fn queries_of_a_disconnected_client_are_dropped() {
     rig.feed(Input::Eof { conn: pipelined });
     assert_eq!(heard(&mut rig, pipelined).matches("HTTP/1.1 200").count(), 1);
     assert_eq!(
-        (rig.server.sources.subscribers(), rig.server.parking.parked.waiters(), rig.server.calls.len()),
+        (rig.server.streams.subscribers(), rig.server.parking.parked.waiters(), rig.server.calls.len()),
         (0, 0, 0)
     );
     assert_eq!(rig.server.conns.table.len(), 1, "the one that registered");

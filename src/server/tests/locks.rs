@@ -337,8 +337,8 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
     assert!(!String::from_utf8_lossy(&news).contains(closed), "somebody else's token is no reason");
     let accessor_ids = vec!["acce5500-0000-4000-8000-000000000001".to_owned()];
     rig.apply_and_notify(Command::AclDeleteTokens { accessor_ids });
-    let said = error(&mut rig);
-    assert_eq!((said.message.as_str(), said.code), (closed, Some(500)));
+    let failure = error(&mut rig);
+    assert_eq!((failure.message.as_str(), failure.code), (closed, Some(500)));
 
     let mut rig = with_acl();
     let conn = subscribe(&mut rig);
@@ -354,8 +354,8 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
     let news = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap();
     assert!(news.error.is_none(), "{news:?}");
     replaced(&mut rig, index + 2);
-    let said = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap().error.unwrap();
-    assert_eq!((said.message.as_str(), said.code), (closed, Some(500)));
+    let failure = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap().error.unwrap();
+    assert_eq!((failure.message.as_str(), failure.code), (closed, Some(500)));
 }
 
 // Whoever wrote is not held up by those who want to hear of it.
@@ -366,13 +366,13 @@ fn many_subscribers_are_notified_in_batches() {
     let policy = AclPolicy { name: "p".to_owned(), ..AclPolicy::default() };
     let (index, applied) = rig.apply(Command::AclUpsertPolicies { policies: vec![policy] });
     let news = Notice::Applied { index, touched: applied.touched, events: applied.events };
-    let told = |rig: &Rig| crowd.iter().filter(|conn| !rig.server.to_send(**conn).is_empty()).count();
+    let notified = |rig: &Rig| crowd.iter().filter(|conn| !rig.server.to_send(**conn).is_empty()).count();
     rig.hand_in(Input::Notices(vec![news]));
-    assert_eq!(told(&rig), 0);
+    assert_eq!(notified(&rig), 0);
     for so_far in [256, 512, 600] {
         assert_eq!(rig.server.poll_timeout(), Some(Instant::ZERO), "more is to be done at once");
         rig.hand_in(Input::Timeout);
-        assert_eq!(told(&rig), so_far);
+        assert_eq!(notified(&rig), so_far);
     }
     assert_ne!(rig.server.poll_timeout(), Some(Instant::ZERO));
 }

@@ -137,15 +137,15 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
 
 #[test]
 fn only_the_first_lock_waiter_is_routed() {
-    let (mut t, mut lines) = (Tables::new(), LockQueue::default());
+    let (mut t, mut locks) = (Tables::new(), LockQueue::default());
     let ids = [t.call(), t.call(), t.call()];
     for id in ids {
-        lines.queue(context!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });
+        locks.queue(context!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });
     }
     for id in ids {
-        assert!(matches!(lines.poll_next(), Some((first, Next::Route)) if first == id));
-        assert!(lines.poll_next().is_none());
-        lines.leave_line(context!(t, NOW), id);
+        assert!(matches!(locks.poll_next(), Some((first, Next::Route)) if first == id));
+        assert!(locks.poll_next().is_none());
+        locks.leave_queue(context!(t, NOW), id);
     }
-    assert_eq!(lines.len(), 0);
+    assert_eq!(locks.len(), 0);
 }

@@ -53,12 +53,12 @@ fn monitor_ends_when_its_permission_is_revoked() {
         let mut rig = rig();
         let conn = rig.stream("Agent.Monitor", &MonitorRequest { query: query(), ..MonitorRequest::default() });
         allow(&mut rig, "agent {\n policy = \"read\"\n}\n");
-        assert!(!is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_some(), "it goes on");
+        assert!(!is_denied(&mut rig, conn) && rig.server.streams.monitor_level.is_some(), "it goes on");
         match change {
             Some(gone) => rig.apply_and_notify(gone),
             None => allow(&mut rig, ""),
         }
-        assert!(is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_none());
+        assert!(is_denied(&mut rig, conn) && rig.server.streams.monitor_level.is_none());
     }
 }
 

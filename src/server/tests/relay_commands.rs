@@ -42,8 +42,8 @@ fn command(rig: &mut Rig, method: &str) -> ConnId {
 fn reply(rig: &mut Rig, upstream: ConnId, method: &str, result: Result<Vec<u8>, &str>) {
     let sent = String::from_utf8_lossy(&rig.heard(upstream)).into_owned();
     assert!(sent.contains(method) && sent.contains("s3cret") && sent.contains("global"), "{sent:?}");
-    let asked = rig.server.forwarding.outbound.under_way().find(|(purpose, ..)| matches!(purpose, Purpose::Call(_)));
-    let ((conn, stream), now) = (asked.and_then(|(.., at)| at).unwrap(), rig.now);
+    let request = rig.server.forwarding.outbound.under_way().find(|(purpose, ..)| matches!(purpose, Purpose::Call(_)));
+    let ((conn, stream), now) = (request.and_then(|(.., at)| at).unwrap(), rig.now);
     let result = result.map(Vec::into_boxed_slice).map_err(Refusal::from);
     rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
     rig.feed(Input::Timeout);

@@ -207,8 +207,8 @@ fn errors_about_sessions_say_their_class() {
         (&session, 0, Class::Refused, "have numbers from 1 on"),
     ] {
         let conn = rig.call("Variables.Apply", &stamped(of, sequence, &set("a", "x")));
-        let (said, error) = class_of(&mut rig, conn);
-        assert!(said == class && error.contains(text), "{said} {error}");
+        let (reported, error) = class_of(&mut rig, conn);
+        assert!(reported == class && error.contains(text), "{reported} {error}");
     }
     // Whoever does not show that it knows the field does not get it.
     let conn = rig.call("Variables.Apply", &Raw(b"\x81\xa6Region\xa6global".as_slice().into()));
@@ -265,8 +265,8 @@ fn a_session_over_http_makes_a_write_happen_once() {
     assert_eq!(rig.proposed.len(), proposed);
     assert!(put(&mut rig, "").starts_with("HTTP/1.1 409"), "without a session it comes too late");
     let about = format!("/v1/holdfast/session/{id}");
-    let told = http(&mut rig, &format!("GET {about}/outcome/1"), &owner, "");
-    assert!(told.contains(r#""Outcome":"applied""#), "{told}");
+    let reply = http(&mut rig, &format!("GET {about}/outcome/1"), &owner, "");
+    assert!(reply.contains(r#""Outcome":"applied""#), "{reply}");
     assert!(http(&mut rig, &format!("PUT {about}"), &owner, "").starts_with("HTTP/1.1 200"));
     let listed = http(&mut rig, "GET /v1/holdfast/sessions", "", "");
     assert!(listed.contains(r#""Name":"web""#) && !listed.contains(&key), "{listed}");

@@ -202,7 +202,7 @@ fn secrets_are_encrypted_although_a_variable_cannot_be() {
     rig.apply(Command::VarApply(VarApply { ops }));
     rig.lead(3);
     rig.wait(std::time::Duration::from_secs(1));
-    assert!(rig.server.tasks.resealing.condition().is_some());
+    assert!(rig.server.tasks.reencryption.condition().is_some());
     learn_members(&mut rig);
     assert_eq!(old.renew(&mut rig, 3, &old.lock), 200);
     rig.wait(std::time::Duration::from_secs(1));

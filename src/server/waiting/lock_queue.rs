@@ -43,7 +43,7 @@ const OTHERS_LOOK: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(in crate::server) struct LockQueue {
     /// The queue of each lock: calls with their arrival times.
-    lines: BTreeMap<LockKey, VecDeque<(Instant, CallId)>>,
+    queues: BTreeMap<LockKey, VecDeque<(Instant, CallId)>>,
     waiters: usize,
     /// Queued calls that are idle, and run when their turn comes.
     resting: BTreeSet<CallId>,
@@ -82,33 +82,33 @@ impl LockQueue {
             let text = format!("too many callers wait for locks: {MAX_LOCK_WAITERS} is the limit");
             return Err(with_status(429, text));
         }
-        let line = self.lines.entry(place.clone()).or_default();
-        if line.len() >= MAX_LOCK_WAITERS_A_PATH {
+        let queue = self.queues.entry(place.clone()).or_default();
+        if queue.len() >= MAX_LOCK_WAITERS_A_PATH {
             let text = format!("too many callers wait for this lock: {MAX_LOCK_WAITERS_A_PATH} is the limit");
             return Err(with_status(429, text));
         }
-        let at = line.iter().rposition(|(other, _)| *other <= since).map_or(0, |before| before + 1);
-        line.insert(at, (since, id));
+        let at = queue.iter().rposition(|(other, _)| *other <= since).map_or(0, |before| before + 1);
+        queue.insert(at, (since, id));
         self.waiters += 1;
         Ok(())
     }
 
     /// Removes a call from a lock's queue.
     pub(in crate::server) fn leave(&mut self, place: &LockKey, id: CallId) {
-        let Some(line) = self.lines.get_mut(place) else { return };
-        if let Some(at) = line.iter().position(|(_, held)| *held == id) {
-            line.remove(at);
+        let Some(queue) = self.queues.get_mut(place) else { return };
+        if let Some(at) = queue.iter().position(|(_, held)| *held == id) {
+            queue.remove(at);
             self.waiters -= 1;
             self.resting.remove(&id);
         }
-        if line.is_empty() {
-            self.lines.remove(place);
+        if queue.is_empty() {
+            self.queues.remove(place);
         }
     }
 
     /// Returns the first call in a lock's queue.
     pub(in crate::server) fn first(&self, place: &LockKey) -> Option<CallId> {
-        self.lines.get(place).and_then(|line| line.front()).map(|(_, id)| *id)
+        self.queues.get(place).and_then(|queue| queue.front()).map(|(_, id)| *id)
     }
 
     /// Decides whether a call for a free lock must wait behind earlier callers.
@@ -134,14 +134,14 @@ impl LockQueue {
 
     /// Returns whether an expired call that is not first in its queue must wait before it can be refused.
     ///
-    /// Its entry must follow one that gives the lock to the first call, or to another. `told` is the last index that
+    /// Its entry must follow one that gives the lock to the first call, or to another. `notified` is the last index that
     /// waiters were notified of. `may_free` is true if one of this server's own entries in flight may release locks.
     pub(super) fn must_defer_refusal(
         &self,
         (now, id): (Instant, CallId),
         turn: &LockWait,
         state: &State,
-        told: u64,
+        notified: u64,
         may_free: bool,
     ) -> bool {
         let Some(first) = self.first(&turn.lock).filter(|first| *first != id) else { return false };
@@ -154,7 +154,7 @@ impl LockQueue {
             // still.
             None => may_free || self.freeing.values().any(|place| *place == turn.lock),
             // The first call is about to be notified, and will then request the lock.
-            Some(freed_at) if freed_at > told => true,
+            Some(freed_at) if freed_at > notified => true,
             Some(_) => !self.asking.contains(&first) && now < turn.deadline + OTHERS_TURN,
         }
     }
@@ -209,11 +209,11 @@ impl LockQueue {
 
     /// Returns the number of waiters for every lock that has a queue.
     pub(in crate::server) fn waiters_by_lock(&self) -> WaitersByLock {
-        self.lines.iter().map(|(place, line)| (place.clone(), line.len() as u64)).collect()
+        self.queues.iter().map(|(place, queue)| (place.clone(), queue.len() as u64)).collect()
     }
 
     fn waiters_at(&self, place: &LockKey) -> usize {
-        self.lines.get(place).map_or(0, VecDeque::len)
+        self.queues.get(place).map_or(0, VecDeque::len)
     }
 
     /// Returns the total number of waiters.
@@ -223,14 +223,14 @@ impl LockQueue {
 
     /// Returns all waiters, queue by queue and in order.
     pub(in crate::server) fn all(&self) -> Vec<CallId> {
-        self.lines.values().flatten().map(|(_, id)| *id).collect()
+        self.queues.values().flatten().map(|(_, id)| *id).collect()
     }
 
     /// Returns the locks with a queue among the changed variables, or all of them if `everything` changed.
-    fn lines_of(&self, touched: &[LockKey], everything: bool) -> Vec<LockKey> {
+    fn queues_of(&self, touched: &[LockKey], everything: bool) -> Vec<LockKey> {
         match everything {
-            true => self.lines.keys().cloned().collect(),
-            false => touched.iter().filter(|place| self.lines.contains_key(place)).cloned().collect(),
+            true => self.queues.keys().cloned().collect(),
+            false => touched.iter().filter(|place| self.queues.contains_key(place)).cloned().collect(),
         }
     }
 }
@@ -270,7 +270,7 @@ impl LockQueue {
             Some(turn) if turn.lock == place => turn.clone(),
             _ => {
                 let turn = LockWait { lock: place.clone(), deadline: wait_deadline(since, queue.wait, most) };
-                self.leave_line(cx, id);
+                self.leave_queue(cx, id);
                 if let Err(text) = self.enter(&place, since, id) {
                     return self.next.push_back((id, Next::Fail(text)));
                 }
@@ -278,18 +278,18 @@ impl LockQueue {
             }
         };
         let deadline = turn.deadline;
-        self.wait_in_line(cx, id, Some(turn), deadline);
+        self.wait_in_queue(cx, id, Some(turn), deadline);
         if draining || deadline <= cx.now {
             return self.run_turn(cx, id, true);
         }
         // The lock may have been released since the handler ran. The first call runs again only if the state has
         // changed.
         if self.first(&place) != Some(id) || cx.current_state.load().api_index().0 > decided_at {
-            self.step_line(cx, &place);
+            self.advance_queue(cx, &place);
         }
     }
 
-    fn wait_in_line(&mut self, cx: &mut ServerContext<'_>, id: CallId, turn: Option<LockWait>, deadline: Instant) {
+    fn wait_in_queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, turn: Option<LockWait>, deadline: Instant) {
         let Some(active) = cx.calls.active(id) else { return };
         if let Some(turn) = turn {
             active.lock_wait = Some(Box::new(turn));
@@ -323,16 +323,16 @@ impl LockQueue {
         let Some(turn) = active.lock_wait.clone().filter(|_| finish.kind == VarOpKind::LockAcquire) else {
             return false;
         };
-        let told = cx.notified_api_index;
-        let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), told, may_free);
+        let notified = cx.notified_api_index;
+        let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), notified, may_free);
         if waits {
-            self.wait_in_line(cx, id, None, cx.now + OTHERS_LOOK);
+            self.wait_in_queue(cx, id, None, cx.now + OTHERS_LOOK);
         }
         waits
     }
 
     /// Runs the first call in a lock's queue if the lock is free. Called after the variable or the queue has changed.
-    fn step_line(&mut self, cx: &mut ServerContext<'_>, place: &LockKey) {
+    fn advance_queue(&mut self, cx: &mut ServerContext<'_>, place: &LockKey) {
         let next = self.turn(&cx.current_state.load(), place);
         if let Some(next) = next {
             self.run_turn(cx, next, false);
@@ -340,9 +340,14 @@ impl LockQueue {
     }
 
     /// Advances the queues of the changed variables, or all queues if `everything` changed.
-    pub(in crate::server) fn step_lines(&mut self, cx: &mut ServerContext<'_>, touched: &[LockKey], everything: bool) {
-        for place in self.lines_of(touched, everything) {
-            self.step_line(cx, &place);
+    pub(in crate::server) fn advance_queues(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        touched: &[LockKey],
+        everything: bool,
+    ) {
+        for place in self.queues_of(touched, everything) {
+            self.advance_queue(cx, &place);
         }
     }
 
@@ -358,11 +363,11 @@ impl LockQueue {
     }
 
     /// Removes a call that is answered or gone from its queue, and advances that queue.
-    pub(in crate::server) fn leave_line(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
+    pub(in crate::server) fn leave_queue(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
         let Some(active) = cx.calls.active(id) else { return };
         let Some(turn) = active.lock_wait.take() else { return };
         self.leave(&turn.lock, id);
-        self.step_line(cx, &turn.lock);
+        self.advance_queue(cx, &turn.lock);
     }
 }
 
@@ -398,7 +403,7 @@ mod tests {
             queue.leave(&place("a"), first);
         }
         assert_eq!(order, (1..=19).chain([21, 20]).chain(22..=50).filter(|id| *id != 7).collect::<Vec<_>>());
-        assert_eq!((queue.len(), queue.lines.len(), queue.waiters_at(&place("b"))), (1, 1, 1));
+        assert_eq!((queue.len(), queue.queues.len(), queue.waiters_at(&place("b"))), (1, 1, 1));
     }
 
     #[test]
@@ -426,8 +431,8 @@ mod tests {
             queue.enter(&place("a"), at(id), CallId(id)).expect("there is room");
         }
         let turn = LockWait { lock: place("a"), deadline: at(10) };
-        let waits = |queue: &LockQueue, state: &State, now, id, told, may_free| {
-            queue.must_defer_refusal((at(now), CallId(id)), &turn, state, told, may_free)
+        let waits = |queue: &LockQueue, state: &State, now, id, notified, may_free| {
+            queue.must_defer_refusal((at(now), CallId(id)), &turn, state, notified, may_free)
         };
         // It is free, and the first one is to ask soon; not for ever, and not when it has asked.
         assert!(!waits(&queue, &state, 10, 1, 0, false), "the first one itself");

@@ -69,10 +69,14 @@ pub(in crate::server) fn may_answer_locally(cx: &ServerContext<'_>, query: &Quer
     cx.leader.leads_with_lease(cx.now) || !needs_leader(query)
 }
 
-/// Returns the deadline of a blocking query that asks to wait for `asked`, or its next step if it must not wait.
-pub(in crate::server) fn deadline(cx: &mut ServerContext<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
+/// Returns the deadline of a blocking query that asks to wait for `requested`, or its next step if it must not wait.
+pub(in crate::server) fn deadline(
+    cx: &mut ServerContext<'_>,
+    id: CallId,
+    requested: Duration,
+) -> Result<Instant, Next> {
     let (max, default) = (cx.settings.max_query_time, cx.settings.default_query_time);
-    let wait = if asked.is_zero() { default } else { asked }.min(max);
+    let wait = if requested.is_zero() { default } else { requested }.min(max);
     // Jitter comes after the clamp (R1.92).
     let deadline = cx.now + wait + cx.rng.jitter(wait / JITTER_FRACTION);
     let draining = cx.shutdown.is_draining();

@@ -36,7 +36,7 @@ impl SpaceMonitor {
     fn own_condition(&self, disk: &DiskStatus) -> Condition {
         let (free, floor, snapshot) = (size(disk.free_bytes), size(disk.floor_bytes), size(disk.snapshot_bytes));
         let needed = disk.reserve_bytes().saturating_add(disk.floor_bytes / 10);
-        let behind = if self.told.is_full { "; this server accepts no log entries and falls behind" } else { "" };
+        let behind = if self.reported.is_full { "; this server accepts no log entries and falls behind" } else { "" };
         let cause = format!(
             "the data disk has {free} free and needs {floor} (cluster.min_free_space) plus {snapshot} for a \
              snapshot{behind}"

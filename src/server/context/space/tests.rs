@@ -179,7 +179,7 @@ fn lagging_server_reserves_space_for_the_leaders_snapshot_unless_it_is_needed() 
         let servers =
             SpaceContext { all: &all, own, leader, is_alone: false, leads: false, may_hand_over: false, is_lax: false };
         space.evaluate(Instant::ZERO, &servers);
-        assert_eq!(space.told.snapshot_room_bytes, expected, "{name}");
+        assert_eq!(space.reported.snapshot_room_bytes, expected, "{name}");
         space.read(reading(4000, 10));
         assert_eq!(space.own.unwrap().is_short, leader.is_some(), "{name}: the leader's state will not fit");
     }

@@ -37,7 +37,7 @@ fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
 #[test]
 fn blocking_query_survives_repeated_server_losses() {
     // R1.99, R4.14: one that ends each server as soon as it comes is given up.
-    for (stay, rounds, is_told) in [(Duration::from_secs(2), 8, false), (Duration::from_millis(5), 100, true)] {
+    for (stay, rounds, is_answered) in [(Duration::from_secs(2), 8, false), (Duration::from_millis(5), 100, true)] {
         let mut rig = follower(2);
         let query = QueryOptions { min_query_index: 1 << 40, max_query_time: 600_000_000_000, ..query_options() };
         let conn = rig.call("Namespace.ListNamespaces", &GenericRequest { query });
@@ -47,7 +47,7 @@ fn blocking_query_survives_repeated_server_losses() {
                     break there;
                 }
                 if !rig.heard(conn).is_empty() {
-                    assert!(is_told);
+                    assert!(is_answered);
                     return;
                 }
                 if rig.server.forwarding.outbound.waiting() > 0 {
@@ -58,7 +58,7 @@ fn blocking_query_survives_repeated_server_losses() {
             rig.wait(stay);
             rig.feed(Input::Failed { conn: there, error: "connection reset by peer".to_owned() });
         }
-        assert!(!is_told && rig.heard(conn).is_empty());
+        assert!(!is_answered && rig.heard(conn).is_empty());
     }
 }
 
@@ -112,8 +112,8 @@ fn leader_change_does_not_extend_a_lock_wait() {
         assert_eq!(in_flight(&rig.server.forwarding).len(), 1, "with {left} s left");
         let sent = rig.heard(conn);
         let at = sent.windows(8).position(|name| name == b"WaitTime").expect("it says how long it waits");
-        let told = Decoder::new(&sent[at + 8..]).i64().unwrap();
-        assert_eq!((told + 500_000_000) / 1_000_000_000, left, "{told}");
+        let wait_nanos = Decoder::new(&sent[at + 8..]).i64().unwrap();
+        assert_eq!((wait_nanos + 500_000_000) / 1_000_000_000, left, "{wait_nanos}");
         rig.wait(Duration::from_millis(3_600));
     }
 }

@@ -402,18 +402,18 @@ fn read_with_a_missing_key_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
     let query = QueryOptions { allow_stale: true, ..query_options() };
-    for (text, asked) in [("key ring is not ready", true), ("variable not found", false)] {
+    for (text, is_forwarded) in [("key ring is not ready", true), ("variable not found", false)] {
         let body: Arc<[u8]> = GenericRequest { query: query.clone() }.to_bytes().into();
         let conn = rig.dial(1);
         let caller = rig.server.conns.caller_of(conn).unwrap();
         let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let (now, method) = (rig.now, crate::api::method("Variables.Read").unwrap());
         let id = handlers::begin(context!(rig.server, now), origin, method, body, 0, caller);
-        let kind = if asked { ErrorKind::MissingKey } else { ErrorKind::Other };
+        let kind = if is_forwarded { ErrorKind::MissingKey } else { ErrorKind::Other };
         let reply = crate::api::outcome::Reply::error(kind, text);
         rig.server.on_outcome(now, id, Outcome::Reply(reply));
-        assert_eq!(in_flight(&rig.server.forwarding).len(), usize::from(asked), "{text}");
-        if asked {
+        assert_eq!(in_flight(&rig.server.forwarding).len(), usize::from(is_forwarded), "{text}");
+        if is_forwarded {
             answer(&mut rig, Ok(b"\x80".to_vec()));
         }
         rig.feed(Input::Timeout);
@@ -439,15 +439,15 @@ fn snapshot_request_is_forwarded_to_the_leader() {
     assert!(rig.heard(conn).is_empty(), "it waits for the dial");
     let far = connect(&mut rig, SECOND);
     let (now, stream) = (rig.now, StreamId(2));
-    assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::StreamUse::Source(_))));
-    rig.server.with_streams(now, |sources, h| sources.on_acked(h, far, stream, ""));
-    rig.server.with_streams(now, |sources, h| sources.on_bytes(h, far, stream, b"archive".to_vec()));
-    rig.server.with_streams(now, |sources, h| sources.on_finished(h, far, stream));
+    assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::StreamUse::Stream(_))));
+    rig.server.with_streams(now, |streams, h| streams.on_acked(h, far, stream, ""));
+    rig.server.with_streams(now, |streams, h| streams.on_bytes(h, far, stream, b"archive".to_vec()));
+    rig.server.with_streams(now, |streams, h| streams.on_finished(h, far, stream));
     rig.feed(Input::Timeout);
     assert_eq!(rig.heard(conn), b"archive");
     // The leader is lost before it said anything.
     let conn = rig.stream("Operator.SnapshotSave", &options);
-    rig.server.with_streams(now, |sources, h| sources.on_acked(h, far, StreamId(4), ""));
+    rig.server.with_streams(now, |streams, h| streams.on_acked(h, far, StreamId(4), ""));
     rig.feed(Input::Failed { conn: far, error: "reset".to_owned() });
     let reply = SnapshotSaveResponse::from_bytes(&rig.heard(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "rpc error: stream closed"));

@@ -171,8 +171,8 @@ fn new_server_sends_its_cluster_id_when_opening_a_session() {
     follow(&mut rig, Some(2));
     let leader = connect(&mut rig, SECOND);
     let _ = write(&mut rig);
-    let asked = rig.heard(leader);
-    assert!(asked.windows(15).any(|part| part == b"the one cluster"));
+    let sent = rig.heard(leader);
+    assert!(sent.windows(15).any(|part| part == b"the one cluster"));
 }
 
 // R2.31: a refusal that is about the moment is none: the write waits, and goes with a place.
@@ -214,8 +214,8 @@ fn the_next_leader_is_asked_for_a_session_at_once() {
     let conn = write(&mut rig);
     assert!(is_opening(&rig.server.forwarding));
     follow(&mut rig, Some(3));
-    let asked: Vec<String> = in_flight(&rig.server.forwarding).into_iter().map(|(address, ..)| address).collect();
-    assert_eq!(asked, [SECOND, THIRD]);
+    let sent: Vec<String> = in_flight(&rig.server.forwarding).into_iter().map(|(address, ..)| address).collect();
+    assert_eq!(sent, [SECOND, THIRD]);
     assert!(rig.heard(conn).is_empty());
 }
 

@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// Returns the server that has the only call of a client.
-    fn asked(&self) -> &'static str {
+    fn called(&self) -> &'static str {
         let mut calls = self.rig.server.forwarding.outbound.under_way();
         let (_, to, _) = calls.find(|(purpose, ..)| matches!(purpose, Purpose::Call(_))).unwrap();
         SERVERS.into_iter().find(|server| **server == **to).unwrap()
@@ -100,7 +100,7 @@ impl Cluster {
     fn shown(&self) -> (Vec<String>, Vec<String>) {
         let server = &self.rig.server;
         let rows =
-            table(&server.forwarding, &server.relay.as_ref().unwrap().node_sessions, &server.sources, &server.conns);
+            table(&server.forwarding, &server.relay.as_ref().unwrap().node_sessions, &server.streams, &server.conns);
         let dead = rows.servers.iter().filter(|row| !row.alive).map(|row| row.address.clone()).collect();
         (dead, rows.servers.iter().filter(|row| row.leader).map(|row| row.address.clone()).collect())
     }
@@ -111,7 +111,7 @@ fn a_read_leaves_a_silent_server_within_three_seconds_and_the_server_is_used_aga
     for (is_nomad, stale) in [(true, true), (false, true), (false, false)] {
         let mut cluster = Cluster::new(is_nomad);
         let conn = read(&mut cluster.rig, "global", stale);
-        let silent = cluster.asked();
+        let silent = cluster.called();
         if is_nomad {
             cluster.leader = Cluster::other_than(&[silent]);
         }
@@ -130,7 +130,7 @@ fn a_read_leaves_a_silent_server_within_three_seconds_and_the_server_is_used_aga
 fn a_heartbeat_is_repeated_at_another_nomad_server_but_another_write_is_not() {
     let mut cluster = Cluster::new(true);
     let (heartbeat, other) = (cluster.heartbeat(), write(&mut cluster.rig));
-    cluster.frozen = vec![cluster.asked()];
+    cluster.frozen = vec![cluster.called()];
     cluster.leader = Cluster::other_than(&cluster.frozen);
     cluster.run(Duration::from_secs(3));
     assert!(cluster.rig.answer::<NodeUpdateResponse>(heartbeat).is_ok());
@@ -142,7 +142,7 @@ fn a_heartbeat_is_repeated_at_another_nomad_server_but_another_write_is_not() {
 fn a_heartbeat_that_a_nomad_follower_passed_to_a_hung_leader_goes_to_the_next_leader() {
     let mut cluster = Cluster::new(true);
     let conn = cluster.heartbeat();
-    let follower = cluster.asked();
+    let follower = cluster.called();
     cluster.leader = Cluster::other_than(&[follower]);
     cluster.frozen = vec![cluster.leader];
     cluster.run(Duration::from_secs(2));

@@ -87,10 +87,14 @@ fn only_servers_and_trusted_relays_are_believed() {
         (true, "10.0.0.2:999", &["server.west.nomad"], false),
     ] {
         let conn = caller(peer, names);
-        let told = believed(&trusting(verify_tls_names), &conn, &body);
+        let effective = believed(&trusting(verify_tls_names), &conn, &body);
         let expected = if is_believed { &real } else { &conn };
-        assert_eq!((told.peer, &told.tls_names), (expected.peer, &expected.tls_names), "{peer} {names:?}");
-        assert_eq!(told.provenance.relay.map(|relay| relay.peer), is_believed.then_some(conn.peer), "{peer} {names:?}");
+        assert_eq!((effective.peer, &effective.tls_names), (expected.peer, &expected.tls_names), "{peer} {names:?}");
+        assert_eq!(
+            effective.provenance.relay.map(|relay| relay.peer),
+            is_believed.then_some(conn.peer),
+            "{peer} {names:?}"
+        );
     }
     let conn = caller("10.0.0.9:999", &[RELAY, CLIENT]);
     assert_eq!(believed(&Settings { verify_tls_names: true, ..settings() }, &conn, &body), conn);
@@ -105,8 +109,8 @@ fn a_caller_without_a_certificate_does_not_borrow_that_of_an_untrusted_relay() {
     let settings = Settings { verify_tls_names: true, certificates, ..settings() };
     for (names, is_refused) in [(&[][..], true), (&[CLI], false)] {
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), b"");
-        let told = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
-        assert_eq!(settings.certificates.refusal("Variables.Read", &told, "global", false).is_some(), is_refused);
+        let effective = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
+        assert_eq!(settings.certificates.refusal("Variables.Read", &effective, "global", false).is_some(), is_refused);
     }
 }
 
@@ -120,8 +124,8 @@ fn a_trusted_relay_cannot_claim_more_than_its_own_certificate_proves() {
         (&[RELAY], CLIENT, Role::User),
     ] {
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", &[claimed]), b"");
-        let told = believed(&trusting(true), &caller("10.0.0.9:999", relay), &body);
-        assert_eq!(Role::of(&told, "global"), role, "{relay:?} {claimed}");
+        let effective = believed(&trusting(true), &caller("10.0.0.9:999", relay), &body);
+        assert_eq!(Role::of(&effective, "global"), role, "{relay:?} {claimed}");
     }
 }
 
@@ -137,8 +141,8 @@ fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
     let body = forwarded(&settings(), &at_follower, &body);
     assert_eq!(believed(&trusting(true), &caller("10.0.0.2:1", &[SERVER]), &body), at_follower);
     // Only a server may name another relay than itself.
-    let told = believed(&trusting(true), &caller("10.0.0.7:1", &[RELAY]), &body);
-    assert_eq!(told.provenance.relay.unwrap().peer.to_string(), "10.0.0.7:1");
+    let effective = believed(&trusting(true), &caller("10.0.0.7:1", &[RELAY]), &body);
+    assert_eq!(effective.provenance.relay.unwrap().peer.to_string(), "10.0.0.7:1");
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn a_link_without_an_answer_is_closed_and_dialled_anew() {
     links.on_ready(at(0), ConnId(7), &address);
     assert!(links.settle_outgoing(at(1), ConnId(7), "b", 2));
     assert_eq!(links.due(at(250)), [LinkAction::Beat(ConnId(7), 1)]);
-    links.on_heard(at(251), ConnId(7));
+    links.on_received(at(251), ConnId(7));
     assert_eq!(links.due(at(500)), [LinkAction::Beat(ConnId(7), 2)]);
     assert_eq!(links.due(at(1251)), [LinkAction::Close(ConnId(7), "no answer in time")]);
     assert_eq!(links.kind(ConnId(7)), None);

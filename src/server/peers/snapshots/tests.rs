@@ -20,7 +20,7 @@ impl LinkSender for Recorder {
         self.0.push(frame.clone());
         true
     }
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         true
     }
 }

@@ -45,7 +45,7 @@ fn a_server_that_joins_gets_a_snapshot_and_then_its_vote() {
     let members = world.server(leader).peers.members.clone().unwrap();
     assert_eq!(members.voters.len(), 4, "{:#?} {:#?}", world.hosts[leader].lines, world.hosts[3].lines);
     assert_eq!(world.server(3).current_state.load().index(), world.server(leader).current_state.load().index());
-    assert!(world.said(3, "receiving a snapshot"), "{:#?}", world.hosts[3].lines);
+    assert!(world.logged(3, "receiving a snapshot"), "{:#?}", world.hosts[3].lines);
     assert!(world.server(3).ctx.signer.is_some(), "it asked for the key");
 }
 
@@ -90,7 +90,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     world.run(Duration::from_secs(1));
     assert!(world.server(wrong).leader.diverged);
     assert!(!world.server(wrong).ctx.known_leader);
-    assert!(world.said(wrong, "tables=\"nodes\""), "{:#?}", world.hosts[wrong].lines);
+    assert!(world.logged(wrong, "tables=\"nodes\""), "{:#?}", world.hosts[wrong].lines);
     assert!((0..3).all(|n| n == wrong || !world.server(n).leader.diverged));
 }
 
@@ -103,7 +103,7 @@ fn a_server_that_was_removed_learns_it_and_stays_away() {
     world.drain(leader);
     world.run(Duration::from_secs(30));
     assert_eq!(world.server(leader).peers.members.as_ref().unwrap().voters.len(), 2);
-    assert!(world.said(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
+    assert!(world.logged(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
     assert!(world.server(gone).peers.machine.is_removed());
     assert!(world.leader().is_some_and(|leader| leader != gone));
     assert_eq!(world.server(leader).current_state.load().servers().count(), 2, "{:#?}", world.hosts[leader].lines);
@@ -118,8 +118,8 @@ fn full_disk_refuses_writes_until_space_is_freed() {
     world.start(0, 1 << 40);
     for (free, refused) in [(5000, false), (999, true), (1050, true), (1100, false), (1000, false), (0, true)] {
         let snapshot = world.server(0).current_state.load().bytes_about();
-        let facts = ProcessStats { disk_free_bytes: Some(free + snapshot), ..ProcessStats::default() };
-        world.input(0, Input::Process(facts));
+        let stats = ProcessStats { disk_free_bytes: Some(free + snapshot), ..ProcessStats::default() };
+        world.input(0, Input::Process(stats));
         assert_eq!(world.server(0).space.refusal().is_some(), refused, "{free}");
     }
     let text = world.server(0).space.refusal().unwrap();

@@ -30,9 +30,9 @@ fn an_operator_removes_a_follower_and_the_leader() {
     let id = world.hosts[follower].settings.server_id.clone();
     let conn = world.ask(leader, "DELETE", &remove(&id));
     world.run(Duration::from_secs(2));
-    assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
     assert!(!voters(&world, leader).contains(&(100 + follower as u64)));
-    assert!(world.said(follower, "was removed from the cluster"), "{:#?}", world.hosts[follower].lines);
+    assert!(world.logged(follower, "was removed from the cluster"), "{:#?}", world.hosts[follower].lines);
     world.run(Duration::from_secs(20));
     assert_eq!(voters(&world, leader).len(), 2, "it does not come back by itself");
     assert_eq!(world.server(leader).current_state.load().servers().count(), 2);
@@ -44,8 +44,8 @@ fn an_operator_removes_a_follower_and_the_leader() {
     let next = 3 - leader - follower;
     assert_eq!(world.leader(), Some(next), "{:#?} {:#?}", world.hosts[leader].lines, world.hosts[next].lines);
     assert_eq!(voters(&world, next), [100 + next as u64], "{:#?}", world.hosts[next].lines);
-    assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
-    assert!(world.said(leader, "was removed from the cluster"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
+    assert!(world.logged(leader, "was removed from the cluster"), "{:#?}", world.hosts[leader].lines);
 }
 
 #[test]
@@ -57,15 +57,15 @@ fn operator_transfers_leadership_to_a_named_server() {
         let conn = world.ask(now, "PUT", &transfer(&id));
         world.run(Duration::from_secs(1));
         assert_eq!(world.leader(), Some(to), "{:#?}", world.hosts[now].lines);
-        assert!(world.heard(now, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(now, conn));
+        assert!(world.received(now, conn).starts_with("HTTP/1.1 200"), "{}", world.received(now, conn));
     }
     // To itself: nothing is to be done. Asked of a follower: passed on.
     let own = world.hosts[leader].settings.server_id.clone();
     let follower = (leader + 1) % 3;
-    for (asked, to) in [(leader, &own), (follower, &own)] {
-        let conn = world.ask(asked, "PUT", &transfer(to));
+    for (via, to) in [(leader, &own), (follower, &own)] {
+        let conn = world.ask(via, "PUT", &transfer(to));
         world.run(Duration::from_secs(1));
-        assert!(world.heard(asked, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(asked, conn));
+        assert!(world.received(via, conn).starts_with("HTTP/1.1 200"), "{}", world.received(via, conn));
         assert_eq!(world.leader(), Some(leader));
     }
 }
@@ -78,8 +78,8 @@ fn an_unknown_member_is_refused() {
         for (method, target) in [("DELETE", remove(nobody)), ("PUT", transfer(nobody))] {
             let conn = world.ask(n, method, &target);
             world.run(Duration::from_secs(1));
-            let heard = world.heard(n, conn);
-            assert!(!heard.starts_with("HTTP/1.1 2") && heard.contains("was not found"), "{method} {heard}");
+            let received = world.received(n, conn);
+            assert!(!received.starts_with("HTTP/1.1 2") && received.contains("was not found"), "{method} {received}");
         }
     }
     assert_eq!(voters(&world, leader).len(), 3);
@@ -128,7 +128,7 @@ fn dead_server_is_removed_only_if_enough_voters_remain() {
     world.start(gone, 1 << 40);
     world.run(Duration::from_secs(20));
     assert_eq!(world.leader(), Some(leader));
-    assert!(world.said(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
+    assert!(world.logged(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
 }
 
 // A machine that is replaced: the same name and address, another id and an empty disk
@@ -177,18 +177,18 @@ fn nothing_is_written_that_a_member_cannot_apply() {
     let old = (leader + 1) % 3;
     let (id, name) = (world.hosts[old].settings.server_id.clone(), world.hosts[old].settings.name.clone());
     let newest = |world: &mut World, newest: u64| {
-        let book = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.peer_table;
-        book.peer_mut(&id).unwrap().told.as_mut().unwrap().newest_command = newest;
+        let table = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.peer_table;
+        table.peer_mut(&id).unwrap().hello.as_mut().unwrap().newest_command = newest;
     };
     newest(&mut world, 0);
     let conn = world.ask(leader, "DELETE", "/v1/node/pool/gpu");
     world.run(Duration::from_secs(1));
     let text = format!("all servers must run this version first, and {name} runs an earlier one");
-    assert!(world.heard(leader, conn).ends_with(&text), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).ends_with(&text), "{}", world.received(leader, conn));
     newest(&mut world, NEWEST_COMMAND);
     let conn = world.ask(leader, "DELETE", "/v1/node/pool/gpu");
     world.run(Duration::from_secs(1));
-    assert!(world.heard(leader, conn).ends_with("node pool gpu not found"), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).ends_with("node pool gpu not found"), "{}", world.received(leader, conn));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_silent_member_supports_a_new_command_only_if_its_record_says_so() {
     let (mut world, leader) = cluster();
     let silent = world.hosts[(leader + 1) % 3].settings.server_id.clone();
     let server = world.hosts[leader].server.as_mut().unwrap();
-    server.peers.machine.peer_table.peer_mut(&silent).unwrap().told = None;
+    server.peers.machine.peer_table.peer_mut(&silent).unwrap().hello = None;
     let mut state = State::clone(&server.current_state.load());
     assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Ok(()));
     // An earlier leader records the version alone.

@@ -20,7 +20,7 @@ fn names(world: &World, n: usize) -> Vec<&'static str> {
 fn get(world: &mut World, n: usize, target: &str) -> String {
     let conn = world.ask(n, "GET", target);
     world.run(SECOND / 10);
-    world.heard(n, conn)
+    world.received(n, conn)
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn an_election_and_a_restart_raise_no_alarm() {
     assert!(get(&mut world, leader, "/livez").starts_with("HTTP/1.1 200"));
     world.run(10 * SECOND);
     for n in 0..3 {
-        assert!(names(&world, n).is_empty() && !world.said(n, "health condition"), "{:#?}", world.hosts[n].lines);
+        assert!(names(&world, n).is_empty() && !world.logged(n, "health condition"), "{:#?}", world.hosts[n].lines);
     }
 }
 

@@ -87,7 +87,7 @@ fn a_copy_is_refused_and_stays_out_through_all_restarts() {
         world.start(3, NO_SNAPSHOTS);
         world.run(seconds(3));
         assert_eq!(world.conditions(3), ["duplicate_id"], "{:#?}", world.hosts[3].lines);
-        assert!(world.said(3, "duplicate server ID") && (0..3).any(|n| world.said(n, "refused a server: name=s3")));
+        assert!(world.logged(3, "duplicate server ID") && (0..3).any(|n| world.logged(n, "refused a server: name=s3")));
         assert_eq!(world.leader(), Some(roles[0]));
         world.assert_cluster(&[0, 1, 2]);
         let stale = world.index(3);
@@ -112,12 +112,12 @@ fn a_copy_that_reaches_a_restarted_server_before_the_original_does_is_refused() 
     // The restarted server's own dials take a while.
     let dials = world.events.extract_if(.., |_, (n, event)| *n == restarted && matches!(event, Event::Dial(..)));
     for (_, (n, dial)) in dials.collect::<Vec<_>>() {
-        world.post_at(world.now + Duration::from_millis(500), n, dial);
+        world.schedule_at(world.now + Duration::from_millis(500), n, dial);
     }
     world.run(seconds(8));
     assert_eq!(world.conditions(3), ["duplicate_id"], "{:#?}", world.hosts[restarted].lines);
     assert!(
-        world.said(restarted, "refused a server: name=s3") && !world.said(restarted, "linked to a server: name=s3")
+        world.logged(restarted, "refused a server: name=s3") && !world.logged(restarted, "linked to a server: name=s3")
     );
     world.assert_cluster(&[0, 1, 2]);
 }
@@ -141,7 +141,7 @@ fn copies_of_all_servers_leave_the_originals_alone() {
         world.run(seconds(10));
         world.assert_cluster(&[3, 4, 5]);
         world.assert_cluster(&[0, 1, 2]);
-        assert!(world.server(leader).ctx.is_leader && (0..6).all(|n| !world.said(n, "duplicate")));
+        assert!(world.server(leader).ctx.is_leader && (0..6).all(|n| !world.logged(n, "duplicate")));
     }
 }
 
@@ -166,7 +166,9 @@ fn a_cluster_of_copies_never_takes_the_place_of_an_original_that_is_down() {
         world.hosts[5].settings.join = [0, 1, 2, 3, 4].map(address).to_vec();
         world.start(5, NO_SNAPSHOTS);
         world.run(seconds(90));
-        assert!(world.said(0, "linked to a copy of") && (0..2).all(|n| !world.said(n, "linked to a server: name=s5")));
+        assert!(
+            world.logged(0, "linked to a copy of") && (0..2).all(|n| !world.logged(n, "linked to a server: name=s5"))
+        );
         // The original has been removed as dead by now, and its ID is still not free for the copy.
         world.assert_cluster(&[0, 1]);
     }
@@ -184,7 +186,7 @@ fn an_original_that_dials_a_cluster_of_copies_is_not_taken_in() {
     world.hosts[0].settings.join = [1, 2, 5].map(address).to_vec();
     world.start(0, NO_SNAPSHOTS);
     world.run(seconds(30));
-    assert!(!world.said(0, "linked to a server: name=s5") && !world.said(5, "linked to a server: name=s0"));
+    assert!(!world.logged(0, "linked to a server: name=s5") && !world.logged(5, "linked to a server: name=s0"));
     world.start(2, NO_SNAPSHOTS);
     world.run(seconds(10));
     world.assert_cluster(&[0, 1, 2]);
@@ -301,7 +303,7 @@ fn rolled_back_follower_catches_up_under_the_same_leader() {
         world.hosts[follower].disk = earlier;
         world.start(follower, snapshot_entries);
         world.run(seconds(3));
-        assert!(world.said(follower, "has lost entries") && world.leader() == Some(leader));
+        assert!(world.logged(follower, "has lost entries") && world.leader() == Some(leader));
         world.assert_cluster(&[0, 1, 2]);
         assert_eq!(world.hosts[follower].settings.cluster.lost_entries, 0);
     }

@@ -15,8 +15,8 @@ fn server_without_the_secret_is_refused_and_logs_the_remedy() {
     world.run(Duration::from_secs(600));
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
     assert!(world.hosts[3].keys.is_empty() && world.server(3).current_state.load().index().0 == 0);
-    assert!(world.said(3, "holdfast operator secret show"), "{:#?}", world.hosts[3].lines);
-    assert!(world.said(leader, "refused a server: name=s3"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.logged(3, "holdfast operator secret show"), "{:#?}", world.hosts[3].lines);
+    assert!(world.logged(leader, "refused a server: name=s3"), "{:#?}", world.hosts[leader].lines);
     for n in [3, leader] {
         let lines = world.hosts[n].lines.iter().filter(|line| line.contains("refused"));
         assert!(lines.clone().count() < 60, "{:#?}", lines.collect::<Vec<_>>());
@@ -83,15 +83,15 @@ fn an_operator_changes_the_secret_for_another() {
     // One is away: it comes back with the old one, and hears of the new one.
     let away = (leader + 1) % 3;
     world.kill(away);
-    let asked = (leader + 2) % 3;
-    let conn = world.ask(asked, "PUT", "/v1/operator/cluster-secret/rotate");
+    let via = (leader + 2) % 3;
+    let conn = world.ask(via, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
-    assert!(world.heard(asked, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(asked, conn));
+    assert!(world.received(via, conn).starts_with("HTTP/1.1 200"), "{}", world.received(via, conn));
     let kept = world.hosts[leader].settings.belonging.kept.clone();
     assert!(kept.secret != before && kept.before == before);
     let conn = world.ask(leader, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
-    assert!(world.heard(leader, conn).contains(&format!("s{away}")), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).contains(&format!("s{away}")), "{}", world.received(leader, conn));
     world.start(3, 1 << 40);
     world.run(Duration::from_secs(10));
     assert_eq!(voters(&world, leader), 3, "the old one is for members alone");

@@ -34,7 +34,7 @@ fn a_fresh_key_is_on_a_majority_before_the_log_names_it() {
         }
     }
     assert!(named);
-    assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
     let key = newest(&world, leader);
     assert_ne!(key, first);
     for n in 0..3 {
@@ -50,7 +50,7 @@ fn no_key_is_made_without_a_majority() {
     others.iter().for_each(|n| world.cut(*n));
     let conn = world.ask(leader, "PUT", ROTATE);
     world.run(Duration::from_secs(60));
-    assert!(!world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
+    assert!(!world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
     world.cut.clear();
     world.run(Duration::from_secs(10));
     for n in 0..3 {
@@ -60,7 +60,7 @@ fn no_key_is_made_without_a_majority() {
     let leader = world.leader().unwrap();
     let conn = world.ask(leader, "PUT", ROTATE);
     world.run(Duration::from_secs(2));
-    assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
     assert_eq!(world.server(leader).current_state.load().signing_keys().len(), 2);
 }
 
@@ -72,7 +72,7 @@ fn returning_server_fetches_its_missing_keys() {
     for _ in 0..2 {
         let conn = world.ask(leader, "PUT", ROTATE);
         world.run(Duration::from_secs(2));
-        assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
+        assert!(world.received(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.received(leader, conn));
     }
     assert_eq!(world.hosts[away].keys.len(), 1);
     // And it lost the one it had.
@@ -137,8 +137,8 @@ fn replacement_key_is_requested_once_on_a_full_disk() {
     (0..3).for_each(|n| world.start(n, 1 << 40));
     world.run(Duration::from_mins(2));
     assert_eq!(world.leader(), None);
-    let asked: Vec<usize> = (0..3).filter(|n| !world.hosts[*n].keys_refused.is_empty()).collect();
-    let [leader] = asked[..] else { panic!("one leads: {asked:?}, {leader} before") };
+    let requesting: Vec<usize> = (0..3).filter(|n| !world.hosts[*n].keys_refused.is_empty()).collect();
+    let [leader] = requesting[..] else { panic!("one leads: {requesting:?}, {leader} before") };
     let wishes = std::mem::take(&mut world.hosts[leader].keys_refused);
     assert_eq!(wishes.len(), 1, "{wishes:?}");
     // There is room again: the disk does then what it was asked for.

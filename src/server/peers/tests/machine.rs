@@ -134,7 +134,7 @@ impl Net {
         }
     }
 
-    fn post(&mut self, whose: usize, parcel: Parcel) {
+    fn schedule(&mut self, whose: usize, parcel: Parcel) {
         let delay = Duration::from_micros(200 + self.rng.below(3_000));
         // A connection keeps its order.
         let mut at = self.now + delay;
@@ -154,7 +154,7 @@ impl Net {
         let Some((dialler, _, acceptor)) = self.ends.get(&conn).cloned() else { return };
         for to in [dialler, acceptor] {
             if to != by || dialler == acceptor {
-                self.post(by, Parcel::Closed { conn, to });
+                self.schedule(by, Parcel::Closed { conn, to });
             }
         }
     }
@@ -169,7 +169,7 @@ impl Net {
             match action {
                 PeerAction::Dial(address) => {
                     let to = (0..self.hosts.len()).find(|n| address_of(*n) == *address).unwrap();
-                    self.post(n, Parcel::Dialled { address, to });
+                    self.schedule(n, Parcel::Dialled { address, to });
                 }
                 PeerAction::Admit(_) => {}
                 PeerAction::Send(conn, frame) => {
@@ -180,7 +180,7 @@ impl Net {
                     let frame = if is_old { of_before(frame) } else { frame };
                     if !self.is_cut(own, to) {
                         // The other end's name of the connection differs in its last bit.
-                        self.post(n, Parcel::Frame { conn: conn.0 ^ 1, to, frame: Box::new(frame) });
+                        self.schedule(n, Parcel::Frame { conn: conn.0 ^ 1, to, frame: Box::new(frame) });
                     }
                 }
                 PeerAction::Close(conn) => {
@@ -189,7 +189,7 @@ impl Net {
                 }
                 PeerAction::Keep(file) => {
                     self.hosts[n].file_to_be(file);
-                    self.post(n, Parcel::Kept);
+                    self.schedule(n, Parcel::Kept);
                 }
                 PeerAction::KeepSecret(file) => {
                     self.hosts[n].settings.belonging.kept = file;
@@ -474,10 +474,10 @@ fn pending_bootstrap_logs_the_missing_servers() {
     (0..2).for_each(|n| net.start(n));
     net.run(Duration::from_secs(4));
     let wanted = "waiting for 3 servers, know 2: s1; awaited: 10.0.0.2:4647";
-    let said = |net: &Net| net.hosts[0].lines.iter().filter(|line| *line == wanted).count();
-    assert_eq!(said(&net), 1, "{:?}", net.hosts[0].lines);
+    let logged = |net: &Net| net.hosts[0].lines.iter().filter(|line| *line == wanted).count();
+    assert_eq!(logged(&net), 1, "{:?}", net.hosts[0].lines);
     net.run(Duration::from_secs(21));
-    assert_eq!(said(&net), 2, "{:?}", net.hosts[0].lines);
+    assert_eq!(logged(&net), 2, "{:?}", net.hosts[0].lines);
 }
 
 #[test]

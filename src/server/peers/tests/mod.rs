@@ -44,7 +44,7 @@ struct Host {
     settings: Settings,
     server: Option<Server>,
     replica: Option<RaftReplica>,
-    root: Arc<ArcSwap<State>>,
+    state: Arc<ArcSwap<State>>,
     keys: BTreeMap<String, Vec<u8>>,
     /// Whether the disk refuses new keys.
     full: bool,
@@ -97,14 +97,14 @@ struct World {
     now: Instant,
     hosts: Vec<Host>,
     events: BTreeMap<(Instant, u64), (usize, Event)>,
-    posted: u64,
+    scheduled: u64,
     conns: u64,
     /// The other end of each connection.
     ends: BTreeMap<(usize, ConnId), (usize, ConnId)>,
     /// Servers that are cut off in both directions.
     cut: BTreeSet<usize>,
     /// Bytes that clients have received, by connection.
-    heard: BTreeMap<(usize, ConnId), Vec<u8>>,
+    received: BTreeMap<(usize, ConnId), Vec<u8>>,
     /// A server that takes bytes in slowly, so many a second on each connection; and when it has taken what was sent.
     slow: Option<(usize, u64)>,
     slow_until: BTreeMap<ConnId, Instant>,
@@ -158,7 +158,7 @@ impl World {
             },
             server: None,
             replica: None,
-            root: Arc::new(ArcSwap::from_pointee(State::new())),
+            state: Arc::new(ArcSwap::from_pointee(State::new())),
             keys: BTreeMap::new(),
             full: false,
             keys_refused: Vec::new(),
@@ -181,12 +181,12 @@ impl World {
         let (now, wall) = (self.now, self.wall());
         let host = &mut self.hosts[n];
         let (id, limits) = (host.settings.replica, limits(snapshot_entries));
-        self.posted += 1;
-        let seed = n as u64 + self.posted * 100;
+        self.scheduled += 1;
+        let seed = n as u64 + self.scheduled * 100;
         let alone = (host.settings.bootstrap_expect == 1).then(|| vec![id]);
         let replica = RaftReplica::new(id, seed, limits, host.disk.recovered(), alone, now).unwrap();
-        host.root = Arc::new(ArcSwap::new(replica.root()));
-        host.server = Some(Server::new(host.settings.clone(), Arc::clone(&host.root), now, wall));
+        host.state = Arc::new(ArcSwap::new(replica.root()));
+        host.server = Some(Server::new(host.settings.clone(), Arc::clone(&host.state), now, wall));
         host.replica = Some(replica);
         self.drain(n);
     }
@@ -221,7 +221,7 @@ impl World {
             self.ends.remove(&own);
             self.ends.remove(&other);
             for (host, conn) in [own, other] {
-                self.post(host, Event::Input(Input::Failed { conn, error: "connection reset".to_owned() }));
+                self.schedule(host, Event::Input(Input::Failed { conn, error: "connection reset".to_owned() }));
             }
         }
     }
@@ -232,29 +232,29 @@ impl World {
         self.end_conns(n);
     }
 
-    /// Asks for something by HTTP; [`World::heard`] has the answer.
+    /// Asks for something by HTTP; [`World::received`] has the answer.
     fn ask(&mut self, n: usize, method: &str, target: &str) -> ConnId {
         self.conns += 2;
         let conn = ConnId(self.conns);
         let peer = "10.0.0.8:1".parse().unwrap();
-        self.heard.insert((n, conn), Vec::new());
+        self.received.insert((n, conn), Vec::new());
         self.input(n, Input::Accepted { conn, listener: Listener::Http, peer });
         let text = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n");
         self.input(n, Input::Received { conn, bytes: text.as_bytes() });
         conn
     }
 
-    fn heard(&self, n: usize, conn: ConnId) -> String {
-        String::from_utf8_lossy(&self.heard[&(n, conn)]).into_owned()
+    fn received(&self, n: usize, conn: ConnId) -> String {
+        String::from_utf8_lossy(&self.received[&(n, conn)]).into_owned()
     }
 
-    fn post(&mut self, host: usize, event: Event) {
-        self.post_at(self.now + DELAY, host, event);
+    fn schedule(&mut self, host: usize, event: Event) {
+        self.schedule_at(self.now + DELAY, host, event);
     }
 
-    fn post_at(&mut self, at: Instant, host: usize, event: Event) {
-        self.posted += 1;
-        self.events.insert((at, self.posted), (host, event));
+    fn schedule_at(&mut self, at: Instant, host: usize, event: Event) {
+        self.scheduled += 1;
+        self.events.insert((at, self.scheduled), (host, event));
     }
 
     fn input(&mut self, n: usize, input: Input<'_>) {
@@ -270,7 +270,7 @@ impl World {
         if let (consensus::Input::Raft(raft::Input::ChangeMember { id, .. }), true) = (&input, self.refuse_changes) {
             let resolution = Resolution::Rejected("leadership is being handed over".to_owned());
             let notices = vec![Notice::Resolved { id: *id, resolution }];
-            return self.post(n, Event::Input(Input::Notices(notices)));
+            return self.schedule(n, Event::Input(Input::Notices(notices)));
         }
         if let Some(replica) = &mut self.hosts[n].replica {
             replica.handle_input(now, wall, input);
@@ -295,16 +295,16 @@ impl World {
             consensus::Output::Raft(raft::Output::Step(text)) => self.hosts[n].lines.push(text),
             consensus::Output::Raft(raft::Output::Persist(persist)) => {
                 self.hosts[n].disk.persist(&persist);
-                self.post(n, Event::Persisted(persist.ticket));
+                self.schedule(n, Event::Persisted(persist.ticket));
             }
             consensus::Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
                 self.hosts[n].disk = Disk { entries: Vec::new(), hard_state, snapshot: Some((meta, (*state).clone())) };
-                self.post(n, Event::Persisted(ticket));
+                self.schedule(n, Event::Persisted(ticket));
             }
             consensus::Output::Append(_) | consensus::Output::Lease(_) => panic!("raft has a log of its own"),
             consensus::Output::Publish { root, notices } => {
                 if let Some(root) = root {
-                    self.hosts[n].root.store(root);
+                    self.hosts[n].state.store(root);
                 }
                 for notice in &notices {
                     assert!(!matches!(notice, Notice::Fatal(_)), "server {n}: {notice:?}");
@@ -325,25 +325,27 @@ impl World {
             Output::Close { conn, .. } => {
                 if let Some((host, other)) = self.ends.remove(&(n, conn)) {
                     self.ends.remove(&(host, other));
-                    self.post(host, Event::Input(Input::Eof { conn: other }));
+                    self.schedule(host, Event::Input(Input::Eof { conn: other }));
                 }
             }
             Output::Run(job) => {
-                let outcome = run_job(&job, &self.hosts[n].root.load());
-                self.post(n, Event::Input(Input::Ran { job: job.id, outcome }));
+                let outcome = run_job(&job, &self.hosts[n].state.load());
+                self.schedule(n, Event::Input(Input::Ran { job: job.id, outcome }));
             }
             Output::Propose(proposals) => self.consensus(n, consensus::Input::Propose(proposals)),
             Output::Cluster(ClusterOutput::Consensus(inputs)) => {
                 inputs.into_iter().for_each(|input| self.consensus(n, input))
             }
-            Output::Cluster(ClusterOutput::Dial { ticket, address, .. }) => self.post(n, Event::Dial(ticket, address)),
+            Output::Cluster(ClusterOutput::Dial { ticket, address, .. }) => {
+                self.schedule(n, Event::Dial(ticket, address))
+            }
             Output::Cluster(ClusterOutput::KeepCluster(file)) => {
                 self.hosts[n].settings.cluster = file;
-                self.post(n, Event::Input(Input::ClusterKept));
+                self.schedule(n, Event::Input(Input::ClusterKept));
             }
             Output::Cluster(ClusterOutput::KeepSecret(file)) => {
                 self.hosts[n].settings.belonging.kept = file;
-                self.post(n, Event::Input(Input::SecretKept));
+                self.schedule(n, Event::Input(Input::SecretKept));
             }
             Output::Log { text, .. } | Output::Audit(text) => self.hosts[n].lines.push(text),
             Output::Status(text) => self.hosts[n].status = text,
@@ -374,20 +376,20 @@ impl World {
             let at = now + Duration::from_nanos(nanos);
             self.slow_until.insert(conn, at);
             server.sent(now, conn, bytes.len());
-            self.post_at(at, host, Event::Bytes(other, bytes));
+            self.schedule_at(at, host, Event::Bytes(other, bytes));
             return self.flush_at(at, n, conn);
         }
         server.sent(now, conn, bytes.len());
         if let Some((host, conn)) = other {
-            self.post(host, Event::Bytes(conn, bytes));
-        } else if let Some(heard) = self.heard.get_mut(&(n, conn)) {
-            heard.extend(bytes);
+            self.schedule(host, Event::Bytes(conn, bytes));
+        } else if let Some(received) = self.received.get_mut(&(n, conn)) {
+            received.extend(bytes);
         }
     }
 
     fn flush_at(&mut self, at: Instant, n: usize, conn: ConnId) {
         if self.flushes.insert((n, conn)) {
-            self.post_at(at, n, Event::Flush(conn));
+            self.schedule_at(at, n, Event::Flush(conn));
         }
     }
 
@@ -406,7 +408,7 @@ impl World {
                 let next = host.chunks.get_mut(&ticket).and_then(VecDeque::pop_front);
                 if let Some((number, bytes, last)) = next {
                     self.chunks.push((n, number));
-                    self.post(n, Event::Input(Input::SnapshotChunk { ticket, number, bytes, last }));
+                    self.schedule(n, Event::Input(Input::SnapshotChunk { ticket, number, bytes, last }));
                 }
             }
             Output::Cluster(ClusterOutput::KeepChunk { ticket, number, bytes, last }) => {
@@ -417,17 +419,17 @@ impl World {
                 kept.extend(bytes);
                 if last {
                     let result = snapshot::read(kept).map(Arc::new).map_err(|error| error.to_string());
-                    self.post(n, Event::Input(Input::SnapshotWhole { ticket, result }));
+                    self.schedule(n, Event::Input(Input::SnapshotWhole { ticket, result }));
                 }
             }
             Output::Cluster(ClusterOutput::ReadKeys(ids)) => {
                 let there = ids.into_iter().filter_map(|id| Some((id.clone(), KeyFile(host.keys.get(&id)?.clone()))));
                 let files = there.collect();
-                self.post(n, Event::Input(Input::KeyFiles(files)));
+                self.schedule(n, Event::Input(Input::KeyFiles(files)));
             }
             Output::Cluster(ClusterOutput::KeepKey { key_id, secret }) => {
                 host.keys.insert(key_id.clone(), secret.0);
-                self.post(n, Event::Input(Input::KeyKept { key_id, error: None }));
+                self.schedule(n, Event::Input(Input::KeyKept { key_id, error: None }));
             }
             Output::MakeSigningKey { ref key_id, .. }
                 if host.full && key_id.as_ref().is_none_or(|id| !host.keys.contains_key(id)) =>
@@ -452,7 +454,7 @@ impl World {
                 });
                 let sealer = VariableCipher::new(keys.collect(), &id).unwrap();
                 let input = Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) };
-                self.post(n, Event::Input(input));
+                self.schedule(n, Event::Input(input));
             }
             _ => {}
         }
@@ -553,8 +555,8 @@ impl World {
     }
 
     fn propose(&mut self, n: usize, command: Command) {
-        self.posted += 1;
-        let proposals = vec![Proposal { id: CallId(self.posted), session: None, command }];
+        self.scheduled += 1;
+        let proposals = vec![Proposal { id: CallId(self.scheduled), session: None, command }];
         self.consensus(n, consensus::Input::Propose(proposals));
         self.drain(n);
     }
@@ -576,7 +578,7 @@ impl World {
         self.hosts[to].settings.belonging.given = secret;
     }
 
-    fn said(&self, n: usize, part: &str) -> bool {
+    fn logged(&self, n: usize, part: &str) -> bool {
         self.hosts[n].lines.iter().any(|line| line.contains(part))
     }
 }

@@ -58,7 +58,7 @@ impl World {
     fn connect(&mut self, n: usize, first: u8) -> ConnId {
         self.conns += 2;
         let conn = ConnId(self.conns);
-        self.heard.insert((n, conn), Vec::new());
+        self.received.insert((n, conn), Vec::new());
         let peer = "192.0.2.7:4000".parse().unwrap();
         self.input(n, Input::Accepted { conn, listener: Listener::Rpc, peer });
         self.input(n, Input::Received { conn, bytes: &[first] });
@@ -67,11 +67,11 @@ impl World {
 
     /// Calls, and waits for the answer: nothing, or the text of the error.
     fn call(&mut self, n: usize, conn: ConnId, method: &str, body: &[u8]) -> Result<(), String> {
-        self.heard.insert((n, conn), Vec::new());
+        self.received.insert((n, conn), Vec::new());
         let head = RequestHead { seq: 1, service_method: method.to_owned() }.to_bytes();
         self.input(n, Input::Received { conn, bytes: &[head.as_slice(), body].concat() });
         for _ in 0..10_000 {
-            let mut d = Decoder::new(&self.heard[&(n, conn)]);
+            let mut d = Decoder::new(&self.received[&(n, conn)]);
             if let Ok(head) = ReplyHead::decode(&mut d)
                 && Raw::decode(&mut d).is_ok()
             {
@@ -86,17 +86,17 @@ impl World {
     fn open(&mut self, n: usize, method: &str, body: &[u8]) -> Result<(), String> {
         let conn = self.connect(n, 5);
         self.input(n, Input::Received { conn, bytes: &StreamingHeader { method: method.to_owned() }.to_bytes() });
-        assert_eq!(StreamingAck::from_bytes(&self.heard[&(n, conn)]).unwrap().error, "");
-        self.heard.insert((n, conn), Vec::new());
+        assert_eq!(StreamingAck::from_bytes(&self.received[&(n, conn)]).unwrap().error, "");
+        self.received.insert((n, conn), Vec::new());
         self.input(n, Input::Received { conn, bytes: body });
         for _ in 0..300 {
-            if !self.heard[&(n, conn)].is_empty() {
+            if !self.received[&(n, conn)].is_empty() {
                 break;
             }
             self.run(Duration::from_millis(10));
         }
-        let heard = self.heard(n, conn);
-        if heard.contains("Permission denied") { Err("Permission denied".to_owned()) } else { Ok(()) }
+        let received = self.received(n, conn);
+        if received.contains("Permission denied") { Err("Permission denied".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -212,7 +212,7 @@ fn methods() -> String {
 
 /// The methods that each path calls.
 fn paths() -> String {
-    let facts = http::HttpInfo {
+    let stats = http::HttpInfo {
         region: "global".into(),
         is_loopback: false,
         visitors: Arc::default(),
@@ -244,7 +244,7 @@ fn paths() -> String {
                     body: body.as_bytes().to_vec(),
                     upload: false,
                 };
-                match http::plan(&request, &facts) {
+                match http::plan(&request, &stats) {
                     http::Plan::Call { method, .. } => calls.insert((verb, method.name)),
                     http::Plan::Stream { method, .. } | http::Plan::Upload { method, .. } => {
                         calls.insert((verb, method.name))
@@ -310,6 +310,6 @@ fn the_audit_log_names_the_caller_wherever_it_asked() {
         world.hosts[leader].lines.clear();
         let conn = world.connect(n, 1);
         world.call(n, conn, "Node.UpdateDrain", &body).unwrap_err();
-        assert!(world.said(leader, "192.0.2.7:4000") && !world.said(leader, "198.51.100.1"), "{n}");
+        assert!(world.logged(leader, "192.0.2.7:4000") && !world.logged(leader, "198.51.100.1"), "{n}");
     }
 }

@@ -17,7 +17,7 @@ fn restart_with_acls(world: &mut World, n: usize, enabled: bool) {
 fn status(world: &mut World, n: usize, target: &str) -> String {
     let conn = world.ask(n, "GET", target);
     world.run(Duration::from_secs(2));
-    world.heard(n, conn).lines().next().unwrap_or_default().to_owned()
+    world.received(n, conn).lines().next().unwrap_or_default().to_owned()
 }
 
 #[test]
@@ -32,13 +32,13 @@ fn one_server_with_acls_off_does_not_bypass_the_clusters_acls() {
         }
     }
     let text = "s0 does not lead: its acl.enabled is false";
-    assert!(world.said(0, text), "{:#?}", world.hosts[0].lines);
+    assert!(world.logged(0, text), "{:#?}", world.hosts[0].lines);
     assert!(world.hosts[0].status.contains("does not lead"), "{}", world.hosts[0].status);
     // Nor does it when it is asked to lead, or when whoever leads is gone.
     let id = world.hosts[0].settings.server_id.clone();
     let conn = world.ask(0, "PUT", &format!("/v1/operator/raft/transfer-leadership?id={id}"));
     world.run(Duration::from_secs(2));
-    assert!(!world.heard(0, conn).starts_with("HTTP/1.1 200"));
+    assert!(!world.received(0, conn).starts_with("HTTP/1.1 200"));
     world.kill(leader);
     for _ in 0..100 {
         world.run(Duration::from_millis(100));

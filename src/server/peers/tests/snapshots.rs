@@ -112,7 +112,7 @@ fn a_snapshot_on_a_slow_link_causes_no_election() {
         assert_eq!(leads, (term, true), "{step} {:?} {:#?}", world.chunks, world.hosts[slow].lines);
         assert!(world.server(leader).ctx.is_leader);
     }
-    assert!(world.said(slow, "receiving a snapshot"), "{:#?}", world.hosts[slow].lines);
+    assert!(world.logged(slow, "receiving a snapshot"), "{:#?}", world.hosts[slow].lines);
     assert_eq!(world.server(slow).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 

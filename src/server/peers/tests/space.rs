@@ -26,8 +26,8 @@ fn cluster_with(snapshot_entries: u64) -> (World, usize) {
 
 impl World {
     fn has_free(&mut self, n: usize, mib: u64) {
-        let facts = ProcessStats { disk_free_bytes: Some(mib << 20), ..ProcessStats::default() };
-        self.input(n, Input::Process(facts));
+        let stats = ProcessStats { disk_free_bytes: Some(mib << 20), ..ProcessStats::default() };
+        self.input(n, Input::Process(stats));
     }
 
     fn space_conditions(&mut self, n: usize) -> Vec<&'static str> {
@@ -38,7 +38,7 @@ impl World {
     fn answer(&mut self, n: usize, method: &str, target: &str) -> String {
         let conn = self.ask(n, method, target);
         self.run(Duration::from_secs(2));
-        self.heard(n, conn)
+        self.received(n, conn)
     }
 }
 
@@ -66,7 +66,7 @@ fn leader_low_on_space_hands_over_without_failing_a_write() {
         assert!(answer.starts_with("HTTP/1.1 429") && answer.contains(&why), "{answer}");
     }
     assert!(
-        world.said(leader, "writes are refused: the disk of the data directory of"),
+        world.logged(leader, "writes are refused: the disk of the data directory of"),
         "{:#?}",
         world.hosts[leader].lines
     );
@@ -86,7 +86,11 @@ fn leader_low_on_space_hands_over_without_failing_a_write() {
         assert!(answer.contains(r#"{"server":{"message":"ok","ok":true}}"#), "{answer}");
         assert!(world.answer(n, "GET", "/v1/operator/autopilot/health").starts_with("HTTP/1.1 200"));
     }
-    assert!(world.said(leader, "writes are accepted again: free_bytes=9437184000"), "{:#?}", world.hosts[leader].lines);
+    assert!(
+        world.logged(leader, "writes are accepted again: free_bytes=9437184000"),
+        "{:#?}",
+        world.hosts[leader].lines
+    );
     assert_eq!(world.hosts[leader].status, "follower, region global");
     assert!(world.answer(next, "PUT", &transfer).starts_with("HTTP/1.1 200"));
     assert_eq!(world.leader(), Some(leader));
@@ -161,10 +165,10 @@ fn follower_gets_no_snapshot_until_it_has_free_space() {
     world.start(full, 20);
     world.has_free(full, 10);
     world.run(Duration::from_secs(40));
-    assert!(world.said(leader, "sending a snapshot"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.logged(leader, "sending a snapshot"), "{:#?}", world.hosts[leader].lines);
     let offers = world.hosts[leader].lines.iter().filter(|line| line.contains("sending a snapshot")).count();
     assert!(world.chunks.is_empty() && offers <= 8, "{:?} {offers}", world.chunks);
-    assert!(world.said(leader, "no room for a snapshot"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.logged(leader, "no room for a snapshot"), "{:#?}", world.hosts[leader].lines);
     world.has_free(full, PLENTY);
     world.run(Duration::from_secs(18));
     assert_eq!(world.server(full).current_state.load().digest(), world.server(leader).current_state.load().digest());

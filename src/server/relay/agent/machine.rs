@@ -17,8 +17,8 @@ use crate::wire::msgpack::Msg;
 use super::checks::{Checks, Instance};
 use super::publisher::Publisher;
 use super::registration::{Registration, not_registered};
-use super::requests::{Facts, Site};
-use super::step::{Action, Lane, Step, UNAVAILABLE};
+use super::requests::{HostInfo, HostSettings};
+use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
@@ -26,15 +26,15 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
 /// The machine's own description.
 #[derive(Debug)]
 struct Host {
-    site: Site,
+    settings: HostSettings,
     setup: Arc<NodeSetup>,
     /// The address towards the servers; `None` until it has been found.
     address: Option<IpAddr>,
 }
 
 impl Host {
-    fn facts(&self) -> Option<Facts<'_>> {
-        Some(Facts { site: &self.site, setup: &self.setup, address: self.address? })
+    fn info(&self) -> Option<HostInfo<'_>> {
+        Some(HostInfo { settings: &self.settings, setup: &self.setup, address: self.address? })
     }
 }
 
@@ -52,10 +52,10 @@ pub(super) struct Agent {
 
 impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
-    pub(super) fn new(now: Instant, site: Site, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
+    pub(super) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         checks.configure(now, &setup.services);
         Agent {
-            host: Host { site, setup, address: None },
+            host: Host { settings, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
             checks,
@@ -95,10 +95,10 @@ impl Agent {
             self.lookup_at = Some(step.now + LOOKUP_LIMIT);
             step.actions.push(Action::FindAddress);
         }
-        let Some(facts) = self.host.facts() else { return };
-        self.registration.on_due(step, facts);
+        let Some(info) = self.host.info() else { return };
+        self.registration.on_due(step, info);
         if self.registration.is_holder() {
-            self.publisher.on_due(step, facts, self.checks.instances());
+            self.publisher.on_due(step, info, self.checks.instances());
         }
     }
 
@@ -108,13 +108,13 @@ impl Agent {
         if setup != self.host.setup {
             self.checks.configure(now, &setup.services);
             self.host.setup = setup;
-            self.on_facts_changed(now);
+            self.on_info_changed(now);
         }
     }
 
-    fn on_facts_changed(&mut self, now: Instant) {
+    fn on_info_changed(&mut self, now: Instant) {
         if self.host.address.is_some() {
-            self.registration.on_facts_changed(now);
+            self.registration.on_info_changed(now);
             self.publisher.publish_now(now, false);
         }
     }
@@ -135,7 +135,7 @@ impl Agent {
                     Some(old) => step.log(Level::Info, format!("the node's address changed: from={old} to={address}")),
                     None => {}
                 }
-                self.on_facts_changed(step.now);
+                self.on_info_changed(step.now);
             }
             Err(error) => {
                 if self.lookups.failures == 0 {
@@ -153,20 +153,20 @@ impl Agent {
     }
 
     /// Handles the result of the call in a lane.
-    pub(super) fn on_answer(&mut self, step: &mut Step<'_>, lane: Lane, result: Result<&[u8], &Refusal>) {
-        let Some(facts) = self.host.facts() else { return };
-        match lane {
-            Lane::Node => {
+    pub(super) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
+        let Some(info) = self.host.info() else { return };
+        match channel {
+            Channel::Node => {
                 if self.registration.awaits_heartbeat()
                     && let Some(reply) = result.ok().and_then(|body| AgentHeartbeatReply::from_bytes(body).ok())
                 {
                     self.publisher.on_revision(reply.services_revision);
                 }
-                if let Some(registered) = self.registration.on_answer(step, facts, result) {
+                if let Some(registered) = self.registration.on_answer(step, info, result) {
                     self.publisher.publish_now(step.now, registered.is_health_stale);
                 }
             }
-            Lane::Services => {
+            Channel::Services => {
                 self.publisher.on_answer(step, result);
                 self.registration.on_published(step, result.map(drop));
             }
@@ -174,17 +174,17 @@ impl Agent {
     }
 
     /// Answers a machine that asks for the holder of the node. Returns `None` if this machine is not the holder.
-    pub(super) fn on_asked(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
-        let facts = self.host.facts().filter(|_| self.registration.is_holder())?;
-        self.registration.on_asked(step, facts, claimant);
-        Some(facts.claimant())
+    pub(super) fn on_claim(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
+        let info = self.host.info().filter(|_| self.registration.is_holder())?;
+        self.registration.on_claim(step, info, claimant);
+        Some(info.claimant())
     }
 
     /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the
     /// checks, without instances.
     pub(super) fn stop(mut self, step: &mut Step<'_>, leaves: bool) -> Checks {
-        if let Some(facts) = self.host.facts().filter(|_| leaves) {
-            self.registration.leave(step, facts);
+        if let Some(info) = self.host.info().filter(|_| leaves) {
+            self.registration.leave(step, info);
         }
         self.checks.configure(step.now, &[]);
         self.checks

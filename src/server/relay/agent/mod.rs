@@ -36,9 +36,9 @@ use crate::wire::msgpack::Msg;
 use self::checks::{Checks, Health};
 use self::machine::Agent;
 use self::registration::not_registered;
-use self::requests::Site;
+use self::requests::HostSettings;
 use self::served::{ReplyTo, STATS, StatsCalls};
-use self::step::{Action, Lane, Step};
+use self::step::{Action, Channel, Step};
 use super::node_sessions::{NO_PATH, NodeSessions};
 
 pub(in crate::server) use self::served::unsupported;
@@ -63,7 +63,7 @@ pub(in crate::server) struct NodeAgent {
     agent: Option<Agent>,
     /// The checks that a stopped agent has left for the next.
     idle_checks: Checks,
-    calls: BTreeMap<Lane, InFlight>,
+    calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
 }
 
@@ -75,7 +75,7 @@ fn can_call(forwarding: &Forwarding) -> bool {
 impl NodeAgent {
     pub(in crate::server) fn new(now: Instant, settings: &Settings) -> NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
-        let agent = setup.map(|setup| Agent::new(now, Site::of(settings), setup, Checks::default()));
+        let agent = setup.map(|setup| Agent::new(now, HostSettings::of(settings), setup, Checks::default()));
         NodeAgent { agent, ..NodeAgent::default() }
     }
 
@@ -108,13 +108,13 @@ impl NodeAgent {
 
     fn perform(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, action: Action) {
         match action {
-            Action::Call { lane, method, body, limit } => {
+            Action::Call { channel, method, body, limit } => {
                 let servers = &mut links.forwarding.servers;
                 let Some(leader) = servers.leader().cloned() else { return };
                 let to = servers.toward_leader(cx.rng).unwrap_or(leader);
                 let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
-                self.calls.insert(lane, InFlight { ticket, to });
+                self.calls.insert(channel, InFlight { ticket, to });
             }
             Action::FindAddress => match server_address(cx, links.forwarding) {
                 Some(towards) => cx.outputs.output(Output::Node(NodeOutput::FindAddress { towards })),
@@ -148,8 +148,8 @@ impl NodeAgent {
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
     }
 
-    fn give_up(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, lane: Lane) {
-        if let Some(call) = self.calls.remove(&lane) {
+    fn give_up(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, channel: Channel) {
+        if let Some(call) = self.calls.remove(&channel) {
             links.forwarding.outbound.give_up(cx.now, &mut cx.conns.table, call.ticket);
         }
     }
@@ -162,12 +162,12 @@ impl NodeAgent {
         ticket: Ticket,
         how: OutboundResult,
     ) {
-        let Some((lane, _)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else { return };
+        let Some((channel, _)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else { return };
         let result = match how {
             OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),
         };
-        self.step(cx, links, |agent, step| agent.on_answer(step, lane, result.as_deref()));
+        self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
     }
 
     /// Handles the result of I/O that the agent has asked for.
@@ -205,7 +205,7 @@ impl NodeAgent {
             STATS => return self.stats.on_call(cx, to),
             "Holdfast.NodeHolder" => {
                 let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;
-                let holder = self.step(cx, links, |agent, step| agent.on_asked(step, &claimant)).flatten();
+                let holder = self.step(cx, links, |agent, step| agent.on_claim(step, &claimant)).flatten();
                 holder.map(|holder| holder.to_bytes()).ok_or_else(|| NO_PATH.to_owned())
             }
             method => Err(unsupported(method)),
@@ -221,17 +221,17 @@ impl NodeAgent {
             return agent.configure(cx.now, setup);
         }
         self.stop(cx, links, false);
-        self.give_up(cx, links, Lane::Node);
+        self.give_up(cx, links, Channel::Node);
         let checks = std::mem::take(&mut self.idle_checks);
-        self.agent = Some(Agent::new(cx.now, Site::of(cx.settings), setup, checks));
+        self.agent = Some(Agent::new(cx.now, HostSettings::of(cx.settings), setup, checks));
     }
 
     /// Ends the heartbeats, probes and publications. The services are not withdrawn. If `leaves` is true, the servers
     /// are asked to mark the node down unless another process sends a heartbeat soon.
     pub(in crate::server) fn stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, leaves: bool) {
         let Some(agent) = self.agent.take() else { return };
-        self.give_up(cx, links, Lane::Node);
-        self.give_up(cx, links, Lane::Services);
+        self.give_up(cx, links, Channel::Node);
+        self.give_up(cx, links, Channel::Services);
         links.sessions.close_own(cx);
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
         self.idle_checks = agent.stop(&mut step, leaves);

@@ -16,8 +16,8 @@ use crate::wire::body::service::{PublishedService, RefusedService, ServicePublis
 use crate::wire::class::{Class, ErrorKind};
 
 use super::checks::{Health, Instance, describe};
-use super::requests::{Facts, decode};
-use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
+use super::requests::{HostInfo, decode};
+use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a publication.
 const REPLY_LIMIT: Duration = Duration::from_secs(15);
@@ -81,7 +81,7 @@ impl Publisher {
     }
 
     /// Sends the current set, if that is due.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>, facts: Facts<'_>, instances: &[Instance]) {
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, instances: &[Instance]) {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
@@ -95,18 +95,18 @@ impl Publisher {
             PublishedService {
                 namespace: service.namespace.clone(),
                 name: service.name.clone(),
-                address: service.address.unwrap_or(facts.address).to_string(),
+                address: service.address.unwrap_or(info.address).to_string(),
                 port: i64::from(service.port),
                 tags: service.tags.clone(),
                 passing,
                 reason: reason.to_owned(),
             }
         };
-        let body = facts.publication(instances.iter().map(published).collect());
+        let body = info.publication(instances.iter().map(published).collect());
         self.due = None;
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
-            lane: Lane::Services,
+            channel: Channel::Services,
             method: "Holdfast.ServicePublish",
             body,
             limit: REPLY_LIMIT,

@@ -21,8 +21,8 @@ use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
-use super::requests::{Facts, decode};
-use super::step::{Action, Lane, REFUSED, Step, UNAVAILABLE};
+use super::requests::{HostInfo, decode};
+use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
 
 /// Time allowed for a registration, for a heartbeat, for the holder's answer, and for the last heartbeat of a process.
 const REGISTER_LIMIT: Duration = Duration::from_secs(10);
@@ -39,8 +39,8 @@ const FIRST_HEARTBEAT_MAX: Duration = Duration::from_secs(5);
 const REFRESH_MAX: Duration = Duration::from_secs(360);
 /// Time for which the holder must be silent before the first takeover. It grows with each takeover, up to the maximum,
 /// so that two machines that cannot be called do not keep taking the node from each other.
-const PATIENCE_MIN: Duration = Duration::from_secs(10);
-const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+const TAKEOVER_DELAY_MIN: Duration = Duration::from_secs(10);
+const TAKEOVER_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Longest interval at which a clone checks whether the node is still held.
 const CLONE_POLL_MAX: Duration = Duration::from_secs(30);
 /// Time for which the holder reports a clone after its last question.
@@ -60,7 +60,7 @@ enum Standing {
     Clone,
 }
 
-/// A call in [`Lane::Node`].
+/// A call in [`Channel::Node`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
     Register { takes_over: bool },
@@ -118,7 +118,7 @@ impl Registration {
     }
 
     /// Registers the node at once, because the facts about it are new.
-    pub(super) fn on_facts_changed(&mut self, now: Instant) {
+    pub(super) fn on_info_changed(&mut self, now: Instant) {
         if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
             self.register_at = Some(now);
         }
@@ -139,12 +139,12 @@ impl Registration {
         }
     }
 
-    fn patience(&self) -> Duration {
-        PATIENCE_MIN.saturating_mul(1 << (2 * self.takeovers.0.min(8))).min(PATIENCE_MAX)
+    fn takeover_delay(&self) -> Duration {
+        TAKEOVER_DELAY_MIN.saturating_mul(1 << (2 * self.takeovers.0.min(8))).min(TAKEOVER_DELAY_MAX)
     }
 
     /// Sends the call that is due.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>, facts: Facts<'_>) {
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>) {
         let now = step.now;
         if self.due().is_none_or(|at| at > now) {
             return;
@@ -152,35 +152,40 @@ impl Registration {
         let has_lapsed = self.is_holder() && self.lapses_at < now && self.refusal.is_none();
         let request = if has_lapsed || self.register_at.is_some_and(|at| at <= now) {
             self.register_at = None;
-            let takes_over = matches!(self.standing, Standing::Contested(silence) if silence >= self.patience());
+            let takes_over = matches!(self.standing, Standing::Contested(silence) if silence >= self.takeover_delay());
             Request::Register { takes_over }
         } else {
             self.next_call.take().map_or(Request::Heartbeat, |(request, _)| request)
         };
         let (method, body, limit) = match request {
             Request::Register { takes_over } => {
-                ("Node.Register", facts.registration(self.token(step, facts), takes_over), REGISTER_LIMIT)
+                ("Node.Register", info.registration(self.token(step, info), takes_over), REGISTER_LIMIT)
             }
-            Request::Heartbeat => ("Node.UpdateStatus", facts.heartbeat(false), HEARTBEAT_LIMIT),
-            Request::AskHolder => ("Holdfast.NodeHolder", facts.question(), ASK_LIMIT),
+            Request::Heartbeat => ("Node.UpdateStatus", info.heartbeat(false), HEARTBEAT_LIMIT),
+            Request::AskHolder => ("Holdfast.NodeHolder", info.holder_query(), ASK_LIMIT),
         };
         self.in_flight = Some(request);
-        step.actions.push(Action::Call { lane: Lane::Node, method, body, limit });
+        step.actions.push(Action::Call { channel: Channel::Node, method, body, limit });
     }
 
     /// Returns the token of a registration: the introduction token until it has been used or has expired, and then the
     /// node's secret.
-    fn token<'f>(&self, step: &Step<'_>, facts: Facts<'f>) -> &'f str {
-        let introduction = facts.setup.intro_token.as_ref().filter(|_| !self.has_registered);
+    fn token<'f>(&self, step: &Step<'_>, info: HostInfo<'f>) -> &'f str {
+        let introduction = info.setup.intro_token.as_ref().filter(|_| !self.has_registered);
         let usable = introduction.filter(|token| !introduction_has_expired(&token.0, step.wall));
-        &usable.unwrap_or(&facts.setup.secret).0
+        &usable.unwrap_or(&info.setup.secret).0
     }
 
     /// Tells the servers that the agent is stopping.
-    pub(super) fn leave(&self, step: &mut Step<'_>, facts: Facts<'_>) {
+    pub(super) fn leave(&self, step: &mut Step<'_>, info: HostInfo<'_>) {
         if self.is_holder() {
-            let body = facts.heartbeat(true);
-            step.actions.push(Action::Call { lane: Lane::Node, method: "Node.UpdateStatus", body, limit: LEAVE_LIMIT });
+            let body = info.heartbeat(true);
+            step.actions.push(Action::Call {
+                channel: Channel::Node,
+                method: "Node.UpdateStatus",
+                body,
+                limit: LEAVE_LIMIT,
+            });
         }
     }
 
@@ -188,12 +193,12 @@ impl Registration {
     pub(super) fn on_answer(
         &mut self,
         step: &mut Step<'_>,
-        facts: Facts<'_>,
+        info: HostInfo<'_>,
         result: Result<&[u8], &Refusal>,
     ) -> Option<Registered> {
         let request = self.in_flight.take()?;
         if request == Request::AskHolder {
-            self.on_holder_answer(step, facts, result);
+            self.on_holder_answer(step, info, result);
             return None;
         }
         let reply: NodeUpdateResponse = decode(result).inspect_err(|error| self.on_error(step, request, error)).ok()?;
@@ -201,7 +206,7 @@ impl Registration {
         self.failure = None;
         let ttl = Duration::from_nanos(u64::try_from(reply.heartbeat_ttl).unwrap_or(0));
         match request {
-            Request::Register { takes_over } => return Some(self.on_registered(step, facts, ttl, takes_over)),
+            Request::Register { takes_over } => return Some(self.on_registered(step, info, ttl, takes_over)),
             _ if self.is_holder() => self.schedule_heartbeat(step.now, ttl, Duration::MAX),
             // A restore has given the node back to this machine.
             _ => self.start_over(step),
@@ -215,11 +220,11 @@ impl Registration {
         self.lapses_at = now + ttl + EARLY_MAX;
     }
 
-    fn on_registered(&mut self, step: &mut Step<'_>, facts: Facts<'_>, ttl: Duration, took_over: bool) -> Registered {
+    fn on_registered(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, ttl: Duration, took_over: bool) -> Registered {
         // A node that is down gets no TTL.
         let is_down = ttl.is_zero();
         if !self.is_holder() {
-            let (setup, address) = (facts.setup, facts.address);
+            let (setup, address) = (info.setup, info.address);
             let news = if took_over { "node taken over from a silent holder" } else { "node registered" };
             step.log(Level::Info, format!("{news}: node_id={} name={:?} address={address}", setup.id, setup.name));
         }
@@ -230,7 +235,7 @@ impl Registration {
         }
         if took_over && self.has_registered {
             self.takeovers = (self.takeovers.0.saturating_add(1), step.now);
-        } else if step.now.since(self.takeovers.1) > 2 * PATIENCE_MAX {
+        } else if step.now.since(self.takeovers.1) > 2 * TAKEOVER_DELAY_MAX {
             // A rival would have come back by now.
             self.takeovers.0 = 0;
         }
@@ -283,13 +288,13 @@ impl Registration {
         }
     }
 
-    fn on_holder_answer(&mut self, step: &mut Step<'_>, facts: Facts<'_>, result: Result<&[u8], &Refusal>) {
+    fn on_holder_answer(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, result: Result<&[u8], &Refusal>) {
         let holder = result.ok().and_then(|body| Claimant::from_bytes(body).ok());
         // This machine's own session may not have closed yet.
-        if let Some(holder) = holder.filter(|holder| holder.boot_id != facts.setup.boot_id)
+        if let Some(holder) = holder.filter(|holder| holder.boot_id != info.setup.boot_id)
             && std::mem::replace(&mut self.standing, Standing::Clone) != Standing::Clone
         {
-            let node = format!("node_id={} holder={:?}", facts.setup.id, holder.address);
+            let node = format!("node_id={} holder={:?}", info.setup.id, holder.address);
             step.log(Level::Error, format!("this machine is a clone of the one that holds its node: {node}"));
         }
         let Standing::Contested(silence) = self.standing else {
@@ -297,7 +302,7 @@ impl Registration {
             return;
         };
         // Only the time of questions counts, so that an outage of the servers is not taken for the holder's silence.
-        let pause = self.patience() / 10;
+        let pause = self.takeover_delay() / 10;
         let silence = match result {
             Err(error) if error.kind == ErrorKind::NoPathToNode => silence + pause,
             // The call may have been given up before its limit.
@@ -311,11 +316,11 @@ impl Registration {
     }
 
     /// Notes that a machine has asked for the holder of the node.
-    pub(super) fn on_asked(&mut self, step: &mut Step<'_>, facts: Facts<'_>, claimant: &Claimant) {
-        if claimant.boot_id != facts.setup.boot_id
+    pub(super) fn on_claim(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, claimant: &Claimant) {
+        if claimant.boot_id != info.setup.boot_id
             && self.clone_seen_at.replace(step.now).is_none_or(|at| step.now - at >= CLONE_LINGER)
         {
-            let node = format!("node_id={} clone={:?}", facts.setup.id, claimant.address);
+            let node = format!("node_id={} clone={:?}", info.setup.id, claimant.address);
             step.log(Level::Warn, format!("a clone of this machine claims its node: {node}"));
         }
     }

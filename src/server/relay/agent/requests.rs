@@ -60,7 +60,7 @@ pub(super) fn decode<T: Msg>(result: Result<&[u8], &Refusal>) -> Result<T, Refus
 
 /// The settings of the relay that describe its node. They change only with a restart.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Site {
+pub(super) struct HostSettings {
     pub(super) region: String,
     pub(super) datacenter: String,
     pub(super) version: String,
@@ -68,10 +68,10 @@ pub(super) struct Site {
     pub(super) has_https: bool,
 }
 
-impl Site {
-    pub(super) fn of(settings: &Settings) -> Site {
+impl HostSettings {
+    pub(super) fn of(settings: &Settings) -> HostSettings {
         let port = settings.advertise_http.rsplit(':').next().and_then(|port| port.parse().ok());
-        Site {
+        HostSettings {
             region: settings.region.clone(),
             datacenter: settings.datacenter.clone(),
             version: settings.version.clone(),
@@ -83,17 +83,17 @@ impl Site {
 
 /// All that the agent says about its machine.
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'a> {
-    pub(super) site: &'a Site,
+pub(super) struct HostInfo<'a> {
+    pub(super) settings: &'a HostSettings,
     pub(super) setup: &'a NodeSetup,
     pub(super) address: IpAddr,
 }
 
-impl Facts<'_> {
+impl HostInfo<'_> {
     /// Returns the options of a write. It is marked as forwarded, so that the server does not tie the connection, which
     /// the relay's clients share, to this node.
     fn write(self, token: &str) -> WriteRequest {
-        let region = self.site.region.clone();
+        let region = self.settings.region.clone();
         WriteRequest { region, auth_token: token.to_owned(), forwarded: true, ..WriteRequest::default() }
     }
 
@@ -102,11 +102,11 @@ impl Facts<'_> {
     }
 
     fn node(self) -> OwnNode {
-        let Facts { site, setup, address } = self;
+        let HostInfo { settings, setup, address } = self;
         let mut attributes = setup.attributes.clone();
         let own = [
             ("nomad.version", NOMAD_VERSION.to_owned()),
-            (AGENT_VERSION, site.version.clone()),
+            (AGENT_VERSION, settings.version.clone()),
             (BOOT_ID, setup.boot_id.clone()),
             ("unique.network.ip-address", address.to_string()),
         ];
@@ -114,9 +114,9 @@ impl Facts<'_> {
         let head = NodeHead {
             id: setup.id.clone(),
             secret_id: setup.secret.0.clone(),
-            datacenter: site.datacenter.clone(),
+            datacenter: settings.datacenter.clone(),
             name: setup.name.clone(),
-            http_addr: SocketAddr::new(address, site.http_port).to_string(),
+            http_addr: SocketAddr::new(address, settings.http_port).to_string(),
             attributes,
             node_pool: setup.pool.clone(),
             node_class: setup.class.clone(),
@@ -129,7 +129,7 @@ impl Facts<'_> {
             meta: setup.meta.clone(),
             resources,
             reserved: Resources::default(),
-            tls_enabled: site.has_https,
+            tls_enabled: settings.has_https,
             head,
         }
     }
@@ -157,8 +157,8 @@ impl Facts<'_> {
     }
 
     /// Returns the body of Holdfast.NodeHolder.
-    pub(super) fn question(self) -> Arc<[u8]> {
-        let (region, auth_token) = (self.site.region.clone(), self.setup.secret.0.clone());
+    pub(super) fn holder_query(self) -> Arc<[u8]> {
+        let (region, auth_token) = (self.settings.region.clone(), self.setup.secret.0.clone());
         let query = QueryOptions { region, auth_token, forwarded: true, ..QueryOptions::default() };
         NodeHolderRequest { node_id: self.setup.id.clone(), claimant: self.claimant(), query }.to_shared()
     }

@@ -12,7 +12,7 @@ use crate::server::io::NodeOutput;
 
 /// A kind of call to the servers. Each lane has at most one call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Lane {
+pub(super) enum Channel {
     /// Registrations, heartbeats and questions to the node's holder.
     Node,
     /// Publications of the services.
@@ -23,7 +23,7 @@ pub(super) enum Lane {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     /// Call the servers, and report the result within `limit`.
-    Call { lane: Lane, method: &'static str, body: Arc<[u8]>, limit: Duration },
+    Call { channel: Channel, method: &'static str, body: Arc<[u8]>, limit: Duration },
     /// Look up the machine's address towards the servers.
     FindAddress,
     /// Pass this to the I/O layer.

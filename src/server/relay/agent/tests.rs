@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::checks::Checks;
 use super::machine::Agent;
-use super::requests::Site;
-use super::step::{Action, Lane, Step};
+use super::requests::HostSettings;
+use super::step::{Action, Channel, Step};
 use crate::base::rng::Rng;
 use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
 use crate::base::time::{Instant, WallTime};
@@ -73,7 +73,7 @@ impl Rig {
     fn new(setup: NodeSetup) -> Rig {
         let published = Some(Ok(ServicePublishResponse::default().to_bytes()));
         Rig {
-            agent: Agent::new(Instant::ZERO, Site::default(), Arc::new(setup), Checks::default()),
+            agent: Agent::new(Instant::ZERO, HostSettings::default(), Arc::new(setup), Checks::default()),
             now: Instant::ZERO,
             rng: Rng::from_seed(1),
             answers: [(REGISTER, ttl(seconds(12))), (HEARTBEAT, ttl(seconds(12))), (PUBLISH, published)].into(),
@@ -106,10 +106,10 @@ impl Rig {
     fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Call { lane, method, body, .. } => {
+                Action::Call { channel, method, body, .. } => {
                     self.calls.push((method, body));
                     if let Some(answer) = self.answers[method].clone() {
-                        self.answer(lane, answer);
+                        self.answer(channel, answer);
                     }
                 }
                 Action::FindAddress => {
@@ -134,9 +134,9 @@ impl Rig {
         }
     }
 
-    fn answer(&mut self, lane: Lane, answer: Result<Vec<u8>, &str>) {
+    fn answer(&mut self, channel: Channel, answer: Result<Vec<u8>, &str>) {
         let answer = answer.map_err(Refusal::from);
-        self.step(|agent, step| agent.on_answer(step, lane, answer.as_deref()));
+        self.step(|agent, step| agent.on_answer(step, channel, answer.as_deref()));
     }
 
     fn run(&mut self, time: Duration) {
@@ -268,7 +268,7 @@ fn a_retry_carries_the_current_health_and_is_repeated_after_an_unknown_outcome()
     rig.run(seconds(10));
     assert_eq!(rig.healths(), [Some(false)]);
     rig.recover();
-    rig.answer(Lane::Services, Err("stream closed"));
+    rig.answer(Channel::Services, Err("stream closed"));
     assert_eq!(rig.conditions(), ["services_unpublished"]);
     rig.run(seconds(2));
     assert_eq!((rig.healths(), rig.conditions()), (vec![Some(false), Some(true), Some(true)], vec![]));
@@ -326,7 +326,7 @@ fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
     rig.run(seconds(5));
     assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
-    rig.answer(Lane::Services, Ok(ServicePublishResponse::default().to_bytes()));
+    rig.answer(Channel::Services, Ok(ServicePublishResponse::default().to_bytes()));
     rig.run(Duration::ZERO);
     assert_eq!(rig.heartbeats().len(), 1);
 
@@ -363,7 +363,7 @@ fn a_clone_publishes_nothing_and_never_takes_over() {
 
     let mut holder = Rig::settled();
     for _ in 0..3 {
-        holder.step(|agent, step| assert_eq!(agent.on_asked(step, &other).unwrap().boot_id, "boot"));
+        holder.step(|agent, step| assert_eq!(agent.on_claim(step, &other).unwrap().boot_id, "boot"));
         holder.run(seconds(30));
     }
     assert_eq!((holder.conditions(), holder.log.len()), (vec!["node_cloned"], 1));

@@ -402,7 +402,7 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
         return None;
     }
     let state = cx.current_state.load();
-    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|sealer| sealer.has(key_id));
+    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|cipher| cipher.has(key_id));
     let keys = state.signing_keys();
     let needed = keys.iter().rev().enumerate().filter(|(age, key)| *age == 0 || state.is_key_used(&key.key_id));
     let (all, missing) = (keys.len(), needed.filter(|(_, key)| !has(&key.key_id)).count());

@@ -9,11 +9,11 @@ use crate::wire::entry::kv::ReencryptedKey;
 use super::{BATCH_BYTES, BATCH_VARS, ReencryptedBatch};
 
 /// Adds to a batch as many of the next `most` values under these keyring keys as fit into one entry.
-pub(super) fn reseal(
+pub(super) fn reencrypt(
     most: usize,
     key_ids: &[&str],
     state: &State,
-    sealer: &VariableCipher,
+    cipher: &VariableCipher,
     batch: &mut ReencryptedBatch,
 ) {
     let mut bytes = 0;
@@ -23,7 +23,7 @@ pub(super) fn reseal(
         if batch.keys.len() == BATCH_VARS || bytes > 0 && bytes + size > BATCH_BYTES {
             break;
         }
-        match sealer.open_value(&row.key, old).and_then(|plain| sealer.seal_value(&row.key, &plain)) {
+        match cipher.open_value(&row.key, old).and_then(|plain| cipher.seal_value(&row.key, &plain)) {
             Ok(sealed) => {
                 bytes += size;
                 batch.keys.push(ReencryptedKey { key: Arc::clone(&row.key), modify_index: row.modify_index, sealed });

@@ -7,11 +7,11 @@ use crate::wire::entry::secret::SecretCopy;
 use super::{BATCH_BYTES, BATCH_VARS, ReencryptedBatch};
 
 /// Adds to a batch as many of the next `most` copies under these keyring keys as fit into one entry.
-pub(super) fn reseal(
+pub(super) fn reencrypt(
     most: usize,
     key_ids: &[&str],
     state: &State,
-    sealer: &VariableCipher,
+    cipher: &VariableCipher,
     batch: &mut ReencryptedBatch,
 ) {
     let mut bytes = 0;
@@ -19,7 +19,7 @@ pub(super) fn reseal(
         if batch.secrets.len() == BATCH_VARS || bytes > BATCH_BYTES {
             break;
         }
-        match sealer.open_secret(copy).and_then(|secret| sealer.seal_secret(&copy.digest, &secret)) {
+        match cipher.open_secret(copy).and_then(|secret| cipher.seal_secret(&copy.digest, &secret)) {
             Ok(sealed) => {
                 bytes += copy.holder.len() + sealed.bytes.0.len();
                 batch.secrets.push(SecretCopy { sealed, ..copy.clone() });

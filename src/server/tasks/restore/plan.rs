@@ -22,7 +22,7 @@ pub(in crate::server) struct Target<'a> {
     /// Whether every member supports [`Command::RestoreFinish`], or why not.
     pub(in crate::server) support: Result<(), String>,
     /// The keys that the leader has loaded.
-    pub(in crate::server) sealer: Option<&'a VariableCipher>,
+    pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
 }
@@ -44,7 +44,7 @@ impl Plan {
     /// # Errors
     /// Without `force`, fails if the restore would have to drop live locks or lower indexes.
     pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, force: bool) -> Result<Plan, String> {
-        let Target { state, wall, sealer, .. } = *target;
+        let Target { state, wall, cipher, .. } = *target;
         if let Err(why) = &target.support
             && !force
             && (state.lock_count() > 0 || snapshot.index > state.api_index().0)
@@ -55,7 +55,7 @@ impl Plan {
             ));
         }
         let is_in_use = |key: &SigningKey| {
-            sealer.is_some_and(|sealer| sealer.has(&key.key_id))
+            cipher.is_some_and(|cipher| cipher.has(&key.key_id))
                 && state.signing_keys().iter().any(|own| own.key_id == key.key_id)
         };
         let warning = match &target.support {

@@ -68,7 +68,7 @@ pub(super) struct Fakes {
     pub(super) padding: usize,
     pub(super) dials: usize,
     conns: u64,
-    heard: BTreeMap<ConnId, Vec<u8>>,
+    received: BTreeMap<ConnId, Vec<u8>>,
     inputs: Vec<Input<'static>>,
 }
 
@@ -76,9 +76,9 @@ impl Fakes {
     pub(super) fn new(is_nomad: bool) -> Fakes {
         let servers = SERVERS.map(str::to_owned).into();
         let relay = Some(Relay { servers, migrates: true, transfer_timeout: TRANSFER_TIMEOUT, ..Relay::default() });
-        let (root, now) = (Arc::new(ArcSwap::from_pointee(State::new())), Instant::ZERO + Duration::from_secs(1));
+        let (state, now) = (Arc::new(ArcSwap::from_pointee(State::new())), Instant::ZERO + Duration::from_secs(1));
         let mut fakes = Fakes {
-            relay: Server::new(Settings { relay, ..settings() }, root, now, WallTime::from_unix_nanos(START)),
+            relay: Server::new(Settings { relay, ..settings() }, state, now, WallTime::from_unix_nanos(START)),
             now,
             is_nomad,
             scripts: [Script::Works; 3],
@@ -87,7 +87,7 @@ impl Fakes {
             padding: 0,
             dials: 0,
             conns: 0,
-            heard: BTreeMap::new(),
+            received: BTreeMap::new(),
             inputs: Vec::new(),
         };
         fakes.wait(Duration::from_secs(1));
@@ -120,14 +120,14 @@ impl Fakes {
         conn
     }
 
-    pub(super) fn heard(&self, conn: ConnId) -> &[u8] {
-        self.heard.get(&conn).map_or(&[], Vec::as_slice)
+    pub(super) fn received(&self, conn: ConnId) -> &[u8] {
+        self.received.get(&conn).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the indexes of the documents that a subscriber has received, and its error.
     pub(super) fn events(&self, conn: ConnId) -> (Vec<u64>, Option<String>) {
         let (mut messages, mut indexes) = (Messages::default(), Vec::new());
-        messages.push(self.heard(conn));
+        messages.push(self.received(conn));
         messages.next(usize::MAX).unwrap().expect("the ack");
         while let Some(message) = messages.next(usize::MAX).unwrap() {
             let EventStreamWrapper { error, event } = EventStreamWrapper::from_bytes(message).unwrap();
@@ -187,7 +187,7 @@ impl Fakes {
                     while !self.relay.to_send(conn).is_empty() {
                         let bytes = self.relay.to_send(conn).to_vec();
                         self.relay.sent(self.now, conn, bytes.len());
-                        self.heard.entry(conn).or_default().extend(bytes);
+                        self.received.entry(conn).or_default().extend(bytes);
                     }
                 }
                 _ => {}
@@ -217,7 +217,7 @@ impl Fakes {
         for conn in self.peers.keys().copied().collect::<Vec<_>>() {
             let Some(mut peer) = self.peers.remove(&conn) else { continue };
             if self.scripts[peer.server] != Script::Stalls {
-                let bytes = self.heard.remove(&conn).unwrap_or_default();
+                let bytes = self.received.remove(&conn).unwrap_or_default();
                 is_busy |= !bytes.is_empty();
                 peer.conn.handle_bytes(self.now, &bytes);
                 self.serve(&mut peer);

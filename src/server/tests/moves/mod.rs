@@ -48,7 +48,7 @@ impl Fakes {
     }
 
     fn error_of(&self, conn: ConnId) -> String {
-        ReplyHead::decode(&mut Decoder::new(self.heard(conn))).unwrap().error
+        ReplyHead::decode(&mut Decoder::new(self.received(conn))).unwrap().error
     }
 
     #[track_caller]
@@ -150,7 +150,7 @@ fn a_gap_or_a_refusal_reaches_the_client_if_no_server_is_better() {
         fakes.script(old, Script::Down);
         fakes.wait(2 * SECOND);
         assert_eq!(fakes.events(conn).1.as_deref(), error);
-        assert_eq!(String::from_utf8_lossy(fakes.heard(conn)).contains("\"Gap\""), error.is_none());
+        assert_eq!(String::from_utf8_lossy(fakes.received(conn)).contains("\"Gap\""), error.is_none());
         let [done, _, failed] = fakes.counts();
         assert_eq!([done, failed], counted);
     }
@@ -234,7 +234,7 @@ fn calls_avoid_a_server_that_accepts_and_closes() {
         fakes.script(broken, Script::Closes);
         for _ in 0..300 {
             let conn = fakes.query(0, allow_stale);
-            if fakes.heard(conn).is_empty() {
+            if fakes.received(conn).is_empty() {
                 fakes.wait(SECOND / 2);
             }
             assert_eq!(fakes.error_of(conn), "");
@@ -261,7 +261,7 @@ fn moved_blocking_queries_are_counted() {
     fakes.script(fakes.only_server(), Script::Down);
     fakes.wait(SECOND);
     assert_eq!(fakes.counts(), [2, 0, 0]);
-    assert!(fakes.heard(conn).is_empty());
+    assert!(fakes.received(conn).is_empty());
     assert!(fakes.relay.metrics().prometheus().contains("message_size_bytes_count{kind=\"query\"} 2\n"));
 }
 
@@ -274,7 +274,7 @@ fn a_blocking_query_that_finds_no_other_server_returns_or_fails() {
         fakes.script_others(old, script);
         fakes.leave(old);
         fakes.wait(TRANSFER_TIMEOUT + SECOND);
-        assert_eq!((fakes.only_server(), fakes.heard(conn)), (old, &[][..]), "{script:?}");
+        assert_eq!((fakes.only_server(), fakes.received(conn)), (old, &[][..]), "{script:?}");
         assert!(matches!(fakes.counts(), [0, 1..20, 0]), "{script:?}: {:?}", fakes.counts());
 
         fakes.script(old, Script::Down);

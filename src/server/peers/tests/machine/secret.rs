@@ -111,7 +111,7 @@ fn secret_proof_cannot_be_replayed_on_another_link() {
     };
     let [first, second] = [ConnId(1), ConnId(2)];
     for conn in [first, second] {
-        let (of_a, of_b) = (a.greet(conn, true, ""), b.greet(conn, false, ""));
+        let (of_a, of_b) = (a.begin_handshake(conn, true, ""), b.begin_handshake(conn, false, ""));
         assert!(b.hear(conn, &hello(of_a, 0)) && a.hear(conn, &hello(of_b, 1)));
     }
     let shown = a.own_proof(first).unwrap();
@@ -139,7 +139,7 @@ fn rotated_secret_is_refused_although_a_file_still_has_it() {
         member.on_members([100, 101].into());
         let mut other = proofs(1, if number == 0 { SecretFile::default() } else { kept.clone() });
         let conn = ConnId(1);
-        let (of_member, of_other) = (member.greet(conn, false, "c"), other.greet(conn, true, "c"));
+        let (of_member, of_other) = (member.begin_handshake(conn, false, "c"), other.begin_handshake(conn, true, "c"));
         let hello = |challenge: Vec<u8>, n: usize| Hello {
             cluster_id: "c".to_owned(),
             challenge: KeyFile(challenge),

@@ -353,7 +353,7 @@ impl<P: Clone> Outbound<P> {
     /// Adds a dialled connection to the pool and sends the calls that waited for it.
     pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         for ticket in self.pool.ready(now, address, conn) {
-            // It may have been given up while it waited.
+            // The call may have been given up while it waited.
             if let Some(mut call) = self.take(now, ticket) {
                 let deadline = call.deadline.take();
                 self.send(now, conns, ticket, call);

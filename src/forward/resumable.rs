@@ -288,7 +288,7 @@ mod tests {
             [heartbeat_message().to_vec(), entry(5), entry(7)].map(|message| Arc::from(message.as_slice()))
         );
         assert_eq!(requested_index(&resumable.go_on()), 8);
-        // It says that it has begun, and one entry that is known; the client hears of neither.
+        // The next server's opening heartbeat and its repeated entry do not reach the client.
         let second = [heartbeat_message().to_vec(), entry(7), entry(9), heartbeat_message().to_vec()].concat();
         let got = resumable.take(&second, 1000).unwrap();
         assert_eq!(got, [entry(9), heartbeat_message().to_vec()].map(|message| Arc::from(message.as_slice())));
@@ -317,7 +317,7 @@ mod tests {
         let mut resumable = resumable(0);
         assert_eq!(resumable.take(&stream(7), 1000).unwrap(), [heartbeat_message(), entry(7), entry(8)]);
         assert_eq!(requested_index(&resumable.go_on()), 8, "more of that entry may follow");
-        // It begins with the oldest that it has, whatever it was asked for.
+        // The server begins with its oldest entry, whatever it was asked for.
         assert_eq!(resumable.take(&stream(8), 1000).unwrap(), [entry(9)]);
     }
 

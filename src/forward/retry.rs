@@ -106,7 +106,7 @@ mod tests {
             (error("Permission denied"), Tell, Tell, Tell),
             (error("leadership lost while committing log"), Again, Again, Tell),
             (error("outcome unknown: nobody knows"), Tell, Tell, Tell),
-            // What the other server says itself goes before its text.
+            // The class that the other server sends takes precedence over its text.
             (Error("no node is called \"No cluster leader\"", Class::Refused), Tell, Tell, Tell),
         ] {
             let kinds = [Idempotency::Read, Idempotency::Stamped, Idempotency::Write].map(|kind| after(ended, kind));

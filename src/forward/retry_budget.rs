@@ -166,7 +166,7 @@ mod tests {
         }
         assert!(!tries.may_repeat());
         assert!(!tries.goes_on(at(40), HOLD, &lost));
-        // What only waits there has not brought the servers down.
+        // A call that only waits has not brought the servers down.
         let waited = FailedAttempt { is_light: true, ..lost };
         assert!((5..50).all(|round| tries.goes_on(at(10 * round), HOLD, &waited)));
     }

@@ -1,8 +1,8 @@
 //! The table of servers that calls can be forwarded to (R1.64).
 //!
-//! It lists this region's servers, with which one leads and which are alive, and the servers of other regions, which
-//! come from the configuration and from other servers. A server fills it from its links to its peers, a relay from
-//! discovery.
+//! The table lists this region's servers, with which one leads and which are alive, and the servers of other regions,
+//! which come from the configuration and from other servers. A server fills it from its links to its peers, a relay
+//! from discovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

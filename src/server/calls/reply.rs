@@ -91,7 +91,7 @@ fn log_call(cx: &mut ServerContext<'_>, call: &Call, name: &str, result: &ReplyR
     let Some(caller) = cx.conns.caller_of(conn) else { return };
     let took = match &call.phase {
         Phase::Active(active) => format!(" duration={:?}", cx.now.since(active.since)),
-        // It waited for a change.
+        // A parked call has spent its time waiting for a change.
         Phase::Parked { .. } => String::new(),
     };
     let error = match result {

@@ -264,7 +264,7 @@ impl Connections {
         false
     }
 
-    /// Replaces the facts about the previous request's connection with those about this one.
+    /// Replaces the details of the previous request's connection with those of this one.
     pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, http: &mut HttpInfo) {
         (http.is_loopback, http.is_consul) = self.table.get(id).map_or((false, false), |(conn, info)| {
             // With TLS, the certificate already tells a browser which server it has reached.

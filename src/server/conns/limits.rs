@@ -214,7 +214,7 @@ mod tests {
         }
         let unnamed = ClientKey::Unnamed([127, 0, 0, 1].into());
         assert!((0..UNNAMED_MAX).all(|_| places.enter(&unnamed)) && !places.enter(&unnamed));
-        // They have a limit of their own, also where clients have none.
+        // Such connections have a limit of their own, also where clients have none.
         places.set_limit(0);
         assert!(!places.enter(&unnamed) && places.enter(&address(1)));
         for (place, text) in [

@@ -1,6 +1,7 @@
 //! The graceful shutdown state machine: hand over leadership, drain, then exit. A second stop request exits at once.
 //!
-//! It knows neither connections nor other servers. The caller reports their status and performs the returned actions.
+//! This module knows neither connections nor other servers. The caller reports their status and performs the returned
+//! actions.
 
 use std::time::Duration;
 

@@ -266,7 +266,7 @@ impl SpaceMonitor {
     }
 
     /// Returns the free space that the leader's entries must leave. A server that catches up would otherwise fill its
-    /// disk with the log, and have no room for the snapshot that lets it drop that log.
+    /// disk with the log, and have no space for the snapshot that lets it drop that log.
     fn snapshot_room_bytes(&self, servers: &SpaceContext<'_>) -> u64 {
         let floor_bytes = self.own.map_or(0, |disk| disk.floor_bytes);
         if floor_bytes == 0 || servers.leads || !is_dispensable(servers.all, servers.own.0) {

@@ -43,7 +43,7 @@ impl Server {
         self.refresh_raft_status();
     }
 
-    /// Updates the facts about the log and the members in the handler context.
+    /// Updates the status of the log and the members in the handler context.
     pub(super) fn refresh_raft_status(&mut self) {
         let term = self.leader.known.term.0;
         let members = self.peers.members.as_ref();

@@ -20,7 +20,7 @@ use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::caller::attach_note;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 
-/// The facts that identify a caller to another server, which reads them as a
+/// The details that identify a caller to another server, which reads them as a
 /// [`CallerNote`](crate::wire::caller::CallerNote).
 pub(super) struct Note<'a> {
     pub(super) settings: &'a Settings,

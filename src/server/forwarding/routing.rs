@@ -121,7 +121,7 @@ impl Forwarding {
         let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
-        // A question about a command's token is the relay's own RPC, and its answer never reaches the caller.
+        // A query about a command's token is the relay's own RPC, and its answer never reaches the caller.
         let is_rpc = is_rpc && active.command.is_none();
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");

@@ -252,7 +252,7 @@ pub struct ProcessStats {
     pub descriptors: u64,
     /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
     pub certificates: Vec<(String, i64)>,
-    /// The other facts about the TLS files in force.
+    /// The other details of the TLS files in force.
     pub tls: TlsStatus,
     /// Jobs waiting for the handler pool.
     pub handler_queue: usize,

@@ -258,7 +258,7 @@ impl Settings {
     /// Returns the settings that tests and the simulation start from: a single server `hf1` with the default
     /// configuration, but with small buffers, no quotas and no background checks.
     ///
-    /// Its entropy is a constant, so its secrets are predictable.
+    /// The entropy is a constant, so its secrets are predictable.
     #[doc(hidden)]
     pub fn for_tests() -> Settings {
         let overrides = Overrides { dev: true, ..Overrides::default() };

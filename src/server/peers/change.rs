@@ -60,7 +60,7 @@ impl Peers {
         resolution: Resolution,
     ) {
         let Some(change) = self.unsettled.remove(&id) else { return };
-        // What was refused would be refused again at once: it is tried at the next look.
+        // A refused change would be refused again at once, so it waits for the next check.
         let is_done = matches!(resolution, Resolution::Applied { .. });
         self.changes.under_way = (!is_done).then_some(cx.now + MEMBER_CHECK_INTERVAL);
         if change.for_space {

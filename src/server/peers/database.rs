@@ -1,4 +1,4 @@
-//! Passes to the lease replica the facts that only other servers can supply.
+//! Passes to the lease replica the information that only other servers can supply.
 
 use crate::consensus::Input;
 use crate::consensus::lease::io;

@@ -1,7 +1,8 @@
 //! The handshake of a raft link: both sides identify themselves, then prove that they belong to the cluster.
 //!
-//! It takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof. A link
-//! is used only once the other side is admitted. A build without proofs sends only a hello and is judged on that alone.
+//! A handshake takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof.
+//! A link is used only once the other side is admitted. A build without proofs sends only a hello and is checked on
+//! that alone.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +128,7 @@ impl PeerMachine {
         macs: Vec<u8>,
     ) -> Option<FrameOutcome> {
         let hello = self.proofs.on_proof(conn, macs)?;
-        // It may be another cluster's by now.
+        // Either server may have joined another cluster since that hello.
         if let Some(why) = self.objection(&hello) {
             self.refuse(now, conn, matches!(kind, LinkKind::Incoming(_)), &hello, why);
             return None;

@@ -431,7 +431,7 @@ impl PeerMachine {
         }
     }
 
-    /// Sends a heartbeat back on an inbound link if one is due. `number` is the number of the heartbeat being answered,
+    /// Sends a heartbeat back on an inbound link if one is due. `number` is that of the heartbeat being answered,
     /// if any.
     fn answer(&mut self, now: Instant, conn: ConnId, number: Option<u64>) {
         if self.links.answers(now, conn, number.is_some()) {

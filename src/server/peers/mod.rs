@@ -202,7 +202,7 @@ impl Peers {
         self.news.pop_front()
     }
 
-    /// Handles due deadlines. Link timeouts are measured against `read_until`, the time up to which all input has been read.
+    /// Handles due deadlines. Link timeouts are measured against `read_until`, up to which all input is read.
     pub(super) fn on_due(&mut self, cx: &mut ServerContext<'_>, read_until: Instant) {
         let now = cx.now;
 

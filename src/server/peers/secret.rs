@@ -131,7 +131,7 @@ impl PeerMachine {
         }
         let number = self.proofs.kept().number;
         if file.number > number {
-            // It is answered when it comes again.
+            // The file is acknowledged when it is sent again.
             self.keep_secret(file);
         } else if file.number == number {
             self.send(conn, RaftFrame::SecretKept { number });

@@ -41,7 +41,7 @@ const AFTER_REFUSAL: Delays = Duration::from_secs(2)..=Duration::from_secs(16);
 /// Time after a refusal in which a receiver ignores offers. A released leader repeats a refused offer at once, and an
 /// ignored one after [`STALLED`].
 const IGNORES_OFFERS: Duration = Duration::from_millis(500);
-/// A receiver's error while its disk has no room for a snapshot.
+/// A receiver's error while its disk has no space for a snapshot.
 const NO_SPACE: &str = "the disk has no room for a snapshot";
 
 /// All transfers.
@@ -61,7 +61,7 @@ pub(in crate::server) struct Transfers {
     /// Whether the last transfer failed because a chunk could not be stored. The next offer is then ignored, which delays
     /// the leader's retry by [`STALLED`].
     backs_off: bool,
-    /// Time at which this replica last refused a snapshot for lack of room.
+    /// Time at which this replica last refused a snapshot for lack of space.
     refused_at: Option<Instant>,
     actions: VecDeque<TransferAction>,
 }
@@ -383,7 +383,7 @@ impl Transfers {
         links.send(one.conn, &RaftFrame::SnapshotDone { transfer: one.transfer, error });
     }
 
-    /// Gives up a transfer for lack of room, and tells its sender.
+    /// Gives up a transfer for lack of space, and tells its sender.
     fn refuse(&mut self, now: Instant, links: &mut impl LinkSender, conn: ConnId, transfer: u64) {
         self.forget();
         if self.refused_at.replace(now).is_none_or(|at| now.since(at) >= IGNORES_OFFERS) {

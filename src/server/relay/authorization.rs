@@ -1,8 +1,8 @@
 //! Decides who may give a relay a command.
 //!
 //! A relay has no tokens or policies, so the servers decide. While they do, the command's entry in the table of calls
-//! holds a question to them instead of the command, and is forwarded, held and retried like any read. The first
-//! question identifies the token. Unless that settles the matter, the second is a call that needs the same permission
+//! holds a query to them instead of the command, and is forwarded, held and retried like any read. The first
+//! query identifies the token. Unless that settles the matter, the second is a call that needs the same permission
 //! as the command and changes nothing. Both are answered without a leader.
 //!
 //! Root and the relay's own user need no token on the Unix socket, since they could send the process a signal anyway.
@@ -36,7 +36,7 @@ const UNKNOWN: &str = "unknown";
 const NOT_LOCAL: &str = "Permission denied: a relay accepts this command only from its own machine";
 
 wire_structs! {
-    /// Arguments of every question to the servers.
+    /// Arguments of every query to the servers.
     pub struct TokenQuery {
         /// The kind of profile, for Agent.Profile. Other methods ignore it.
         profile: String = "ReqType",
@@ -60,7 +60,7 @@ impl Permission {
 /// The state of a command's authorization.
 #[derive(Debug)]
 pub(in crate::server) enum Verdict {
-    /// The call holds a question to the servers, and must be routed.
+    /// The call holds a query to the servers, and must be routed.
     Pending,
     /// The call holds the command, which is allowed or fails with an error. `accessor` names the caller for the audit.
     Decided { request: RelayRequest, accessor: String, result: Result<(), String> },
@@ -85,7 +85,7 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
     ask(active, command, WHO_AM_I, &cx.settings.region)
 }
 
-/// Handles the answer to the question that a call holds. Returns `None` if it holds none.
+/// Handles the answer to the query that a call holds. Returns `None` if it holds none.
 pub(in crate::server) fn on_answer(
     cx: &mut ServerContext<'_>,
     id: CallId,
@@ -122,7 +122,7 @@ pub(in crate::server) fn on_answer(
     Some(Verdict::Decided { request, accessor: command.accessor, result })
 }
 
-/// Sets the command aside, and makes the call a question with the caller's token.
+/// Sets the command aside, and makes the call a query with the caller's token.
 fn ask(active: &mut ActiveCall, command: PendingCommand, method: &str, region: &str) -> Option<Verdict> {
     let auth_token = token_of(&command.query).to_owned();
     // A caller must not be able to choose a region whose servers are more generous.

@@ -294,7 +294,7 @@ fn proven_on(cx: &mut ServerContext<'_>, conn: ConnId) -> Option<ProvenNode> {
 }
 
 /// Unbinds the connections that have shown another credential than the one with which the node has just registered.
-/// They may belong to a previous holder of the ID, or have claimed it before it existed.
+/// Those connections may belong to a previous holder of the ID, or have claimed it before it existed.
 fn unbind_others(cx: &mut ServerContext<'_>, node: &ProvenNode) {
     for conn in cx.conns.nodes.of(&node.id).map(|(conn, _)| conn).collect::<Vec<_>>() {
         if proven_on(cx, conn).as_ref() != Some(node) {

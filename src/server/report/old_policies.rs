@@ -1,6 +1,7 @@
 //! Warns about stored ACL policies that current validation would refuse.
 //!
-//! They stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks them.
+//! Such policies stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +84,7 @@ mod tests {
         assert!(lines[0].contains("name=\"old\" error=\"line 1: "), "{lines:?}");
         rig.lead(4);
         assert_eq!(logged(&mut rig), Vec::<String>::new());
-        // It has changed, or another one came: only what is new.
+        // Only a changed or added policy is logged.
         store(&mut rig, &[("older", "x {}")]);
         assert_eq!(logged(&mut rig).len(), 1);
         let names: Vec<String> = (0..100).map(|nth| format!("p{nth}")).collect();

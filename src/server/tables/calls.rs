@@ -506,7 +506,7 @@ mod tests {
             assert_eq!((calls.next(), calls.held()), (next, held));
         }
         assert_eq!((calls.pop_due(at(8)), calls.pop_due(at(9)), calls.pop_due(at(99))), (None, Some(id), None));
-        // Its time is over, and it goes on waiting.
+        // The call goes on waiting after its deadline.
         calls.enter(id, Step::CatchingUp { deadline: at(9) });
         assert_eq!(calls.next(), Some(at(9)));
         calls.park(id, GroupPosition { group: 0, at: 0 }, at(20));

@@ -144,7 +144,7 @@ fn log_time_that_lags_causes_no_flood_of_expiries() {
     assert_eq!((rig.root.load().lock_count(), expiries(&rig)), (0, vec![1, 1]));
 }
 
-// R8.3: a renewal that waited while this server stood still is read after the lock's time, and counts all the same.
+// R8.3: a renewal that waited while this server was stalled is read after the lock's time, and counts all the same.
 #[test]
 fn server_stall_does_not_expire_a_renewed_lock() {
     let mut rig = Rig::new();
@@ -346,7 +346,7 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
         let touched = crate::state::watch::Touched { everything: true, ..Default::default() };
         rig.feed(Input::Notices(vec![Notice::Applied { index: Index(index), touched, events: Events::new() }]));
     };
-    // It began on the new state, which is published before it is told of.
+    // The subscription began on the new state, which is published before its notice.
     let index = rig.root.load().index().0;
     replaced(&mut rig, index);
     let policy = AclPolicy { name: "news".to_owned(), ..AclPolicy::default() };

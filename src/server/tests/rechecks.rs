@@ -114,7 +114,7 @@ fn node_connection_is_unbound_when_another_machine_takes_the_id() {
     let id = node_id(1);
     let register = |secret: &str| {
         let mut bytes = registration(1, "n1").node.raw.0.to_vec();
-        // Its SecretID is the last text of this form.
+        // The node's SecretID is the last text of this form.
         let at = bytes.windows(36).rposition(|part| part == id.as_bytes()).unwrap();
         bytes[at..at + 36].copy_from_slice(secret.as_bytes());
         Command::NodeRegister { node: Raw(bytes.into()) }

@@ -134,8 +134,9 @@ impl LockQueue {
 
     /// Returns whether an expired call that is not first in its queue must wait before it can be refused.
     ///
-    /// Its entry must follow one that gives the lock to the first call, or to another. `notified` is the last index that
-    /// waiters were notified of. `may_free` is true if one of this server's own entries in flight may release locks.
+    /// The call's entry must follow one that gives the lock to the first call, or to another. `notified` is the last
+    /// index that waiters were notified of. `may_free` is true if one of this server's own entries in flight may
+    /// release locks.
     pub(super) fn must_defer_refusal(
         &self,
         (now, id): (Instant, CallId),
@@ -434,14 +435,14 @@ mod tests {
         let waits = |queue: &LockQueue, state: &State, now, id, notified, may_free| {
             queue.must_defer_refusal((at(now), CallId(id)), &turn, state, notified, may_free)
         };
-        // It is free, and the first one is to ask soon; not for ever, and not when it has asked.
+        // The lock is free: a refusal waits, for a limited time, until the first waiter has requested it.
         assert!(!waits(&queue, &state, 10, 1, 0, false), "the first one itself");
         assert!(waits(&queue, &state, 10, 2, 0, false) && !waits(&queue, &state, 11, 2, 0, false));
         queue.note_write(CallId(1), &Command::Noop);
         assert!(!waits(&queue, &state, 10, 2, 0, false));
         queue.on_settled(CallId(1));
         assert!(waits(&queue, &state, 10, 2, 0, false));
-        // It is held: only an entry on its way may give it back.
+        // The lock is held: only an entry in flight may release it.
         let taken = VarOp {
             kind: VarOpKind::LockAcquire,
             namespace: "default".into(),

@@ -21,7 +21,7 @@ fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
     let conn = read(&mut rig, "global", false);
     for _ in 0..2 {
         lose(&mut rig, true);
-        // It waits a little, and looks again.
+        // The call is held briefly, and routed again.
         rig.wait_in_steps(4, Duration::from_millis(100));
     }
     assert!(in_flight(&rig.server.forwarding).is_empty());

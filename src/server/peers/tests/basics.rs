@@ -79,7 +79,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     assert!((0..3).all(|n| !world.server(n).leader.diverged), "all the same");
     let wrong = (leader + 1) % 3;
     let server = world.hosts[wrong].server.as_mut().unwrap();
-    // What a mark found is not what the others found.
+    // This server's digest at a mark differs from the others'.
     let (mark, mut digest) = server.peers.digests.own();
     assert!(mark > 0);
     digest[3] ^= 1;

@@ -37,7 +37,7 @@ fn an_operator_removes_a_follower_and_the_leader() {
     assert_eq!(voters(&world, leader).len(), 2, "it does not come back by itself");
     assert_eq!(world.server(leader).current_state.load().servers().count(), 2);
 
-    // It hands leadership over, and who leads then removes it.
+    // The leader hands over, and its successor removes it.
     let id = world.hosts[leader].settings.server_id.clone();
     let conn = world.ask(leader, "DELETE", &remove(&id));
     world.run(Duration::from_secs(5));

@@ -322,7 +322,7 @@ fn rolled_back_member_elects_no_server_that_lacks_acknowledged_entries() {
     world.start(put_back, NO_SNAPSHOTS);
     world.run(seconds(3));
     assert_eq!(world.conditions(put_back), ["lost_entries"]);
-    // It remembers its loss when the only witness is gone and it has restarted.
+    // The follower remembers its loss when the only witness is gone and it has restarted.
     world.kill(leader);
     world.kill(put_back);
     [put_back, behind].into_iter().for_each(|n| world.start(n, NO_SNAPSHOTS));

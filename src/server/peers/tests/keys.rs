@@ -141,7 +141,7 @@ fn replacement_key_is_requested_once_on_a_full_disk() {
     let [leader] = requesting[..] else { panic!("one leads: {requesting:?}, {leader} before") };
     let wishes = std::mem::take(&mut world.hosts[leader].keys_refused);
     assert_eq!(wishes.len(), 1, "{wishes:?}");
-    // There is room again: the disk does then what it was asked for.
+    // There is space again: the disk does then what it was asked for.
     world.hosts[leader].full = false;
     wishes.into_iter().for_each(|wish| world.perform(leader, wish));
     world.run(Duration::from_secs(5));

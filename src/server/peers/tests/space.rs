@@ -73,7 +73,7 @@ fn leader_low_on_space_hands_over_without_failing_a_write() {
     let status = &world.hosts[leader].status;
     assert!(status.starts_with("follower, region global, ") && status.contains("has 900 MiB free"), "{status}");
 
-    // It is not made leader by request either.
+    // A server that is short of space is not made leader by request either.
     let transfer = format!("/v1/operator/raft/transfer-leadership?id={id}");
     let answer = world.answer(next, "PUT", &transfer);
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains(&why), "{answer}");
@@ -129,7 +129,7 @@ fn cluster_low_on_space_keeps_a_leader_and_refuses_writes() {
     world.kill(leader);
     world.run(Duration::from_secs(3));
     let next = world.leader().unwrap();
-    // One has room again, and leads at once.
+    // One server has space again, and leads at once.
     let other = 3 - leader - next;
     world.has_free(other, PLENTY);
     world.run(Duration::from_secs(6));

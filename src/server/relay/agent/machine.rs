@@ -152,7 +152,7 @@ impl Agent {
         }
     }
 
-    /// Handles the result of the call in a lane.
+    /// Handles the result of the call in a channel.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
         let Some(info) = self.host.info() else { return };
         match channel {

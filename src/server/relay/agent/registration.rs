@@ -43,7 +43,7 @@ const TAKEOVER_DELAY_MIN: Duration = Duration::from_secs(10);
 const TAKEOVER_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Longest interval at which a clone checks whether the node is still held.
 const CLONE_POLL_MAX: Duration = Duration::from_secs(30);
-/// Time for which the holder reports a clone after its last question.
+/// Time for which the holder reports a clone after its last query.
 const CLONE_LINGER: Duration = Duration::from_secs(90);
 
 const NOT_REGISTERED: &str = "node_not_registered";
@@ -81,7 +81,7 @@ pub(super) struct Registration {
     standing: Standing,
     in_flight: Option<Request>,
     register_at: Option<Instant>,
-    /// The next heartbeat or question, and its time.
+    /// The next heartbeat or query, and its time.
     next_call: Option<(Request, Instant)>,
     /// Time from which the node may be down. It is then registered again instead of being revived by a heartbeat.
     lapses_at: Instant,
@@ -117,7 +117,7 @@ impl Registration {
         self.register_at.into_iter().chain(call_at).min().filter(|_| self.in_flight.is_none())
     }
 
-    /// Registers the node at once, because the facts about it are new.
+    /// Registers the node at once, because its description has changed.
     pub(super) fn on_info_changed(&mut self, now: Instant) {
         if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
             self.register_at = Some(now);
@@ -131,7 +131,7 @@ impl Registration {
         match result {
             _ if !self.is_holder() => {}
             Ok(()) if self.register_at.is_none() => self.register_at = Some(step.within(REFRESH_MAX)),
-            // A heartbeat confirms this in the lane in which the standing changes.
+            // A heartbeat confirms this in the channel in which the standing changes.
             Err(Refusal { kind: ErrorKind::NodeHeld | ErrorKind::NodeNotFound, .. }) => {
                 self.next_call = Some((Request::Heartbeat, step.now));
             }
@@ -301,7 +301,7 @@ impl Registration {
             self.next_call = Some((Request::Heartbeat, step.within(CLONE_POLL_MAX)));
             return;
         };
-        // Only the time of questions counts, so that an outage of the servers is not taken for the holder's silence.
+        // Only the time of queries counts, so that an outage of the servers is not taken for the holder's silence.
         let pause = self.takeover_delay() / 10;
         let silence = match result {
             Err(error) if error.kind == ErrorKind::NoPathToNode => silence + pause,

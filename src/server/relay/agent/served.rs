@@ -1,7 +1,7 @@
 //! Answers the calls that servers make to the relay's own node.
 //!
-//! They arrive only on the session that the relay has dialled for the node. The server has checked the caller's token
-//! before it passes a call on, and ends a stream whose caller loses the permission.
+//! These calls arrive only on the session that the relay has dialled for the node. The server has checked the caller's
+//! token before it passes a call on, and ends a stream whose caller loses the permission.
 
 use std::time::Duration;
 

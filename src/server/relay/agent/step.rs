@@ -10,10 +10,10 @@ use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::server::io::NodeOutput;
 
-/// A kind of call to the servers. Each lane has at most one call in flight.
+/// A kind of call to the servers. Each channel has at most one call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Channel {
-    /// Registrations, heartbeats and questions to the node's holder.
+    /// Registrations, heartbeats and queries to the node's holder.
     Node,
     /// Publications of the services.
     Services,

@@ -56,7 +56,7 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) keys: [Option<Condition>; 2],
 }
 
-/// The facts about health that no other state machine keeps.
+/// The observations about health that no other state machine keeps.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Observations {
     started: Instant,
@@ -283,7 +283,8 @@ impl Observations {
         if cx.now.since(since.max(self.transfer_seen_at)) >= GRACE {
             return Some(Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy));
         }
-        // It begins early, so that followers know of it before the calls that they have forwarded count as hanging.
+        // The condition begins early, so that followers know of it before the calls that they have forwarded count as
+        // hanging.
         (self.transfer_seen_at >= since + GRACE / 2).then(slow_replication)
     }
 

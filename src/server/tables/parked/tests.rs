@@ -107,7 +107,7 @@ fn a_prefix_touched_before_it_is_parked_is_not_lost() {
     }
     assert!(parked.park(CallId(1), query(b"y"), &[WatchKey::vars_under("default", "web/")], 6).is_some());
     let place = parked.park(CallId(2), query(b"x"), &[WatchKey::vars_under("default", "app/")], 7).expect("parks");
-    // What was forgotten counts as touched.
+    // A forgotten change counts as a change to every key.
     for index in 8..8 + 2 * RECENT_TOUCHES as u64 {
         parked.touch(&var("default", &format!("web/{index}")), index);
     }

@@ -53,6 +53,12 @@ pub(crate) struct Row {
     pub(crate) any_region: bool,
     /// Flag for a local method that any server of the region that it names can answer.
     pub(crate) regional: bool,
+    /// Flag for a method whose HTTP route takes an unknown region for this one, as Nomad's does.
+    pub(crate) lenient_region: bool,
+    /// Flag for a blocking query that waits for a change of the servers or their leader.
+    pub(crate) watches_servers: bool,
+    /// Flag for a stream of the log of one process, which its request may name.
+    pub(crate) logs: bool,
     /// Flag for a stream of events, which starts at an index and can be resumed at another server.
     pub(crate) events: bool,
     /// Flag for a stream that sends its caller a snapshot.
@@ -81,6 +87,9 @@ impl Row {
             bootstraps: false,
             any_region: false,
             regional: false,
+            lenient_region: false,
+            watches_servers: false,
+            logs: false,
             events: false,
             downloads: false,
             uploads: false,
@@ -232,7 +241,7 @@ methods! {
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
     "Holdfast.ServerConditions" Light regional => operator::health::of_servers,
         "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.Servers" Light any_region => status::servers, "none" (nomad "no such call"), COMMON;
+    "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
@@ -301,7 +310,7 @@ methods! {
     "Session.Outcome" Light of_session => session::outcome, "own session" (nomad "no such call"), SESSION;
     "Status.HasNodeConn" Light => status::has_node_conn, "none", COMMON;
     "Status.Leader" Light => status::leader, "none", COMMON;
-    "Status.Members" Light regional => status::members, "node:read", COMMON;
+    "Status.Members" Light regional lenient_region => status::members, "node:read", COMMON;
     "Status.Peers" Light => status::peers, "none", COMMON;
     "Status.Ping" Light any_region => status::ping, "none", COMMON;
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
@@ -331,7 +340,7 @@ macro_rules! streaming_methods {
 }
 
 streaming_methods! {
-    "Agent.Monitor" AnyServer => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
+    "Agent.Monitor" AnyServer logs => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
     "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
     // An open subscription is authorized by `event::still_allowed` instead.
     "Event.Stream" AnyServer events => event::stream, |_, _, _| true, "node:read and others", COMMON;

@@ -107,7 +107,7 @@ impl Forwarding {
         }
         // A name that no region has means this one in two cases: released clients send `global` if their user named
         // no region, and Nomad ignores the region of `/v1/agent/members`.
-        let may_mean_this = fields.region == "global" || (is_http && query.method.name == "Status.Members");
+        let may_mean_this = fields.region == "global" || (is_http && query.method.row().lenient_region);
         // A relay knows no other regions, so it leaves the decision to the server unless it answers the call itself.
         let decides = !cx.settings.is_relay() || OtherRegion::of(query.method) == OtherRegion::Refused;
         if may_mean_this && decides && !fields.forwarded && !self.servers.knows(&fields.region) {

@@ -134,19 +134,17 @@ impl Forwarding {
         // No region means this one. Only an unknown token makes a stream wait until this replica has caught up.
         let region = if fields.region.is_empty() { own.clone() } else { fields.region };
         let fields = RouteFields { region, consistent: false, seen: 0, ..fields };
-        let is_monitor = method.name == "Agent.Monitor";
+        let row = method.row();
         // A server that is barred for not requiring ACL tokens still streams its own log, but nothing else.
         let known = self.known_leader(cx);
-        let known = RouteStatus { is_barred: known.is_barred && !is_monitor, ..known };
+        let known = RouteStatus { is_barred: known.is_barred && !row.logs, ..known };
         // Only the leader can tell whether this replica lags or the subscriber's index is in the future.
-        let needs_leader = method.row().events
-            && known.elsewhere
-            && !(known.is_relay || fields.hop)
-            && is_far_ahead(&body, known.applied);
+        let needs_leader =
+            row.events && known.elsewhere && !(known.is_relay || fields.hop) && is_far_ahead(&body, known.applied);
         let access = if needs_leader { Access::Write } else { method.access };
         match route(access, &fields, &own, known) {
             Decision::Here | Decision::HereOnceCaughtUp => match named_server(&self.servers, &body) {
-                Some(to) if is_monitor && !fields.hop => {
+                Some(to) if row.logs && !fields.hop => {
                     self.open_stream(cx, streams, key, to, StreamDestination::Server(true))
                 }
                 _ if may_have_new_token(cx, known, method.access, &body) => self.catch_up_for_stream(cx, key),

@@ -162,7 +162,7 @@ impl Parking {
 
     /// Wakes the relays' queries for the server table.
     pub(in crate::server) fn wake_relays(&mut self) {
-        self.recheck(|query| query.method.name == "Holdfast.Servers");
+        self.recheck(|query| query.method.row().watches_servers);
     }
 
     /// The next group that was woken.

@@ -239,8 +239,8 @@ pub(crate) fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
 }
 
 /// Returns whether the request comes from a forwarder that can resume the stream on another server.
-pub fn resumes(fields: &RouteFields) -> bool {
-    fields.caller.as_ref().is_some_and(|caller| caller.resumes)
+pub fn resumes(asked: &RouteFields) -> bool {
+    asked.caller.as_ref().is_some_and(|caller| caller.resumes)
 }
 
 /// Returns the first message for such a resuming forwarder, which says that the stream starts after entry `index`.

@@ -144,9 +144,9 @@ impl Servers {
     }
 
     /// Merges the regions that another server reported. Returns whether any region is new.
-    pub fn learn(&mut self, reported: &[(String, Vec<String>)]) -> bool {
+    pub fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
         let mut is_new = false;
-        for (name, addresses) in reported {
+        for (name, addresses) in told {
             let fits = |text: &str| !text.is_empty() && text.len() <= MAX_NAME;
             if *name == self.own || !fits(name) || addresses.is_empty() {
                 continue;

@@ -132,11 +132,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates a server that reads the current replicated state from `state`.
-    pub fn new(settings: Settings, state: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
-        let (index, index_offset) = (state.load().index().0, state.load().index_offset());
+    /// Creates a server that reads the current replicated state from `root`.
+    pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
+        let (index, index_offset) = (root.load().index().0, root.load().index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
-        let events_index = state.load().events_index().0;
+        let events_index = root.load().events_index().0;
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index);
         // A raise of the index that follows the last event may hide lost writes.
         events.skip_indexes(events_index + 1..index_offset);
@@ -154,11 +154,11 @@ impl Server {
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
-        let keys = KeyManager::new(&state.load());
-        let peers = Peers::new(&settings, &state.load(), now, wall);
-        let skipped_indexes = Arc::clone(state.load().skipped_indexes());
+        let keys = KeyManager::new(&root.load());
+        let peers = Peers::new(&settings, &root.load(), now, wall);
+        let skipped_indexes = Arc::clone(root.load().skipped_indexes());
         Server {
-            current_state: state,
+            current_state: root,
             ctx: Ctx { skipped_indexes, ..calls::handlers::initial_ctx(&settings, wall) },
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),

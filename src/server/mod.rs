@@ -106,7 +106,7 @@ pub struct Server {
     /// API index minus log index at that entry.
     index_offset: u64,
     // Streams.
-    sources: ServedStreams,
+    streams: ServedStreams,
     stalls: StallDetector,
     // The fleet.
     leader: Leader,
@@ -172,7 +172,7 @@ impl Server {
             http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,
             index_offset,
-            sources: ServedStreams::new(events),
+            streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::new(settings.shares_log),
             tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),

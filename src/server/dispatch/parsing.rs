@@ -40,9 +40,9 @@ impl Server {
         let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
         let Some(active) = self.calls.active(id) else { return };
         let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
-        self.conns.fill_http_info(conn, &mut self.http.facts);
-        let facts = self.http.facts.clone();
-        let work = Work::Parse(LargeRequest::http(*request, facts, self.settings.audit));
+        self.conns.fill_http_info(conn, &mut self.http.info);
+        let info = self.http.info.clone();
+        let work = Work::Parse(LargeRequest::http(*request, info, self.settings.audit));
         self.submit_job(work, caller, JobPurpose::Parse(id, None));
     }
 
@@ -58,9 +58,9 @@ impl Server {
     }
 
     /// Ends a call whose HTTP request is malformed, with the response that says so.
-    pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: HttpReply) {
+    pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: &HttpReply) {
         let Some(Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.remove(id) else { return };
         self.conns.set_busy(conn, StreamId(0), None);
-        self.stream_context(now).1.http_send_encoded(conn, reply);
+        self.stream_context(now).1.send_dated(conn, reply);
     }
 }

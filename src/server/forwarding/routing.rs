@@ -32,14 +32,14 @@ enum Fallback {
 }
 
 impl ActiveCall {
-    /// Returns the alternative to sending a local handler's error, if there is one. `patience` is how long the call may
+    /// Returns the alternative to sending a local handler's error, if there is one. `timeout` is how long the call may
     /// wait, and is zero during shutdown.
     fn fallback_for(
         &mut self,
         now: Instant,
         ErrorCode { class, kind }: ErrorCode,
         known: RouteStatus,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Fallback> {
         match self.query.method.access {
             // A server that has just started, or a key that is new: the leader has it, and this server gets it soon.
@@ -47,8 +47,8 @@ impl ActiveCall {
                 if known.elsewhere && !self.fields.hop {
                     return Some(Fallback::AtLeader);
                 }
-                let may_wait = !known.here && !patience.is_zero();
-                (may_wait && now.since(*self.keyless_since.get_or_insert(now)) < patience).then_some(Fallback::Later)
+                let may_wait = !known.here && !timeout.is_zero();
+                (may_wait && now.since(*self.keyless_since.get_or_insert(now)) < timeout).then_some(Fallback::Later)
             }
             // An agent that has just registered through this server can be called through it at once.
             Access::AnyServer if kind == ErrorKind::UnknownNode && known.elsewhere && !self.caught_up => {
@@ -107,7 +107,7 @@ impl Forwarding {
         }
         // A name that no region has means this one in two cases: released clients send `global` if their user named
         // no region, and Nomad ignores the region of `/v1/agent/members`.
-        let may_mean_this = fields.region == "global" || (is_http && query.method.name == "Status.Members");
+        let may_mean_this = fields.region == "global" || (is_http && query.method.row().lenient_region);
         // A relay knows no other regions, so it leaves the decision to the server unless it answers the call itself.
         let decides = !cx.settings.is_relay() || OtherRegion::of(query.method) == OtherRegion::Refused;
         if may_mean_this && decides && !fields.forwarded && !self.servers.knows(&fields.region) {
@@ -121,7 +121,7 @@ impl Forwarding {
         let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
-        // A question about a command's token is the relay's own RPC, and its answer never reaches the caller.
+        // A query about a command's token is the relay's own RPC, and its answer never reaches the caller.
         let is_rpc = is_rpc && active.command.is_none();
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
@@ -160,7 +160,7 @@ impl Forwarding {
     /// Turns a handler's reply into the call's answer, unless it is an error that calls for forwarding or a retry.
     pub(in crate::server) fn on_reply(&mut self, cx: &mut ServerContext<'_>, id: CallId, reply: Reply) -> Next {
         let ReplyResult::Error(_) = &reply.result else { return Next::Answer(reply) };
-        let patience = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
+        let timeout = if cx.shutdown.is_draining() { Duration::ZERO } else { cx.settings.hold_timeout };
         let known = self.known_leader(cx);
         // A token that has just been created may not have reached this replica.
         let unconfirmed = cx.calls.active(id).filter(|active| !active.caught_up);
@@ -170,7 +170,7 @@ impl Forwarding {
         {
             return holding::catch_up(cx, id);
         }
-        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, reply.code(), known, patience)) {
+        match cx.calls.active(id).and_then(|active| active.fallback_for(cx.now, reply.code(), known, timeout)) {
             None => Next::Answer(reply),
             Some(Fallback::AtLeader) => self.forward_to_leader(cx, id),
             Some(Fallback::Later) => Next::Hold,

@@ -60,7 +60,7 @@ impl Peers {
         resolution: Resolution,
     ) {
         let Some(change) = self.unsettled.remove(&id) else { return };
-        // What was refused would be refused again at once: it is tried at the next look.
+        // A refused change would be refused again at once, so it waits for the next check.
         let is_done = matches!(resolution, Resolution::Applied { .. });
         self.changes.under_way = (!is_done).then_some(cx.now + MEMBER_CHECK_INTERVAL);
         if change.for_space {
@@ -69,7 +69,7 @@ impl Peers {
         if let (Some(replica), Resolution::Applied { .. }) = (change.removes, &resolution) {
             self.changes.removed.insert(replica);
         }
-        let (level, text) = change.told(&resolution);
+        let (level, text) = change.log_line(&resolution);
         cx.outputs.log(level, text);
         self.schedule_member_check(cx);
         let Some((call, reply)) = change.call else { return };
@@ -102,7 +102,7 @@ impl Peers {
             ClusterChange::RemovePeer { id } => (id, false),
             ClusterChange::TransferLeadership { to: Some(id) } => (id, true),
             ClusterChange::TransferLeadership { to: None } => {
-                self.transfer(cx.writes, None, Change::asked(call, reply, "handing leadership over".to_owned()));
+                self.transfer(cx.writes, None, Change::requested(call, reply, "handing leadership over".to_owned()));
                 return Next::Wait;
             }
             ClusterChange::RotateSecret => {
@@ -111,25 +111,23 @@ impl Peers {
             }
         };
         let server = cx.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
-        let replica = server.map(|server| ReplicaId(server.replica));
-        let Some(replica) = replica else {
-            let text = format!("id {id:?} was not found in the Raft configuration");
-            return Next::fail(text);
+        let Some(replica) = server.map(|server| ReplicaId(server.replica)) else {
+            return Next::fail(format!("id {id:?} was not found in the Raft configuration"));
         };
         let is_self = replica == cx.settings.replica;
         match is_transfer {
             true if is_self => return Next::Answer(reply),
             true => {
                 let what = format!("handing leadership over: to={id}");
-                self.transfer(cx.writes, Some(replica), Change::asked(call, reply, what));
+                self.transfer(cx.writes, Some(replica), Change::requested(call, reply, what));
             }
             false if is_self => {
                 let what = format!("handing leadership over before removal: id={id}");
-                self.transfer(cx.writes, None, Change { again: true, ..Change::asked(call, reply, what) });
+                self.transfer(cx.writes, None, Change { again: true, ..Change::requested(call, reply, what) });
             }
             false => {
                 let what = format!("removing a server as asked: id={id}");
-                let waits = Change { removes: Some(replica.0), ..Change::asked(call, reply, what) };
+                let waits = Change { removes: Some(replica.0), ..Change::requested(call, reply, what) };
                 self.change_member(cx, MemberChange::Remove(replica), waits);
             }
         }
@@ -144,8 +142,7 @@ impl Peers {
 
     /// Hands leadership over before this server stops. False when there is nobody to hand it to.
     pub(in crate::server) fn hand_over(&mut self, cx: &mut ServerContext<'_>) -> bool {
-        let voters = self.members.as_ref().map_or(0, |members| members.voters.len());
-        if !cx.leader.known.is_self || voters < 2 {
+        if !cx.leader.known.is_self || !self.has_other_voters() {
             return false;
         }
         let what = "handing leadership over before the stop".to_owned();
@@ -161,7 +158,7 @@ impl Peers {
 
 impl Change {
     /// Returns the log line for the change's resolution.
-    fn told(&self, resolution: &Resolution) -> (Level, String) {
+    fn log_line(&self, resolution: &Resolution) -> (Level, String) {
         let what = &self.what;
         match resolution {
             Resolution::Applied { .. } => (Level::Info, format!("cluster changed: {what}")),
@@ -175,7 +172,7 @@ impl Change {
         }
     }
 
-    fn asked(call: CallId, reply: Reply, what: String) -> Change {
+    fn requested(call: CallId, reply: Reply, what: String) -> Change {
         Change { call: Some((call, Box::new(reply))), ..Change::own(what) }
     }
 

@@ -1,7 +1,8 @@
 //! The handshake of a raft link: both sides identify themselves, then prove that they belong to the cluster.
 //!
-//! It takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof. A link
-//! is used only once the other side is admitted. A build without proofs sends only a hello and is judged on that alone.
+//! A handshake takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof.
+//! A link is used only once the other side is admitted. A build without proofs sends only a hello and is checked on
+//! that alone.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ impl PeerMachine {
     pub(super) fn hello(&mut self, conn: ConnId) -> Hello {
         let cluster_id = self.bootstrap.cluster_id().to_owned();
         let is_dialled = self.links.address_of(conn).is_some();
-        let challenge = self.proofs.greet(conn, is_dialled, &cluster_id);
+        let challenge = self.proofs.begin_handshake(conn, is_dialled, &cluster_id);
         Hello {
             version: VERSION,
             cluster_id,
@@ -62,7 +63,7 @@ impl PeerMachine {
         }
     }
 
-    fn send_hello(&mut self, conn: ConnId) {
+    pub(super) fn send_hello(&mut self, conn: ConnId) {
         let hello = self.hello(conn);
         self.send(conn, RaftFrame::Hello(Box::new(hello)));
     }
@@ -75,7 +76,7 @@ impl PeerMachine {
 
     /// Sends a new proof on every established link, after the secret has changed.
     pub(super) fn prove_again(&mut self) {
-        for conn in self.links.greeted() {
+        for conn in self.links.with_hello_sent() {
             if matches!(self.links.kind(conn), Some(LinkKind::Outgoing(Some(_)) | LinkKind::Incoming(Some(_)))) {
                 self.send_proof(conn);
             }
@@ -108,7 +109,7 @@ impl PeerMachine {
         let answer = if is_incoming { Some(self.hello(conn)) } else { None };
         let is_first = self.proofs.hear(conn, hello);
         if hello.challenge.0.is_empty() {
-            return self.judge(now, conn, kind, hello);
+            return self.admit_or_refuse(now, conn, kind, hello);
         }
         match answer {
             _ if !is_first => {}
@@ -127,22 +128,20 @@ impl PeerMachine {
         macs: Vec<u8>,
     ) -> Option<FrameOutcome> {
         let hello = self.proofs.on_proof(conn, macs)?;
-        // It may be another cluster's by now.
+        // Either server may have joined another cluster since that hello.
         if let Some(why) = self.objection(&hello) {
             self.refuse(now, conn, matches!(kind, LinkKind::Incoming(_)), &hello, why);
             return None;
         }
-        self.judge(now, conn, kind, &hello)
+        self.admit_or_refuse(now, conn, kind, &hello)
     }
 
     /// Admits or refuses the other side of a link.
-    fn judge(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
+    fn admit_or_refuse(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
         let is_incoming = matches!(kind, LinkKind::Incoming(_));
-        if !self.admits(conn, &hello.server) {
-            self.refuse(now, conn, is_incoming, hello, NO_PROOF.to_owned());
-            return None;
-        }
-        if let Some(why) = self.fork_objection(hello) {
+        let is_proved = self.admits(conn, &hello.server);
+        let objection = if is_proved { self.fork_objection(hello) } else { Some(NO_PROOF.to_owned()) };
+        if let Some(why) = objection {
             self.refuse(now, conn, is_incoming, hello, why);
             return None;
         }
@@ -267,12 +266,8 @@ impl PeerMachine {
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
         self.last_refusal = Some((now, LinkRefusal::of(reason) == LinkRefusal::NoProof));
-        let short = shortened(reason);
-        self.log_seldom(
-            now,
-            Level::Error,
-            format!("another server refused this one: address={address} error={short:?}"),
-        );
+        let text = format!("another server refused this one: address={address} error={:?}", shortened(reason));
+        self.log_seldom(now, Level::Error, text);
         self.links.on_refused(conn);
         self.close(conn);
     }
@@ -287,7 +282,7 @@ impl PeerMachine {
     /// Returns the credentials that other servers present to this one, by server ID: the challenges that this server
     /// sent on their inbound links.
     pub(in crate::server) fn passes(&self) -> BTreeMap<String, SessionKey> {
-        let linked = self.links.greeted().into_iter().filter_map(|conn| match self.links.kind(conn)? {
+        let linked = self.links.with_hello_sent().into_iter().filter_map(|conn| match self.links.kind(conn)? {
             LinkKind::Incoming(Some(id)) => Some((id, SessionKey(self.proofs.own_challenge(conn)))),
             _ => None,
         });
@@ -315,7 +310,7 @@ impl PeerMachine {
             return;
         }
         self.check_at = None;
-        for conn in self.links.greeted() {
+        for conn in self.links.with_hello_sent() {
             let (id, is_incoming) = match self.links.kind(conn) {
                 Some(LinkKind::Outgoing(Some(id))) => (id, false),
                 Some(LinkKind::Incoming(Some(id))) => (id, true),

@@ -17,7 +17,7 @@ use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::wire::class::server::{DUPLICATE, LinkRefusal};
-use crate::wire::raft::{Beat, RaftFrame, ServerHello};
+use crate::wire::raft::ServerHello;
 
 use super::machine::{PeerAction, PeerMachine};
 
@@ -131,7 +131,7 @@ impl PeerMachine {
     pub(super) fn verdict(&mut self, now: Instant, conn: ConnId, claimant: &ServerHello) -> Verdict {
         let id = &claimant.id;
         let peer = self.peer_table.peer(id);
-        if peer.is_some_and(|peer| peer.told.is_some() && peer.server == *claimant) {
+        if peer.is_some_and(|peer| peer.hello.is_some() && peer.server == *claimant) {
             return Verdict::Admit;
         }
         let remembered = || self.bootstrap.address_of(id).filter(|_| !self.ignores_former_peers);
@@ -158,7 +158,7 @@ impl PeerMachine {
             if claim.probe.is_none_or(|(probed, _)| probed != link) {
                 let number = self.links.next_beat_number(link);
                 claim.probe = Some((link, number));
-                self.send(link, RaftFrame::Beat(Beat { number, ..self.own_beat.clone() }));
+                self.send_beat(link, number);
             }
         } else if !has_left && waited < MOVE_WAIT {
             self.links.dial_now(now, &claim.previous, id);
@@ -218,7 +218,7 @@ impl PeerMachine {
     }
 
     /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
-    pub(super) fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
+    pub(super) fn on_removal_notice(&mut self, now: Instant, id: &str, reason: &str) {
         let Some(peer) = self.peer_table.peer(id) else { return };
         let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
         if LinkRefusal::of(reason) == LinkRefusal::Removed && leads {

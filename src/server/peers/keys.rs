@@ -38,7 +38,7 @@ const KEYS_MAX: usize = 256;
 const READS_MAX: usize = 64;
 
 /// The state of key distribution between servers.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(in crate::server) struct KeyExchange {
     /// Index of the signing keys at the last check of which keys are on the local disk.
     checked: Option<u64>,
@@ -51,7 +51,7 @@ pub(in crate::server) struct KeyExchange {
     /// Whether the first of `reads` is in progress.
     reading: bool,
     /// Keys being written to disk, each with the link on which to acknowledge it.
-    keeping: BTreeMap<String, Option<ConnId>>,
+    keeping: BTreeMap<String, ConnId>,
     spread: Option<Spread>,
     actions: VecDeque<KeyAction>,
 }
@@ -64,7 +64,7 @@ enum ReplacementKey {
     /// Create one at this time, unless a key has arrived by then.
     At(Instant),
     /// A key was requested, which happens once per leadership. The disk worker retries until it has created one.
-    Asked,
+    Requested,
 }
 
 /// Purpose of a read of key files.
@@ -82,8 +82,6 @@ enum Read {
 
 /// A key that was made on this server.
 pub(in crate::server) struct FreshKey {
-    /// Replica ID of this server.
-    pub(in crate::server) replica: u64,
     /// ID of the key.
     pub(in crate::server) key_id: String,
     /// Command to propose once the key is on enough disks.
@@ -96,29 +94,11 @@ pub(in crate::server) struct FreshKey {
 
 /// A new key that is being distributed to a majority.
 struct Spread {
-    key_id: String,
+    key: FreshKey,
     file: Option<KeyFile>,
     /// Replicas that have it on disk.
     kept: BTreeSet<u64>,
     again_at: Instant,
-    /// Command to propose once a majority has the key.
-    command: Command,
-    internal: OwnProposal,
-    /// Keys to start using once a majority has the key.
-    keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
-}
-
-impl std::fmt::Debug for Spread {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Spread({}, kept by {:?})", self.key_id, self.kept)
-    }
-}
-
-impl std::fmt::Debug for KeyAction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Some of them hold keys.
-        f.write_str("KeyAction")
-    }
 }
 
 impl KeyExchange {
@@ -141,6 +121,8 @@ pub(in crate::server) struct KeyContext<'a> {
     pub(in crate::server) now: Instant,
     /// Current state, which lists the keys.
     pub(in crate::server) state: &'a State,
+    /// Replica ID of this server.
+    pub(in crate::server) replica: u64,
     /// The voting members.
     pub(in crate::server) voters: &'a [ReplicaId],
     /// Whether there are other members, which must store the keys too.
@@ -177,8 +159,8 @@ impl KeyExchange {
     pub(in crate::server) fn look(&mut self, ring: &KeyContext<'_>) {
         let index = ring.state.signing_keys_index().0;
         let is_checked = self.checked == Some(index);
-        let is_asked = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
-        if ring.is_shared && !is_checked && !is_asked {
+        let is_requested = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
+        if ring.is_shared && !is_checked && !is_requested {
             self.reload(ring);
         }
     }
@@ -230,25 +212,25 @@ impl KeyExchange {
     pub(in crate::server) fn on_files(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         files: Vec<(String, KeyFile)>,
     ) {
         self.reading = false;
         let Some((what, key_ids)) = self.reads.pop_front() else { return };
         match what {
-            Read::Check(index) => self.on_checked(ring, lines, index, &key_ids, &files),
+            Read::Check(index) => self.on_checked(ring, links, index, &key_ids, &files),
             Read::Restore(id) => self.actions.push_back(KeyAction::Found(id, files)),
             Read::Give(conn) => {
                 for (key_id, secret) in files {
-                    lines.send(conn, &RaftFrame::Key { key_id, secret });
+                    links.send(conn, &RaftFrame::Key { key_id, secret });
                 }
             }
             Read::Spread => {
                 if let Some(spread) = &mut self.spread {
-                    let file = files.into_iter().find(|(key_id, _)| *key_id == spread.key_id);
+                    let file = files.into_iter().find(|(key_id, _)| *key_id == spread.key.key_id);
                     spread.file = file.map(|(_, file)| file);
                     spread.again_at = ring.now;
-                    self.spread_on(ring, lines);
+                    self.spread_on(ring, links);
                 }
             }
         }
@@ -259,7 +241,7 @@ impl KeyExchange {
     fn on_checked(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         index: u64,
         key_ids: &[String],
         files: &[(String, KeyFile)],
@@ -281,18 +263,18 @@ impl KeyExchange {
             let text = format!("asking other servers for missing keys: keys={}", self.wanted.len());
             self.actions.push_back(KeyAction::Log(Level::Info, text));
             (self.ask_at, self.backoff) = (Some(ring.now), Backoff::default());
-            self.ask(ring.now, lines);
+            self.ask(ring.now, links);
         }
     }
 
-    fn ask(&mut self, now: Instant, lines: &mut impl LinkSender) {
+    fn ask(&mut self, now: Instant, links: &mut impl LinkSender) {
         if self.ask_at.is_none_or(|at| now < at) {
             return;
         }
         self.ask_at = Some(self.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX));
         let key_ids: Vec<String> = self.wanted.iter().take(KEYS_MAX).cloned().collect();
-        for conn in lines.usable() {
-            lines.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });
+        for conn in links.usable() {
+            links.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });
         }
     }
 
@@ -300,7 +282,7 @@ impl KeyExchange {
     pub(in crate::server) fn on_frame(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         conn: ConnId,
         replica: u64,
         frame: RaftFrame,
@@ -319,16 +301,16 @@ impl KeyExchange {
                 // The sender may be behind, or may answer a request from before the removal.
                 let is_removed = ring.state.is_key_removed(&key_id) && !ring.state.is_key_used(&key_id);
                 if fits && !is_removed && !self.keeping.contains_key(&key_id) {
-                    self.keeping.insert(key_id.clone(), Some(conn));
+                    self.keeping.insert(key_id.clone(), conn);
                     self.actions.push_back(KeyAction::File(ClusterOutput::KeepKey { key_id, secret }));
                 }
             }
             RaftFrame::KeyKept { key_id } => {
                 if let Some(spread) = &mut self.spread
-                    && spread.key_id == key_id
+                    && spread.key.key_id == key_id
                 {
                     spread.kept.insert(replica);
-                    self.spread_on(ring, lines);
+                    self.spread_on(ring, links);
                 }
             }
             _ => {}
@@ -339,17 +321,17 @@ impl KeyExchange {
     pub(in crate::server) fn on_kept(
         &mut self,
         ring: &KeyContext<'_>,
-        lines: &mut impl LinkSender,
+        links: &mut impl LinkSender,
         key_id: &str,
         error: Option<String>,
     ) {
-        let conn = self.keeping.remove(key_id).flatten();
+        let conn = self.keeping.remove(key_id);
         if let Some(error) = error {
             let text = format!("key not saved: key_id={key_id} error={error:?}");
             return self.actions.push_back(KeyAction::Log(Level::Error, text));
         }
         if let Some(conn) = conn {
-            lines.send(conn, &RaftFrame::KeyKept { key_id: key_id.to_owned() });
+            links.send(conn, &RaftFrame::KeyKept { key_id: key_id.to_owned() });
         }
         if self.wanted.remove(key_id) {
             if self.wanted.is_empty() {
@@ -363,31 +345,29 @@ impl KeyExchange {
 
     /// Distributes a new key, and proposes it once a majority has it on disk. A lone server proposes it immediately.
     pub(in crate::server) fn spread(&mut self, ring: &KeyContext<'_>, fresh: FreshKey) {
-        if self.spread.as_ref().is_some_and(|spread| spread.key_id == fresh.key_id) {
+        if self.spread.as_ref().is_some_and(|spread| spread.key.key_id == fresh.key_id) {
             return;
         }
-        let FreshKey { replica, key_id, command, internal, keys } = fresh;
-        let (kept, again_at) = ([replica].into(), ring.now + RETRY_MAX);
-        let spread = Spread { key_id: key_id.clone(), file: None, kept, again_at, command, internal, keys };
         if !ring.is_shared {
-            return self.end(spread);
+            return self.end(fresh);
         }
-        self.spread = Some(spread);
+        let (key_id, again_at) = (fresh.key_id.clone(), ring.now + RETRY_MAX);
+        self.spread = Some(Spread { key: fresh, file: None, kept: [ring.replica].into(), again_at });
         self.read(Read::Spread, vec![key_id]);
     }
 
     /// Sends the new key to the voters that lack it, or proposes it if a majority has it.
-    fn spread_on(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
+    fn spread_on(&mut self, ring: &KeyContext<'_>, links: &mut impl LinkSender) {
         let Some(spread) = &mut self.spread else { return };
         let (kept, mut lacking): (Vec<u64>, Vec<u64>) =
             ring.voters.iter().map(|replica| replica.0).partition(|replica| spread.kept.contains(replica));
         if ring.waits && ring.shares_log {
             // Nothing is served until there is a key, and those that are gone may stay away.
-            lacking.retain(|replica| lines.to_replica(*replica).is_some());
+            lacking.retain(|replica| links.to_replica(*replica).is_some());
         }
         if kept.len() > lacking.len() {
             if let Some(spread) = self.spread.take() {
-                self.end(spread);
+                self.end(spread.key);
             }
             return;
         }
@@ -395,28 +375,28 @@ impl KeyExchange {
             return;
         }
         spread.again_at = ring.now + RETRY_MAX;
-        let key_id = spread.key_id.clone();
+        let key_id = spread.key.key_id.clone();
         let Some(secret) = spread.file.clone() else { return self.read(Read::Spread, vec![key_id]) };
-        for conn in lacking.into_iter().filter_map(|replica| lines.to_replica(replica)).collect::<Vec<_>>() {
-            lines.send(conn, &RaftFrame::Key { key_id: key_id.clone(), secret: secret.clone() });
+        for conn in lacking.into_iter().filter_map(|replica| links.to_replica(replica)).collect::<Vec<_>>() {
+            links.send(conn, &RaftFrame::Key { key_id: key_id.clone(), secret: secret.clone() });
         }
     }
 
-    fn end(&mut self, spread: Spread) {
-        self.actions.push_back(KeyAction::Propose(spread.command, spread.internal));
-        self.actions.extend(spread.keys.map(|(signer, sealer)| KeyAction::Use(signer, sealer)));
+    fn end(&mut self, key: FreshKey) {
+        self.actions.push_back(KeyAction::Propose(key.command, key.internal));
+        self.actions.extend(key.keys.map(|(signer, cipher)| KeyAction::Use(signer, cipher)));
     }
 
     /// Handles any deadlines that have passed.
-    pub(in crate::server) fn on_due(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
-        self.ask(ring.now, lines);
+    pub(in crate::server) fn on_due(&mut self, ring: &KeyContext<'_>, links: &mut impl LinkSender) {
+        self.ask(ring.now, links);
         if matches!(self.another, ReplacementKey::At(at) if at <= ring.now) {
-            self.another = ReplacementKey::Asked;
+            self.another = ReplacementKey::Requested;
             let newest = ring.state.signing_keys().last().filter(|_| ring.waits && self.spread.is_none());
             self.actions.extend(newest.map(|key| KeyAction::Load(key.key_id.clone())));
         }
         if self.spread.as_ref().is_some_and(|spread| spread.again_at <= ring.now) {
-            self.spread_on(ring, lines);
+            self.spread_on(ring, links);
         }
     }
 }

@@ -241,7 +241,7 @@ impl Links {
     }
 
     /// Extends a link's deadline after bytes have arrived on it.
-    pub(super) fn on_heard(&mut self, now: Instant, conn: ConnId) {
+    pub(super) fn on_received(&mut self, now: Instant, conn: ConnId) {
         if let Some(link) = self.outgoing.get_mut(&conn) {
             link.answered = now;
         } else if let Some(link) = self.incoming.get_mut(&conn)
@@ -347,7 +347,7 @@ impl Links {
     }
 
     /// Returns the live outbound links and the established inbound links, on all of which this server has sent a hello.
-    pub(super) fn greeted(&self) -> Vec<ConnId> {
+    pub(super) fn with_hello_sent(&self) -> Vec<ConnId> {
         let dialled = self.outgoing.iter().filter(|(_, link)| !link.over).map(|(conn, _)| *conn);
         let answered = self.incoming.iter().filter(|(_, link)| !link.over && link.id.is_some()).map(|(conn, _)| *conn);
         dialled.chain(answered).collect()
@@ -410,17 +410,14 @@ impl Links {
                 _ => {}
             }
         }
-        for (conn, link) in &mut self.outgoing {
-            let limit = if link.id.is_some() { self.pace.dead } else { SETTLE_TIMEOUT };
-            if link.over {
-                continue;
-            }
+        for (conn, link) in self.outgoing.iter_mut().filter(|(_, link)| !link.over) {
+            let (limit, why) = match link.id {
+                Some(_) => (self.pace.dead, "no answer in time"),
+                None => (SETTLE_TIMEOUT, "no hello in time"),
+            };
             if link.answered + limit <= now {
                 link.over = true;
-                wants.push(LinkAction::Close(
-                    *conn,
-                    if link.id.is_some() { "no answer in time" } else { "no hello in time" },
-                ));
+                wants.push(LinkAction::Close(*conn, why));
             } else if link.id.is_some() && link.beat_at <= now {
                 link.number += 1;
                 link.beat_at = now + self.pace.beat;

@@ -86,7 +86,7 @@ impl PeerMachine {
         let others = self.others();
         let have = others
             .iter()
-            .filter(|replica| self.secret_versions.get(replica).is_some_and(|told| *told >= number))
+            .filter(|replica| self.secret_versions.get(replica).is_some_and(|stored| *stored >= number))
             .count();
         self.proofs.kept().number >= number && (have + 1) * 2 > others.len() + 1
     }
@@ -96,11 +96,8 @@ impl PeerMachine {
     fn expects_founders(&self) -> bool {
         let mut others = self.peer_table.peers().filter(|(_, peer)| !self.proofs.is_member(peer.server.replica));
         self.proofs.is_bootstrapping()
-            && others.any(|(id, peer)| {
-                let joins =
-                    peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == self.cluster_id());
-                joins && peer.beat.last_index == 0 && self.may_join(id)
-            })
+            && others
+                .any(|(id, peer)| peer.belongs_to(self.cluster_id()) && peer.beat.last_index == 0 && self.may_join(id))
     }
 
     fn others(&self) -> Vec<u64> {
@@ -134,7 +131,7 @@ impl PeerMachine {
         }
         let number = self.proofs.kept().number;
         if file.number > number {
-            // It is answered when it comes again.
+            // The file is acknowledged when it is sent again.
             self.keep_secret(file);
         } else if file.number == number {
             self.send(conn, RaftFrame::SecretKept { number });

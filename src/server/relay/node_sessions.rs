@@ -19,8 +19,7 @@ use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::outbound::{Outbound, OutboundResult};
-use crate::forward::servers::Servers;
+use crate::forward::outbound::OutboundResult;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
@@ -28,8 +27,8 @@ use crate::wire::msgpack::Msg;
 use self::session::{Action, NodeSession, Step};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
-use crate::server::forwarding::Purpose;
 use crate::server::forwarding::node_proof::is_better;
+use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::moves::MoveResult;
 
 /// Interval at which replaced connections are checked for calls in progress.
@@ -199,12 +198,8 @@ impl NodeSessions {
     }
 
     /// Dials the sessions that are due, fails overdue attempts, sends introductions and closes replaced connections.
-    pub(in crate::server) fn on_due(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        servers: &mut Servers,
-        outbound: &mut Outbound<Purpose>,
-    ) {
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
+        let Forwarding { servers, outbound, .. } = forwarding;
         if cx.shutdown.is_draining() {
             // Servers prefer a node's newest session, so one from this process would hide that of its successor.
             *self = NodeSessions::default();
@@ -301,7 +296,7 @@ fn proven_on(cx: &mut ServerContext<'_>, conn: ConnId) -> Option<ProvenNode> {
 }
 
 /// Unbinds the connections that have shown another credential than the one that the node's session is about to use.
-/// They may belong to a previous holder of the ID, or have claimed it before it existed.
+/// Those connections may belong to a previous holder of the ID, or have claimed it before it existed.
 fn unbind_others(cx: &mut ServerContext<'_>, node: &ProvenNode) {
     for conn in cx.conns.nodes.of(&node.id).map(|(conn, _)| conn).collect::<Vec<_>>() {
         if proven_on(cx, conn).as_ref() != Some(node) {

@@ -1,6 +1,7 @@
 //! Warns about stored ACL policies that current validation would refuse.
 //!
-//! They stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks them.
+//! Such policies stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::state::State;
 use crate::server::outputs::Outputs;
 
 /// Maximum number of policies logged by one check, one line each.
-const TOLD_MAX: usize = 20;
+const LOGGED_MAX: usize = 20;
 
 /// The progress of the check for outdated policies.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub(in crate::server) struct OldPolicies {
     /// Index of the policy table at the last check.
     looked_at: Option<Index>,
     /// Names and modify indexes of the policies already reported.
-    told: BTreeSet<(String, u64)>,
+    logged: BTreeSet<(String, u64)>,
 }
 
 impl OldPolicies {
@@ -34,14 +35,11 @@ impl OldPolicies {
             let key = (policy.body.name.clone(), policy.body.modify_index);
             Some((key, policy.rules.refused()?.to_owned()))
         });
-        let (mut old, mut left_out) = (old.collect::<Vec<_>>(), 0);
-        let told = std::mem::replace(&mut self.told, old.iter().map(|(key, _)| key.clone()).collect());
-        old.retain(|(key, _)| !told.contains(key));
-        if old.len() > TOLD_MAX {
-            left_out = old.len() - TOLD_MAX;
-            old.truncate(TOLD_MAX);
-        }
-        for ((name, _), why) in old {
+        let mut old: Vec<_> = old.collect();
+        let logged = std::mem::replace(&mut self.logged, old.iter().map(|(key, _)| key.clone()).collect());
+        old.retain(|(key, _)| !logged.contains(key));
+        let left_out = old.len().saturating_sub(LOGGED_MAX);
+        for ((name, _), why) in old.into_iter().take(LOGGED_MAX) {
             let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
             outputs.log(Level::Warn, text);
         }
@@ -69,7 +67,7 @@ mod tests {
         rig.lead(3);
     }
 
-    fn told(rig: &mut Rig) -> Vec<String> {
+    fn logged(rig: &mut Rig) -> Vec<String> {
         let lines = std::mem::take(&mut rig.lines);
         lines.into_iter().filter(|line| line.contains("polic")).collect()
     }
@@ -81,18 +79,18 @@ mod tests {
             &mut rig,
             &[("good", "node { policy = \"read\" }"), ("old", "node { policy = \"read\" polcy = \"deny\" }")],
         );
-        let lines = told(&mut rig);
+        let lines = logged(&mut rig);
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].contains("name=\"old\" error=\"line 1: "), "{lines:?}");
         rig.lead(4);
-        assert_eq!(told(&mut rig), Vec::<String>::new());
-        // It has changed, or another one came: only what is new.
+        assert_eq!(logged(&mut rig), Vec::<String>::new());
+        // Only a changed or added policy is logged.
         store(&mut rig, &[("older", "x {}")]);
-        assert_eq!(told(&mut rig).len(), 1);
+        assert_eq!(logged(&mut rig).len(), 1);
         let names: Vec<String> = (0..100).map(|nth| format!("p{nth}")).collect();
         let many: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "x {}")).collect();
         store(&mut rig, &many);
-        let lines = told(&mut rig);
+        let lines = logged(&mut rig);
         assert_eq!(lines.len(), 21);
         assert!(lines[20].ends_with("left_out=80"), "{}", lines[20]);
     }

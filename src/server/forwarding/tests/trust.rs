@@ -12,7 +12,7 @@ use crate::forward::patch::Patch;
 use crate::forward::servers::Neighbour;
 use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
-use crate::server::tests::rig::{node_id, registration};
+use crate::server::tests::rig::{node_id, query_options, registration};
 use crate::wire::msgpack::Raw;
 use crate::wire::proxy;
 use crate::wire::rpc::RequestHead;
@@ -51,16 +51,9 @@ fn trusting(verify_tls_names: bool) -> Settings {
     Settings { verify_tls_names, certificates, proxy_protocol_from, ..settings() }
 }
 
-fn accept(rig: &mut Rig, listener: Listener, peer: &str) -> ConnId {
-    rig.conns += 1;
-    let conn = ConnId(rig.conns);
-    rig.feed(Input::Accepted { conn, listener, peer: peer.parse().unwrap() });
-    conn
-}
-
 /// Sends a call on a new connection from `peer`, with a PROXY header if that is the listed relay.
 fn send(rig: &mut Rig, peer: &str, method: &str, body: &[u8]) -> ConnId {
-    let conn = accept(rig, Listener::Rpc, peer);
+    let conn = rig.accept(Listener::Rpc, peer);
     if peer.starts_with("10.0.0.8:") {
         rig.say(conn, &proxy::header(None, SECOND.parse().unwrap()));
     }
@@ -94,10 +87,14 @@ fn only_servers_and_trusted_relays_are_believed() {
         (true, "10.0.0.2:999", &["server.west.nomad"], false),
     ] {
         let conn = caller(peer, names);
-        let told = believed(&trusting(verify_tls_names), &conn, &body);
+        let effective = believed(&trusting(verify_tls_names), &conn, &body);
         let expected = if is_believed { &real } else { &conn };
-        assert_eq!((told.peer, &told.tls_names), (expected.peer, &expected.tls_names), "{peer} {names:?}");
-        assert_eq!(told.provenance.relay.map(|relay| relay.peer), is_believed.then_some(conn.peer), "{peer} {names:?}");
+        assert_eq!((effective.peer, &effective.tls_names), (expected.peer, &expected.tls_names), "{peer} {names:?}");
+        assert_eq!(
+            effective.provenance.relay.map(|relay| relay.peer),
+            is_believed.then_some(conn.peer),
+            "{peer} {names:?}"
+        );
     }
     let conn = caller("10.0.0.9:999", &[RELAY, CLIENT]);
     assert_eq!(believed(&Settings { verify_tls_names: true, ..settings() }, &conn, &body), conn);
@@ -112,8 +109,8 @@ fn a_caller_without_a_certificate_does_not_borrow_that_of_an_untrusted_relay() {
     let settings = Settings { verify_tls_names: true, certificates, ..settings() };
     for (names, is_refused) in [(&[][..], true), (&[CLI], false)] {
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), b"");
-        let told = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
-        assert_eq!(settings.certificates.refusal("Variables.Read", &told, "global", false).is_some(), is_refused);
+        let effective = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
+        assert_eq!(settings.certificates.refusal("Variables.Read", &effective, "global", false).is_some(), is_refused);
     }
 }
 
@@ -127,8 +124,8 @@ fn a_trusted_relay_cannot_claim_more_than_its_own_certificate_proves() {
         (&[RELAY], CLIENT, Role::User),
     ] {
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", &[claimed]), b"");
-        let told = believed(&trusting(true), &caller("10.0.0.9:999", relay), &body);
-        assert_eq!(Role::of(&told, "global"), role, "{relay:?} {claimed}");
+        let effective = believed(&trusting(true), &caller("10.0.0.9:999", relay), &body);
+        assert_eq!(Role::of(&effective, "global"), role, "{relay:?} {claimed}");
     }
 }
 
@@ -144,14 +141,14 @@ fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
     let body = forwarded(&settings(), &at_follower, &body);
     assert_eq!(believed(&trusting(true), &caller("10.0.0.2:1", &[SERVER]), &body), at_follower);
     // Only a server may name another relay than itself.
-    let told = believed(&trusting(true), &caller("10.0.0.7:1", &[RELAY]), &body);
-    assert_eq!(told.provenance.relay.unwrap().peer.to_string(), "10.0.0.7:1");
+    let effective = believed(&trusting(true), &caller("10.0.0.7:1", &[RELAY]), &body);
+    assert_eq!(effective.provenance.relay.unwrap().peer.to_string(), "10.0.0.7:1");
 }
 
 #[test]
 fn audit_lines_name_the_caller_and_its_relay_whatever_else_the_caller_sends() {
     let mut rig = rig_with(Settings { audit: true, acl_enabled: true, ..trusting(false) });
-    let region = GenericRequest { query: QueryOptions { region: "global".to_owned(), ..Default::default() } };
+    let region = GenericRequest { query: query_options() };
     for (method, body) in [
         ("Node.List", region.to_bytes()),
         ("Node.List", b"\x81\xacHoldfastSeen\xa1x".to_vec()),
@@ -215,7 +212,7 @@ fn a_relay_admits_many_local_programs_and_limits_other_machines() {
     for (peer, admitted) in [("127.0.0.1:9", 200), ("[::1]:9", 200), ("192.0.2.7:9", 100)] {
         let mut rig = rig_with(Settings { http_max_conns_per_client: 100, ..relay_settings() });
         let is_admitted = |_: &u32| {
-            let conn = accept(&mut rig, Listener::Http, peer);
+            let conn = rig.accept(Listener::Http, peer);
             rig.say(conn, b"GET /v1/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n");
             !rig.heard(conn).starts_with(b"HTTP/1.1 429") && rig.server.conns.is_busy(conn)
         };

@@ -9,9 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster() -> (World, usize) {
     let mut world = World::new(3, 3);
-    (0..3).for_each(|n| world.start(n, 1 << 40));
-    world.run(5 * SECOND);
-    let leader = world.leader().unwrap();
+    let leader = world.elect(3, 1 << 40, 5 * SECOND);
     (world, leader)
 }
 
@@ -22,7 +20,7 @@ fn names(world: &World, n: usize) -> Vec<&'static str> {
 fn get(world: &mut World, n: usize, target: &str) -> String {
     let conn = world.ask(n, "GET", target);
     world.run(SECOND / 10);
-    world.heard(n, conn)
+    world.received(n, conn)
 }
 
 #[test]
@@ -36,7 +34,7 @@ fn an_election_and_a_restart_raise_no_alarm() {
     assert!(get(&mut world, leader, "/livez").starts_with("HTTP/1.1 200"));
     world.run(10 * SECOND);
     for n in 0..3 {
-        assert!(names(&world, n).is_empty() && !world.said(n, "health condition"), "{:#?}", world.hosts[n].lines);
+        assert!(names(&world, n).is_empty() && !world.logged(n, "health condition"), "{:#?}", world.hosts[n].lines);
     }
 }
 

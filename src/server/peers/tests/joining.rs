@@ -15,15 +15,14 @@ fn server_without_the_secret_is_refused_and_logs_the_remedy() {
     world.run(Duration::from_secs(600));
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
     assert!(world.hosts[3].keys.is_empty() && world.server(3).current_state.load().index().0 == 0);
-    assert!(world.said(3, "holdfast operator secret show"), "{:#?}", world.hosts[3].lines);
-    assert!(world.said(leader, "refused a server: name=s3"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.logged(3, "holdfast operator secret show"), "{:#?}", world.hosts[3].lines);
+    assert!(world.logged(leader, "refused a server: name=s3"), "{:#?}", world.hosts[leader].lines);
     for n in [3, leader] {
         let lines = world.hosts[n].lines.iter().filter(|line| line.contains("refused"));
         assert!(lines.clone().count() < 60, "{:#?}", lines.collect::<Vec<_>>());
     }
     world.kill(3);
-    world.give_secret(leader, 3);
-    world.start(3, 1 << 40);
+    world.join(leader, 3, 1 << 40);
     world.run(Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 4, "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.hosts[3].settings.belonging.kept, world.hosts[leader].settings.belonging.kept);
@@ -51,9 +50,7 @@ fn single_server_admits_another_only_with_its_secret() {
 #[test]
 fn witnessing_a_bootstrap_does_not_make_a_server_a_member() {
     let mut world = World::new(4, 3);
-    (0..4).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(30));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(4, 1 << 40, Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
     let members: Vec<usize> = (0..4).filter(|n| !world.hosts[*n].keys.is_empty()).collect();
     assert_eq!(members.len(), 3);
@@ -68,9 +65,7 @@ fn bootstrap_uses_a_configured_secret_and_requires_it_for_joins() {
     (1..4).for_each(|n| world.give_secret(0, n));
     world.hosts[0].settings.belonging = world.hosts[1].settings.belonging.clone();
     world.hosts[3].settings.belonging = Default::default();
-    (0..4).for_each(|n| world.start(n, 1 << 40));
-    world.run(Duration::from_secs(20));
-    let leader = world.leader().unwrap();
+    let leader = world.elect(4, 1 << 40, Duration::from_secs(20));
     assert!(leader < 3 && voters(&world, leader) == 3, "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.hosts[leader].settings.belonging.kept.secret.0, [9; 32]);
     // One more, set up as they were.
@@ -88,15 +83,15 @@ fn an_operator_changes_the_secret_for_another() {
     // One is away: it comes back with the old one, and hears of the new one.
     let away = (leader + 1) % 3;
     world.kill(away);
-    let asked = (leader + 2) % 3;
-    let conn = world.ask(asked, "PUT", "/v1/operator/cluster-secret/rotate");
+    let via = (leader + 2) % 3;
+    let conn = world.ask(via, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
-    assert!(world.heard(asked, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(asked, conn));
+    assert!(world.received(via, conn).starts_with("HTTP/1.1 200"), "{}", world.received(via, conn));
     let kept = world.hosts[leader].settings.belonging.kept.clone();
     assert!(kept.secret != before && kept.before == before);
     let conn = world.ask(leader, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
-    assert!(world.heard(leader, conn).contains(&format!("s{away}")), "{}", world.heard(leader, conn));
+    assert!(world.received(leader, conn).contains(&format!("s{away}")), "{}", world.received(leader, conn));
     world.start(3, 1 << 40);
     world.run(Duration::from_secs(10));
     assert_eq!(voters(&world, leader), 3, "the old one is for members alone");

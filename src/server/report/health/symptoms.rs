@@ -56,8 +56,8 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) keys: [Option<Condition>; 2],
 }
 
-/// The facts about health that no other state machine keeps.
-#[derive(Debug)]
+/// The observations about health that no other state machine keeps.
+#[derive(Debug, Default)]
 pub(in crate::server) struct Observations {
     started: Instant,
     /// Whether this process has ever been able to serve. Until then it is unavailable without any grace.
@@ -87,23 +87,7 @@ pub(in crate::server) struct Observations {
 
 impl Observations {
     pub(super) fn new(now: Instant) -> Observations {
-        Observations {
-            started: now,
-            has_served: false,
-            obstacle: None,
-            obstacle_changed_at: None,
-            waits_for: String::new(),
-            disk_stalled_at: None,
-            transfer_seen_at: Instant::ZERO,
-            lacks_database: false,
-            lag: None,
-            certificates: Vec::new(),
-            tls: TlsStatus::default(),
-            next_expiry: None,
-            data_dir_is_gone: false,
-            audit_lines_lost: 0,
-            audit_failed_at: None,
-        }
+        Observations { started: now, ..Observations::default() }
     }
 
     /// Returns the time at which a condition begins without any input.
@@ -299,7 +283,8 @@ impl Observations {
         if cx.now.since(since.max(self.transfer_seen_at)) >= GRACE {
             return Some(Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy));
         }
-        // It begins early, so that followers know of it before the calls that they have forwarded count as hanging.
+        // The condition begins early, so that followers know of it before the calls that they have forwarded count as
+        // hanging.
         (self.transfer_seen_at >= since + GRACE / 2).then(slow_replication)
     }
 
@@ -418,7 +403,7 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
         return None;
     }
     let state = cx.current_state.load();
-    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|sealer| sealer.has(key_id));
+    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|cipher| cipher.has(key_id));
     let keys = state.signing_keys();
     let needed = keys.iter().rev().enumerate().filter(|(age, key)| *age == 0 || state.is_key_used(&key.key_id));
     let (all, missing) = (keys.len(), needed.filter(|(_, key)| !has(&key.key_id)).count());

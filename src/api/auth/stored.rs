@@ -18,12 +18,12 @@ const NAMESPACE: &str = "\u{1}secret";
 
 impl VariableCipher {
     /// Encrypts the secret that has this digest.
-    pub(crate) fn seal_secret(&self, digest: &str, secret: &[u8]) -> Result<EncryptedItems, DecryptError> {
+    pub(crate) fn encrypt_secret(&self, digest: &str, secret: &[u8]) -> Result<EncryptedItems, DecryptError> {
         self.seal(NAMESPACE, digest, 0, secret)
     }
 
     /// Decrypts the copy of a secret.
-    pub(crate) fn open_secret(&self, copy: &SecretCopy) -> Result<Vec<u8>, DecryptError> {
+    pub(crate) fn decrypt_secret(&self, copy: &SecretCopy) -> Result<Vec<u8>, DecryptError> {
         match &*copy.sealed.key_id {
             UNENCRYPTED => Ok(copy.sealed.bytes.0.to_vec()),
             _ => self.open(NAMESPACE, &copy.digest, &copy.sealed),
@@ -39,7 +39,7 @@ pub(crate) fn for_log(command: Command, state: &State, ctx: &Ctx) -> Command {
         return command;
     }
     with_digests(command, Source::Caller, |digest, secret| {
-        ctx.sealer.as_ref()?.seal_secret(digest, secret.as_bytes()).ok()
+        ctx.sealer.as_ref()?.encrypt_secret(digest, secret.as_bytes()).ok()
     })
 }
 
@@ -58,7 +58,7 @@ pub(in crate::api) fn reveal(
     }
     let Some(copy) = state.secret_copy(holder, stored) else { return Ok(String::new()) };
     let secret = match ctx.sealer.as_deref() {
-        Some(cipher) => cipher.open_secret(copy).map_err(|error| match error {
+        Some(cipher) => cipher.decrypt_secret(copy).map_err(|error| match error {
             DecryptError::NoKey(id) => {
                 HandlerError::new(ErrorKind::MissingKey, format!("the secret is encrypted with key {id}{NOT_IN_RING}"))
             }

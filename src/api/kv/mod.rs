@@ -19,15 +19,15 @@ use super::auth::owner::Owner;
 use super::var::read::NO_KEY_RING;
 
 /// A caller's permissions on keys and sessions.
-struct Rights<'a> {
+struct Permissions<'a> {
     access: Authorization,
     namespace: &'a str,
 }
 
-impl<'a> Rights<'a> {
+impl<'a> Permissions<'a> {
     /// Resolves a token.
-    fn of(token: &str, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
-        Ok(Rights { access: access(token, state, ctx)?, namespace: &ctx.server.consul_namespace })
+    fn of(token: &str, state: &State, ctx: &'a Ctx) -> Result<Permissions<'a>, HandlerError> {
+        Ok(Permissions { access: access(token, state, ctx)?, namespace: &ctx.server.consul_namespace })
     }
 
     fn allow(&self, key: &str, capability: VarCapability) -> bool {
@@ -63,6 +63,6 @@ fn open(row: &KvRow, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
     let Some(sealed) = &row.sealed else { return Ok(Vec::new()) };
     let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
     cipher
-        .open_value(&row.key, sealed)
+        .decrypt_value(&row.key, sealed)
         .map_err(|error| HandlerError::new(error.kind(), format!("key {:?}: {error}", row.key)))
 }

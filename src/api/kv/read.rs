@@ -11,7 +11,7 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse};
 
-use super::{Rights, check_key, open};
+use super::{Permissions, check_key, open};
 
 /// Most visible keys that are visited to find the index of a list that does not return them all. Beyond that, the list has the
 /// index of the whole table, with which a blocking query may return once too often.
@@ -26,8 +26,8 @@ const ENTRY_BYTES: usize = 80;
 /// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvReadRequest = arguments(request)?;
-    let rights = Rights::of(&args.query.auth_token, state, ctx)?;
-    rights.access.require(rights.allow(&args.key, VarCapability::Read))?;
+    let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
+    permissions.access.require(permissions.allow(&args.key, VarCapability::Read))?;
     check_key(&args.key, false).map_err(|text| coded(400, text))?;
     let row = state.kv(&args.key);
     let index = row.map_or(state.kv_index(), |row| Index(row.modify_index));
@@ -45,19 +45,19 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvListRequest = arguments(request)?;
     let query = &args.query;
-    let rights = Rights::of(&query.auth_token, state, ctx)?;
+    let permissions = Permissions::of(&query.auth_token, state, ctx)?;
     check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
-    let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
+    let sees_any = permissions.access.acl.has_variable_rules(permissions.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
     let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
-    let sees_all = if sees_any { sees_all(&args, &rights) } else { Some(false) };
+    let sees_all = if sees_any { sees_all(&args, &permissions) } else { Some(false) };
     let index = match sees_all {
         // Passing over the hidden keys would cost each page as much as the whole list.
         None if !returns_all => state.kv_index(),
-        _ => prefix_index(state, &query.prefix, most, visibility(&args, &rights).filter(|_| sees_any)),
+        _ => prefix_index(state, &query.prefix, most, visibility(&args, &permissions).filter(|_| sees_any)),
     };
     // The list omits what the caller may not see, so it changes with the permissions too.
-    let index = index.max(rights.access.changed_at(state));
+    let index = index.max(permissions.access.changed_at(state));
     // A query that only the hidden keys under its prefix could wake would reveal them by returning.
     let keys = || match sees_all {
         Some(true) => vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()],
@@ -67,7 +67,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking(request, ctx, query, index, keys, |meta| {
         let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };
         if sees_any {
-            fill(&mut reply, &args, &rights, state, ctx)?;
+            fill(&mut reply, &args, &permissions, state, ctx)?;
         }
         Ok(body(&reply))
     })
@@ -78,14 +78,14 @@ fn capability(args: &KvListRequest) -> VarCapability {
 }
 
 /// Returns whether the caller may see the keys in this list, or `None` if that depends on the key.
-fn sees_all(args: &KvListRequest, rights: &Rights<'_>) -> Option<bool> {
-    rights.access.acl.allows_variables_under(rights.namespace, &args.query.prefix, capability(args))
+fn sees_all(args: &KvListRequest, permissions: &Permissions<'_>) -> Option<bool> {
+    permissions.access.acl.allows_variables_under(permissions.namespace, &args.query.prefix, capability(args))
 }
 
 /// Returns a test of whether the caller may see a key in this list, or `None` if it may see no key.
-fn visibility<'a>(args: &KvListRequest, rights: &'a Rights<'_>) -> Option<impl Fn(&str) -> bool + 'a> {
-    let (capability, for_all) = (capability(args), sees_all(args, rights));
-    (for_all != Some(false)).then_some(move |key: &str| for_all.is_some() || rights.allow(key, capability))
+fn visibility<'a>(args: &KvListRequest, permissions: &'a Permissions<'_>) -> Option<impl Fn(&str) -> bool + 'a> {
+    let (capability, for_all) = (capability(args), sees_all(args, permissions));
+    (for_all != Some(false)).then_some(move |key: &str| for_all.is_some() || permissions.allow(key, capability))
 }
 
 /// Returns the index of a prefix: that of its newest visible key or of the table's last deletion. If it has more than
@@ -104,14 +104,14 @@ fn prefix_index(state: &State, prefix: &str, most: usize, is_visible: Option<imp
 fn fill(
     reply: &mut KvReadResponse,
     args: &KvListRequest,
-    rights: &Rights<'_>,
+    permissions: &Permissions<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> Result<(), HandlerError> {
     let prefix = args.query.prefix.as_str();
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
-    let Some(is_visible) = visibility(args, rights) else { return Ok(()) };
+    let Some(is_visible) = visibility(args, permissions) else { return Ok(()) };
     while let Some(row) = rows.find(|row| is_visible(&row.key)) {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();

@@ -23,7 +23,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::kv::KvSessionSpec;
 use crate::wire::json::go_duration_text;
 
-use super::Rights;
+use super::Permissions;
 
 /// The shortest TTL, unless `locks.min_ttl` is shorter.
 pub(in crate::api) const MIN_TTL: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
 /// Holdfast.KVSessionCreate. Requires the permission to write some key.
 pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionCreateRequest = arguments(request)?;
-    let Rights { access, namespace } = Rights::of(&args.write.auth_token, state, ctx)?;
+    let Permissions { access, namespace } = Permissions::of(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_some_variable(namespace, VarCapability::Write))?;
     if args.name.len().max(args.node.len()) > MAX_NAME_BYTES {
         return Err(coded(400, format_args!("Name and Node are limited to {MAX_NAME_BYTES} bytes")));
@@ -95,10 +95,10 @@ pub(in crate::api) fn finish_create(id: &Arc<str>, index: Index) -> HandlerResul
 /// Holdfast.KVSessionRenew.
 pub(in crate::api) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionRequest = arguments(request)?;
-    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
+    let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let session = state.kv_session(&args.id).ok_or_else(|| session_not_found(&args.id))?;
-    rights.access.require(rights.may_use(session, state))?;
+    permissions.access.require(permissions.may_use(session, state))?;
     let finish = Finish::KvSessionRenewed(Arc::clone(&session.spec.id));
     Ok(Outcome::Propose { command: Command::KvSessionRenew { id: args.id }, finish })
 }
@@ -112,12 +112,12 @@ pub(in crate::api) fn finish_renew(id: &str, index: Index, state: &State, ctx: &
 /// Holdfast.KVSessionDestroy. Succeeds also if the session is gone.
 pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionRequest = arguments(request)?;
-    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
+    let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let Some(session) = state.kv_session(&args.id) else {
         return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
     };
-    rights.access.require(rights.may_use(session, state))?;
+    permissions.access.require(permissions.may_use(session, state))?;
     Ok(Outcome::Propose { command: Command::KvSessionDestroy { id: args.id }, finish: Finish::WriteMeta })
 }
 
@@ -141,11 +141,11 @@ fn show<'a>(
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
-    let rights = Rights::of(&query.auth_token, state, ctx)?;
+    let permissions = Permissions::of(&query.auth_token, state, ctx)?;
     let keys = || vec![WatchKey::kv_sessions()];
     blocking(request, ctx, query, state.kv_sessions_index(), keys, |meta| {
-        let sees_all = rights.access.acl.operator_read();
-        let visible = sessions.filter(|session| sees_all || rights.may_use(session, state));
+        let sees_all = permissions.access.acl.operator_read();
+        let visible = sessions.filter(|session| sees_all || permissions.may_use(session, state));
         Ok(body(&KvSessionsResponse { sessions: visible.map(|session| stub(session, state)).collect(), meta }))
     })
 }

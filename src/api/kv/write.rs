@@ -19,15 +19,15 @@ use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 
 use super::session::check_id;
-use super::{Rights, check_key, open};
+use super::{Permissions, check_key, open};
 
 /// Holdfast.KVApply.
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let rights = rights_of(&args, state, ctx)?;
+    let permissions = permissions_of(&args, state, ctx)?;
     let [requested] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
     let verb = check(requested).map_err(|(status, text)| coded(status, text))?;
-    let op = prepare(verb, requested, &rights, state, ctx)?;
+    let op = prepare(verb, requested, &permissions, state, ctx)?;
     check_quota(std::slice::from_ref(&op), state, ctx)?;
     Ok(Outcome::Propose { command: Command::KvApply(op), finish: Finish::KvWrite })
 }
@@ -35,7 +35,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 /// Holdfast.KVTxn.
 pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let rights = rights_of(&args, state, ctx)?;
+    let permissions = permissions_of(&args, state, ctx)?;
     if args.ops.len() > MAX_TXN_OPS {
         return Err(coded(413, too_many_operations(args.ops.len())));
     }
@@ -51,14 +51,14 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         let verb = check(requested).map_err(|(status, text)| coded(status, format_args!("operation {nth}: {text}")))?;
         if verb == KvVerb::DeleteTree {
             let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&requested.key));
-            rights.access.require(written.all(|op| rights.allow(&op.key, VarCapability::Destroy)))?;
+            permissions.access.require(written.all(|op| permissions.allow(&op.key, VarCapability::Destroy)))?;
         }
         // A write of an equal value keeps the key's index, so a later condition on that index compares the values.
         let compares_index = matches!(verb, KvVerb::Cas | KvVerb::DeleteCas);
         if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *requested.key) {
-            rights.access.require(rights.allow(&requested.key, VarCapability::Read))?;
+            permissions.access.require(permissions.allow(&requested.key, VarCapability::Read))?;
         }
-        ops.push(prepare(verb, requested, &rights, state, ctx)?);
+        ops.push(prepare(verb, requested, &permissions, state, ctx)?);
     }
     check_quota(&ops, state, ctx)?;
     Ok(Outcome::Propose { command: Command::KvTxn { ops }, finish: Finish::KvWrite })
@@ -75,10 +75,10 @@ pub(in crate::api) fn value_too_large(bytes: usize) -> String {
 }
 
 /// Returns the permissions of a caller that has any rule for keys.
-fn rights_of<'a>(args: &KvWriteRequest, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
-    let rights = Rights::of(&args.write.auth_token, state, ctx)?;
-    rights.access.require(rights.access.acl.has_variable_rules(rights.namespace))?;
-    Ok(rights)
+fn permissions_of<'a>(args: &KvWriteRequest, state: &State, ctx: &'a Ctx) -> Result<Permissions<'a>, HandlerError> {
+    let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
+    permissions.access.require(permissions.access.acl.has_variable_rules(permissions.namespace))?;
+    Ok(permissions)
 }
 
 /// Validates an operation and returns its verb. The error is a status and a text.
@@ -102,30 +102,30 @@ fn check(requested: &KvOperation) -> Result<KvVerb, (u16, String)> {
 fn prepare(
     verb: KvVerb,
     requested: &KvOperation,
-    rights: &Rights<'_>,
+    permissions: &Permissions<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> Result<KvOp, HandlerError> {
-    let (key, acl) = (requested.key.as_str(), &rights.access.acl);
+    let (key, acl) = (requested.key.as_str(), &permissions.access.acl);
     let mut op = KvOp { verb, key: key.into(), index: requested.index, ..KvOp::default() };
-    rights.access.require(match verb {
+    permissions.access.require(match verb {
         KvVerb::DeleteTree => {
             op.index = if acl.management { 0 } else { state.api_index().0.max(1) };
-            let may_delete = |key: &str| rights.allow(key, VarCapability::Destroy);
+            let may_delete = |key: &str| permissions.allow(key, VarCapability::Destroy);
             // If a prefix without keys were always allowed, the answer would tell whether somebody else has keys there.
             let is_own = || may_delete(key) || state.kv_under(key, "").next().is_some();
             acl.management || (is_own() && state.kv_under(key, "").all(|row| may_delete(&row.key)))
         }
-        _ if verb.deletes() => rights.allow(key, VarCapability::Destroy),
-        _ if verb.writes() => rights.allow(key, VarCapability::Write),
-        _ => rights.allow(key, VarCapability::Read),
+        _ if verb.deletes() => permissions.allow(key, VarCapability::Destroy),
+        _ if verb.writes() => permissions.allow(key, VarCapability::Write),
+        _ => permissions.allow(key, VarCapability::Read),
     })?;
     if verb.takes_session() {
         let session = state.kv_session(&requested.session);
-        rights.access.require(session.is_none_or(|session| rights.may_use(session, state)))?;
+        permissions.access.require(session.is_none_or(|session| permissions.may_use(session, state)))?;
         // The end of such a session deletes its keys.
         let deletes_later = verb == KvVerb::Lock && session.is_some_and(|session| session.spec.deletes);
-        rights.access.require(!deletes_later || rights.allow(key, VarCapability::Destroy))?;
+        permissions.access.require(!deletes_later || permissions.allow(key, VarCapability::Destroy))?;
         op.session.clone_from(&requested.session);
     }
     if !verb.writes() {
@@ -133,7 +133,7 @@ fn prepare(
     }
     op.flags = requested.flags;
     // An index that stays would tell a caller who may not read the value that it has guessed right.
-    let may_compare = rights.allow(key, VarCapability::Read);
+    let may_compare = permissions.allow(key, VarCapability::Read);
     if !requested.value.0.is_empty() || !may_compare {
         let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };

@@ -52,7 +52,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
 
 /// Holdfast.NodeHeard: the time of a node's last heartbeat, known to the leader. It changes often, so this never
 /// blocks.
-pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn last_heartbeat(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;

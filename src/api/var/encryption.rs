@@ -160,7 +160,7 @@ impl VariableCipher {
 
     /// Encrypts the value of a Consul key. With a fixed seed the nonce is a keyed digest of the key and the value, so
     /// the state can tell from equal bytes that a write changes nothing.
-    pub(crate) fn seal_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+    pub(crate) fn encrypt_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
         self.encrypt_value_with(0, key, plain)
     }
 
@@ -175,7 +175,7 @@ impl VariableCipher {
     }
 
     /// Decrypts the value of a Consul key.
-    pub(crate) fn open_value(&self, key: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
+    pub(crate) fn decrypt_value(&self, key: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
         self.open(KV_NAMESPACE, key, sealed)
     }
 

@@ -75,7 +75,7 @@ pub struct Disks {
     pub is_full: bool,
     /// Free space that a leader's entries must leave for a snapshot of the state that they lead to. 0 if the group has
     /// no majority without this replica.
-    pub(crate) snapshot_room_bytes: u64,
+    pub(crate) snapshot_reserve_bytes: u64,
 }
 
 /// A change of one member. The new configuration is entered by joint consensus (Raft dissertation 4.3), so that any of

@@ -57,9 +57,9 @@ impl RaftReplica {
             None if self.declines(now, &message) => return,
             None => self.confirm_loss(&message),
         }
-        let snapshot_room_bytes = self.disks.snapshot_room_bytes;
+        let snapshot_reserve_bytes = self.disks.snapshot_reserve_bytes;
         if message.get_msg_type() == MessageType::MsgAppend
-            && !self.space.trim_append(&mut message, snapshot_room_bytes)
+            && !self.space.trim_append(&mut message, snapshot_reserve_bytes)
         {
             return;
         }

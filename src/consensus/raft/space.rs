@@ -45,13 +45,13 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// Cuts a leader's append down to the entries that fit and leave `snapshot_room_bytes` free. The leader sends the
+    /// Cuts a leader's append down to the entries that fit and leave `snapshot_reserve_bytes` free. The leader sends the
     /// rest again. Returns false if no entry fits, so that the message must be treated as lost.
-    pub(super) fn trim_append(&mut self, message: &mut Message, snapshot_room_bytes: u64) -> bool {
+    pub(super) fn trim_append(&mut self, message: &mut Message, snapshot_reserve_bytes: u64) -> bool {
         let Some(disk) = self.disk.filter(|disk| disk.floor_bytes > 0) else { return true };
         // A new leader's first entry must get through even at the very end, or no server could serve reads.
         let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
-        let budget = match snapshot_room_bytes {
+        let budget = match snapshot_reserve_bytes {
             0 => budget,
             reserved => budget.min(disk.usable_bytes().saturating_sub(reserved)),
         };

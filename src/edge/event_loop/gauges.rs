@@ -16,7 +16,7 @@ use crate::base::time::{Clock, Instant};
 use crate::edge::storage::data_dir::part_ids;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::snapshots::SnapshotFiles;
-use crate::server::context::space::judge;
+use crate::server::context::space::disk_status;
 use crate::server::io::{Input, ProcessStats};
 use crate::server::machine::Machine;
 use crate::state::State;
@@ -105,7 +105,7 @@ impl DiskSpace {
             snapshot_bytes: self.snapshots.as_ref().map_or(0, |(_, state)| state.load().bytes_about()),
             surplus_bytes: surplus().max(before),
         };
-        Some(judge(self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short), reading))
+        Some(disk_status(self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short), reading))
     }
 }
 

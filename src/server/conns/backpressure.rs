@@ -209,14 +209,14 @@ mod tests {
         frame(FrameType::Data, SYN, stream, &call, call.len())
     }
 
-    /// Adds the bytes received on each stream to `heard`.
-    fn hear(rig: &mut Rig, conn: ConnId, heard: &mut BTreeMap<u32, usize>) {
-        let bytes = rig.heard(conn);
+    /// Adds the bytes received on each stream to `received`.
+    fn hear(rig: &mut Rig, conn: ConnId, received: &mut BTreeMap<u32, usize>) {
+        let bytes = rig.received(conn);
         let mut rest = bytes.as_slice();
         while let Some((head, after)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let header = Header::decode(head).unwrap();
             let length = if header.frame_type == FrameType::Data { header.length as usize } else { 0 };
-            *heard.entry(header.stream).or_default() += length;
+            *received.entry(header.stream).or_default() += length;
             rest = &after[length..];
         }
     }
@@ -224,25 +224,26 @@ mod tests {
     #[test]
     fn large_reply_over_the_unread_cap_is_rebuilt_later() {
         let mut rig = rig();
-        let (conn, mut heard) = (rig.dial(3), BTreeMap::new());
+        let (conn, mut received) = (rig.dial(3), BTreeMap::new());
         let streams = [1, 3, 5, 7, 9, 11];
         for stream in streams {
             ask(&mut rig, conn, stream, "Node.GetNode");
         }
-        hear(&mut rig, conn, &mut heard);
-        let begun = |heard: &BTreeMap<u32, usize>| streams.map(|stream| heard.get(&stream).is_some_and(|len| *len > 0));
-        assert_eq!(begun(&heard), [true, true, true, false, false, false]);
+        hear(&mut rig, conn, &mut received);
+        let begun =
+            |received: &BTreeMap<u32, usize>| streams.map(|stream| received.get(&stream).is_some_and(|len| *len > 0));
+        assert_eq!(begun(&received), [true, true, true, false, false, false]);
         assert_eq!(rig.server.calls.len(), 3);
         // Small ones pass.
         ask(&mut rig, conn, 13, "Status.Ping");
-        hear(&mut rig, conn, &mut heard);
-        assert!(heard[&13] > 0);
+        hear(&mut rig, conn, &mut received);
+        assert!(received[&13] > 0);
         // Each that is read makes room for one.
         for (round, stream) in streams.into_iter().enumerate() {
             rig.say(conn, &frame(FrameType::WindowUpdate, 0, stream, &[], LARGE));
-            hear(&mut rig, conn, &mut heard);
-            assert!(heard[&stream] > LARGE, "{heard:?}");
-            assert_eq!(begun(&heard).iter().filter(|begun| **begun).count(), (round + 4).min(6));
+            hear(&mut rig, conn, &mut received);
+            assert!(received[&stream] > LARGE, "{received:?}");
+            assert_eq!(begun(&received).iter().filter(|begun| **begun).count(), (round + 4).min(6));
         }
         assert_eq!(rig.server.calls.len(), 0);
     }
@@ -262,7 +263,7 @@ mod tests {
     fn deferred_calls_finish_even_if_the_client_reads_nothing() {
         for gone in [false, true] {
             let mut rig = rig();
-            let (conn, mut heard) = (rig.dial(3), BTreeMap::new());
+            let (conn, mut received) = (rig.dial(3), BTreeMap::new());
             for nth in 0..20 {
                 ask(&mut rig, conn, 2 * nth + 1, "Node.GetNode");
             }
@@ -271,8 +272,8 @@ mod tests {
                 rig.feed(Input::Eof { conn });
             } else {
                 rig.wait(Duration::from_secs(1));
-                hear(&mut rig, conn, &mut heard);
-                assert!((0..20).all(|nth| heard[&(2 * nth + 1)] == 256 * 1024), "{heard:?}");
+                hear(&mut rig, conn, &mut received);
+                assert!((0..20).all(|nth| received[&(2 * nth + 1)] == 256 * 1024), "{received:?}");
             }
             assert_eq!(rig.server.calls.len(), 0);
         }

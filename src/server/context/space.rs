@@ -64,7 +64,7 @@ struct Refusal {
 }
 
 /// Returns the status of a disk from a reading, with the hysteresis of [`is_short`].
-pub(crate) fn judge(was_short: bool, reading: DiskStatus) -> DiskStatus {
+pub(crate) fn disk_status(was_short: bool, reading: DiskStatus) -> DiskStatus {
     DiskStatus { is_short: is_short(was_short, reading.free_after_snapshot(), reading.floor_bytes), ..reading }
 }
 
@@ -188,7 +188,7 @@ impl SpaceMonitor {
     /// Records a reading of this server's disk. Returns whether its level of shortage has changed.
     pub(in crate::server) fn read(&mut self, reading: DiskStatus) -> bool {
         let before = self.own.unwrap_or_default();
-        let is_short = judge(before.is_short, self.once_caught_up(reading)).is_short;
+        let is_short = disk_status(before.is_short, self.once_caught_up(reading)).is_short;
         let mut disk = DiskStatus { is_short, ..reading };
         // A quota, or a snapshot that is larger than its estimate, shows only in a snapshot that does not fit.
         disk.is_short |= self.is_postponed && disk.floor_bytes > 0;
@@ -244,7 +244,7 @@ impl SpaceMonitor {
             bytes => DiskStatus { snapshot_bytes: disk.snapshot_bytes.min(bytes), ..disk },
         };
         let is_full = self.own.is_some_and(|disk| smaller(disk).is_full()) && is_spared;
-        let disks = Disks { short, is_full, snapshot_room_bytes: self.snapshot_room_bytes(servers) };
+        let disks = Disks { short, is_full, snapshot_reserve_bytes: self.snapshot_reserve_bytes(servers) };
         if disks != self.reported {
             self.reported = disks.clone();
             self.actions.push_back(SpaceAction::Tell(disks));
@@ -267,7 +267,7 @@ impl SpaceMonitor {
 
     /// Returns the free space that the leader's entries must leave. A server that catches up would otherwise fill its
     /// disk with the log, and have no space for the snapshot that lets it drop that log.
-    fn snapshot_room_bytes(&self, servers: &SpaceContext<'_>) -> u64 {
+    fn snapshot_reserve_bytes(&self, servers: &SpaceContext<'_>) -> u64 {
         let floor_bytes = self.own.map_or(0, |disk| disk.floor_bytes);
         if floor_bytes == 0 || servers.leads || !is_dispensable(servers.all, servers.own.0) {
             return 0;

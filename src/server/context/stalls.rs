@@ -84,11 +84,11 @@ mod tests {
     fn deadline_fires_only_after_earlier_input_is_read() {
         let mut rig = Rig::new();
         let most = register(&mut rig);
-        let (registered, heard) = (rig.now, rig.now + (most - SECOND));
+        let (registered, received) = (rig.now, rig.now + (most - SECOND));
         rig.wait(most - SECOND);
         while rig.now < registered + most + 5 * SECOND {
             rig.now += SECOND / 2;
-            rig.hand_in(Input::Heard(heard));
+            rig.hand_in(Input::Heard(received));
             rig.hand_in(Input::Timeout);
         }
         assert_eq!(downs(&rig), 0, "something may wait to be read");

@@ -163,7 +163,7 @@ fn a_recursive_delete_names_its_keys() {
 #[test]
 fn no_form_of_a_request_hides_its_caller() {
     let (mut rig, root) = audited();
-    let accessor = rig.root.load().token_by_secret(&root).unwrap().body.accessor_id.clone();
+    let accessor = rig.current_state.load().token_by_secret(&root).unwrap().body.accessor_id.clone();
     for decoy in ["Var", "Tokens", "Node"] {
         let body = owned(|e| {
             e.map(5);

@@ -12,7 +12,7 @@ use crate::wire::msgpack::Msg;
 fn write_and_leave(rig: &mut Rig, method: &str, request: &impl Msg) {
     rig.log = Log::Waits;
     let conn = rig.call(method, request);
-    assert_eq!(rig.waiting.len(), 1, "{:?}", rig.heard(conn));
+    assert_eq!(rig.waiting.len(), 1, "{:?}", rig.received(conn));
     rig.feed(Input::Failed { conn, error: "reset".to_owned() });
     rig.agree();
 }
@@ -21,7 +21,7 @@ fn write_and_leave(rig: &mut Rig, method: &str, request: &impl Msg) {
 fn a_node_that_dies_while_it_registers_is_marked_down() {
     let mut rig = Rig::new();
     write_and_leave(&mut rig, "Node.Register", &registration(1, "a"));
-    let status = |rig: &Rig| rig.root.load().node(&node_id(1)).unwrap().status;
+    let status = |rig: &Rig| rig.current_state.load().node(&node_id(1)).unwrap().status;
     assert_eq!(status(&rig), NodeStatus::Ready);
     rig.wait(rig.server.settings.heartbeat_failover_ttl + Duration::from_secs(5));
     assert_eq!(status(&rig), NodeStatus::Down);
@@ -34,7 +34,7 @@ fn a_drain_completes_without_its_caller() {
     let drain_strategy = Some(DrainStrategy::default());
     let request = NodeUpdateDrainRequest { node_id: node_id(1), drain_strategy, write: write(), ..Default::default() };
     write_and_leave(&mut rig, "Node.UpdateDrain", &request);
-    let state = rig.root.load_full();
+    let state = rig.current_state.load_full();
     let node = state.node(&node_id(1)).unwrap();
     assert!(node.drain.is_none() && !node.eligible);
 }
@@ -65,5 +65,5 @@ fn a_node_that_is_drained_as_its_ttl_expires_goes_down_at_once() {
     rig.log = Log::Applies;
     rig.agree();
     rig.wait(Duration::from_secs(2));
-    assert_eq!(rig.root.load().node(&node_id(1)).unwrap().status, NodeStatus::Down);
+    assert_eq!(rig.current_state.load().node(&node_id(1)).unwrap().status, NodeStatus::Down);
 }

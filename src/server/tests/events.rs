@@ -43,11 +43,11 @@ fn subscriber_between_a_snapshot_and_its_notice_gets_a_gap() {
     rig.feed(Input::Notices(vec![Notice::Applied { index: Index(last), touched, events: Events::new() }]));
 
     for (index, gap, conn) in subscribers {
-        let heard = String::from_utf8_lossy(&rig.heard(conn)).into_owned();
-        assert!(!heard.contains("resubscribe"), "from {index}: {heard}");
+        let received = String::from_utf8_lossy(&rig.received(conn)).into_owned();
+        assert!(!received.contains("resubscribe"), "from {index}: {received}");
         match gap {
-            Some(gap) => assert!(heard.contains(&gap), "from {index}: {heard}"),
-            None => assert!(!heard.contains("Gap"), "from {index}: {heard}"),
+            Some(gap) => assert!(received.contains(&gap), "from {index}: {received}"),
+            None => assert!(!received.contains("Gap"), "from {index}: {received}"),
         }
     }
 }
@@ -62,6 +62,6 @@ fn a_resumed_stream_starts_below_the_requested_index_only_if_the_server_lags() {
         let note = CallerInfo { resumes: true, ..CallerInfo::default() };
         let body = patched(&request.to_bytes(), &Patch { caller: Some(&note), ..Patch::default() }).unwrap();
         let conn = rig.stream("Event.Stream", &Raw(body.into()));
-        assert_eq!(rig.heard(conn), *beginning(applied));
+        assert_eq!(rig.received(conn), *beginning(applied));
     }
 }

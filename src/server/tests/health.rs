@@ -69,7 +69,8 @@ fn an_election_raises_no_alarm_but_a_lasting_one_does() {
 fn a_leader_is_unavailable_until_it_has_a_key_and_degraded_while_it_lacks_one() {
     let mut first = Rig::new();
     let without_its_key = |first: &Rig| {
-        let mut rig = Rig::on(State::clone(&first.root.load()), BTreeMap::from([("other".to_owned(), [1; 32])]));
+        let mut rig =
+            Rig::on(State::clone(&first.current_state.load()), BTreeMap::from([("other".to_owned(), [1; 32])]));
         rig.wait(6 * SECOND);
         rig
     };
@@ -79,7 +80,7 @@ fn a_leader_is_unavailable_until_it_has_a_key_and_degraded_while_it_lacks_one() 
     assert_eq!(conditions(&mut rig), ["degraded missing_keys"]);
 
     rig.disk = Ok(false);
-    rig.server = crate::server::Server::new(settings(), Arc::clone(&rig.root), rig.now, rig.server.ctx.wall);
+    rig.server = crate::server::Server::new(settings(), Arc::clone(&rig.current_state), rig.now, rig.server.ctx.wall);
     rig.lead(3);
     assert_eq!(conditions(&mut rig), ["unavailable starting"]);
     rig.wait(6 * SECOND);

@@ -24,8 +24,8 @@ fn get(rig: &mut Rig, conn: ConnId, target: &str, header: &str) {
     rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: a\r\n{header}\r\n").as_bytes());
 }
 
-fn heard(rig: &mut Rig, conn: ConnId) -> String {
-    String::from_utf8_lossy(&rig.heard(conn)).into_owned()
+fn received(rig: &mut Rig, conn: ConnId) -> String {
+    String::from_utf8_lossy(&rig.received(conn)).into_owned()
 }
 
 /// Registers a node with so many bytes beside it: an event of that size.
@@ -43,14 +43,14 @@ fn stream_to_a_client_that_never_reads_is_closed() {
     let (slow, quick) = (rig.dial_http(), rig.dial_http());
     for conn in [slow, quick] {
         get(&mut rig, conn, EVENTS, "");
-        assert!(heard(&mut rig, conn).ends_with("3\r\n{}\n\r\n"));
+        assert!(received(&mut rig, conn).ends_with("3\r\n{}\n\r\n"));
     }
     rig.deaf = Some(slow);
     for number in 0..20 {
         register(&mut rig, number, 50_000);
     }
     assert!(rig.server.to_send(slow).len() < 400_000, "{}", rig.server.to_send(slow).len());
-    assert!(rig.heard(quick).len() > 1_000_000);
+    assert!(rig.received(quick).len() > 1_000_000);
     rig.wait(BLOCKED_MAX - Duration::from_millis(1));
     assert_eq!(rig.server.streams.subscribers(), 2);
     rig.wait(Duration::from_millis(1));
@@ -58,7 +58,7 @@ fn stream_to_a_client_that_never_reads_is_closed() {
     assert!(rig.server.to_send(slow).is_empty(), "what it did not read is dropped");
     // The other one hears on; one that reads in between is not given up.
     rig.wait(Duration::from_secs(30));
-    assert!(heard(&mut rig, quick).contains("{}\n"));
+    assert!(received(&mut rig, quick).contains("{}\n"));
     rig.deaf = Some(quick);
     for number in 0..20 {
         register(&mut rig, 100 + number, 50_000);
@@ -81,7 +81,7 @@ fn health_checks_are_served_over_the_connection_limit() {
     let ask = |rig: &mut Rig, target: &str| {
         let conn = rig.dial_http();
         get(rig, conn, target, "");
-        heard(rig, conn).split(' ').nth(1).unwrap_or_default().to_owned()
+        received(rig, conn).split(' ').nth(1).unwrap_or_default().to_owned()
     };
     let health = ["/v1/agent/health", "/v1/status/leader", "/livez", "/readyz"];
     for round in 0..3 {
@@ -98,10 +98,10 @@ fn health_checks_are_served_over_the_connection_limit() {
     // A kept connection may ask for more as soon as there is a place.
     let kept = rig.dial_http();
     get(&mut rig, kept, health[1], "");
-    assert!(heard(&mut rig, kept).starts_with("HTTP/1.1 200 "));
+    assert!(received(&mut rig, kept).starts_with("HTTP/1.1 200 "));
     rig.feed(Input::Eof { conn: held[0] });
     get(&mut rig, kept, "/v1/regions", "");
-    assert!(heard(&mut rig, kept).starts_with("HTTP/1.1 200 "));
+    assert!(received(&mut rig, kept).starts_with("HTTP/1.1 200 "));
     assert_eq!(ask(&mut rig, "/v1/regions"), "429");
 }
 
@@ -117,11 +117,11 @@ fn large_replies_are_rendered_on_the_pool_unless_it_is_full() {
         rig.runs = runs;
         let overloads = rig.server.metrics().counter(Id::HandlerOverload);
         get(&mut rig, conn, "/v1/nodes", "");
-        let plain = heard(&mut rig, conn);
+        let plain = received(&mut rig, conn);
         let (_, plain) = plain.split_once("\r\n\r\n").unwrap();
         assert!(plain.len() > 120_000 && plain.starts_with("[{") && plain.ends_with("}]"));
         get(&mut rig, conn, "/v1/nodes", "Accept-Encoding: gzip\r\n");
-        let compressed = rig.heard(conn);
+        let compressed = rig.received(conn);
         let at = compressed.windows(4).position(|four| four == b"\r\n\r\n").unwrap() + 4;
         assert!(String::from_utf8_lossy(&compressed[..at]).contains("\r\nContent-Encoding: gzip\r\n"));
         let mut text = String::new();
@@ -144,8 +144,8 @@ fn filters_are_read_on_the_pool() {
     ] {
         rig.runs = has_capacity;
         get(&mut rig, conn, &format!("/v1/nodes?filter={filter}"), "");
-        let heard = heard(&mut rig, conn);
-        assert!(heard.split_once("\r\n\r\n").unwrap().1.starts_with(answer), "{heard}");
+        let received = received(&mut rig, conn);
+        assert!(received.split_once("\r\n\r\n").unwrap().1.starts_with(answer), "{received}");
     }
 }
 
@@ -154,11 +154,11 @@ fn filters_are_read_on_the_pool() {
 fn queries_of_a_disconnected_client_are_dropped() {
     let mut rig = rig();
     register(&mut rig, 1, 10);
-    let index = rig.root.load().nodes_index().0;
+    let index = rig.current_state.load().nodes_index().0;
     let waits = format!("/v1/nodes?index={index}&wait=60s");
     let conn = rig.dial_http();
     get(&mut rig, conn, &waits, "");
-    assert_eq!(heard(&mut rig, conn), "");
+    assert_eq!(received(&mut rig, conn), "");
     rig.feed(Input::Eof { conn });
     let streamed = rig.dial_http();
     get(&mut rig, streamed, EVENTS, "");
@@ -169,7 +169,7 @@ fn queries_of_a_disconnected_client_are_dropped() {
     let both = format!("GET /v1/regions HTTP/1.1\r\nHost: a\r\n\r\nGET {waits} HTTP/1.1\r\nHost: a\r\n\r\n");
     rig.say(pipelined, both.as_bytes());
     rig.feed(Input::Eof { conn: pipelined });
-    assert_eq!(heard(&mut rig, pipelined).matches("HTTP/1.1 200").count(), 1);
+    assert_eq!(received(&mut rig, pipelined).matches("HTTP/1.1 200").count(), 1);
     assert_eq!(
         (rig.server.streams.subscribers(), rig.server.parking.parked.waiters(), rig.server.calls.len()),
         (0, 0, 0)
@@ -181,7 +181,7 @@ fn queries_of_a_disconnected_client_are_dropped() {
 fn equal_blocking_queries_get_identical_replies_per_format() {
     let mut rig = rig();
     register(&mut rig, 1, 10);
-    let index = rig.root.load().nodes_index().0;
+    let index = rig.current_state.load().nodes_index().0;
     let waits = format!("/v1/nodes?index={index}&wait=60s");
     let conns: Vec<ConnId> = (0..10).map(|_| rig.dial_http()).collect();
     for (nth, conn) in conns.iter().enumerate() {
@@ -190,7 +190,7 @@ fn equal_blocking_queries_get_identical_replies_per_format() {
         get(&mut rig, *conn, &format!("{waits}{pretty}"), gzip);
     }
     register(&mut rig, 2, 10);
-    let mut answers: Vec<Vec<u8>> = conns.iter().map(|conn| rig.heard(*conn)).collect();
+    let mut answers: Vec<Vec<u8>> = conns.iter().map(|conn| rig.received(*conn)).collect();
     assert!(answers.iter().all(|answer| answer.starts_with(b"HTTP/1.1 200 OK\r\n")));
     answers.sort();
     answers.dedup();
@@ -203,11 +203,11 @@ fn a_stopping_server_ends_its_replies_in_order() {
     let (events, parked) = (rig.dial_http(), rig.dial_http());
     get(&mut rig, events, EVENTS, "");
     register(&mut rig, 1, 10);
-    let index = rig.root.load().nodes_index().0;
+    let index = rig.current_state.load().nodes_index().0;
     get(&mut rig, parked, &format!("/v1/nodes?index={index}"), "");
     rig.feed(Input::Stop);
-    assert!(heard(&mut rig, events).ends_with("0\r\n\r\n"));
-    let answer = heard(&mut rig, parked);
+    assert!(received(&mut rig, events).ends_with("0\r\n\r\n"));
+    let answer = received(&mut rig, parked);
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.contains("\r\nConnection: close\r\n"), "{answer}");
     // Whoever was not told that its connection ends may still use it.
     rig.wait_in_steps(3, Duration::from_secs(1));
@@ -227,6 +227,6 @@ fn connection_accepted_during_shutdown_is_answered() {
     }
     let late = rig.dial_http();
     get(&mut rig, late, "/v1/status/leader", "");
-    let answer = heard(&mut rig, late);
+    let answer = received(&mut rig, late);
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
 }

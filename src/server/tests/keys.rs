@@ -50,7 +50,7 @@ impl Rig {
 
     /// Starts another server on a snapshot of this one's state, with a copy of its key files.
     fn successor(&self) -> Rig {
-        let bytes: Vec<u8> = snapshot::write(&self.root.load()).flatten().collect();
+        let bytes: Vec<u8> = snapshot::write(&self.current_state.load()).flatten().collect();
         Rig::on(snapshot::read(&bytes).unwrap(), self.keys.clone())
     }
 }
@@ -111,7 +111,7 @@ fn writes_and_locks_during_re_encryption_are_kept() {
     let (locked_at, _) = rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
     rig.held_jobs = None;
     rig.agree();
-    let state = rig.root.load_full();
+    let state = rig.current_state.load_full();
     let var = |path| state.var("default", path).unwrap();
     let items = |path| rig.sealer(&new).open("default", path, var(path).sealed.as_ref().unwrap()).unwrap();
     assert_eq!((items("locked"), items("written"), rig.others(&new)), (b"before".to_vec(), b"after".to_vec(), 0));
@@ -166,7 +166,7 @@ fn beside_an_older_member_a_removal_is_recorded_only_after_the_upgrade() {
     assert!(!rig.holds_key(&old) && rig.proposed.iter().all(|command| command.tag() <= 44));
     let members = Membership { voters: vec![rig.server.settings.replica], ..Membership::default() };
     rig.feed(Input::Notices(vec![Notice::Members(members)]));
-    assert!(rig.root.load().is_key_removed(&old));
+    assert!(rig.current_state.load().is_key_removed(&old));
 }
 
 #[test]

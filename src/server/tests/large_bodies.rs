@@ -20,9 +20,9 @@ pub(super) fn request(line: &str, token: &str, body: &str) -> String {
 
 /// Takes the status and the body of the response on a connection.
 pub(super) fn response(rig: &mut Rig, conn: ConnId) -> (u16, String) {
-    let heard = String::from_utf8_lossy(&rig.heard(conn)).into_owned();
-    let status = heard.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
-    (status, heard.split_once("\r\n\r\n").unwrap_or_default().1.to_owned())
+    let received = String::from_utf8_lossy(&rig.received(conn)).into_owned();
+    let status = received.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
+    (status, received.split_once("\r\n\r\n").unwrap_or_default().1.to_owned())
 }
 
 fn begin(rig: &mut Rig, line: &str, token: &str, body: &str) -> (Vec<&'static str>, ConnId) {
@@ -78,8 +78,8 @@ fn pipelined_requests_are_answered_in_order() {
     let requests = [(PUT, "[".repeat(20_000)), (PUT, items(20_000)), ("GET /v1/var/b", String::new())];
     let bytes = requests.map(|(line, body)| request(line, "", &body)).concat();
     jobs_of(&mut rig, |rig| rig.say(conn, bytes.as_bytes()));
-    let heard = String::from_utf8(rig.heard(conn)).unwrap();
-    let statuses: Vec<&str> = heard.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
+    let received = String::from_utf8(rig.received(conn)).unwrap();
+    let statuses: Vec<&str> = received.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
     assert_eq!(statuses, ["400", "200", "404"]);
 }
 

@@ -108,7 +108,7 @@ fn no_method_decodes_a_large_request_on_the_loop() {
         assert_eq!(jobs.first(), Some(&"call"), "{method}");
         // These two wait for files, which the rig does not have.
         let waits = ["Holdfast.Reload", "Holdfast.SecretRotate"].contains(&method);
-        assert!(!rig.heard(conn).is_empty() || waits, "{method}");
+        assert!(!rig.received(conn).is_empty() || waits, "{method}");
     }
 }
 
@@ -138,10 +138,10 @@ fn large_conflicts_are_decrypted_on_the_pool_unless_it_is_full() {
     rig.call("Holdfast.VariablesTxn", &txn("set", 20, 60_000));
     let (jobs, conn) = call(&mut rig, "Holdfast.VariablesTxn", &txn("cas", 20, 1));
     assert_eq!(jobs, ["finish"]);
-    assert!(rig.heard(conn).len() > 1_200_000);
+    assert!(rig.received(conn).len() > 1_200_000);
     rig.runs = false;
     let conn = rig.call("Holdfast.VariablesTxn", &txn("cas", 20, 1));
-    assert!(rig.heard(conn).len() > 1_200_000);
+    assert!(rig.received(conn).len() > 1_200_000);
 }
 
 #[test]
@@ -158,13 +158,13 @@ fn a_large_write_is_applied_once_and_answered_again_on_the_pool() {
     let before = rig.proposed.len();
     let (_, conns) =
         jobs_of(&mut rig, |rig| [false, false].map(|resent| rig.call("Holdfast.VariablesTxn", &body(resent))));
-    let first = rig.heard(conns[0]);
-    assert_eq!((rig.heard(conns[1]), rig.proposed.len()), (first.clone(), before + 1));
+    let first = rig.received(conns[0]);
+    assert_eq!((rig.received(conns[1]), rig.proposed.len()), (first.clone(), before + 1));
     let (jobs, conn) = call(&mut rig, "Holdfast.VariablesTxn", &body(true));
-    assert_eq!((jobs, rig.heard(conn)), (vec!["parse", "finish"], first.clone()));
+    assert_eq!((jobs, rig.received(conn)), (vec!["parse", "finish"], first.clone()));
     rig.runs = false;
     let conn = rig.call("Holdfast.VariablesTxn", &body(true));
-    assert_eq!(rig.heard(conn), first, "a full pool must not turn an applied write into a refusal");
+    assert_eq!(rig.received(conn), first, "a full pool must not turn an applied write into a refusal");
 }
 
 #[test]
@@ -176,10 +176,10 @@ fn calls_on_one_stream_are_answered_in_order() {
     let conn = rig.dial(1);
     jobs_of(&mut rig, |rig| {
         calls.concat().chunks(50_000).for_each(|piece| rig.say(conn, piece));
-        assert!(rig.heard(conn).is_empty());
+        assert!(rig.received(conn).is_empty());
     });
-    let heard = String::from_utf8_lossy(&rig.heard(conn)).into_owned();
-    assert!(heard.find("VariablesTxn").unwrap() < heard.find("Status.Ping").unwrap());
+    let received = String::from_utf8_lossy(&rig.received(conn)).into_owned();
+    assert!(received.find("VariablesTxn").unwrap() < received.find("Status.Ping").unwrap());
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_large_waiter_queues_if_the_lock_was_taken_while_its_handler_ran() {
     rig.held_jobs = Some(Vec::new());
     rig.call("Variables.Apply", &VariablesApplyRequest { wait_time: 60_000_000_000, ..apply("lock-acquire", 20_000) });
     let job = rig.held_jobs.take().unwrap().pop().unwrap();
-    let outcome = crate::server::calls::run::run_job(&job, &rig.root.load());
+    let outcome = crate::server::calls::run::run_job(&job, &rig.current_state.load());
     let holder = rig.call("Variables.Apply", &apply("lock-acquire", 1));
     assert_eq!(rig.answer::<VariablesApplyResponse>(holder).unwrap().result, "ok");
     let before = rig.proposed.len();

@@ -50,7 +50,7 @@ fn release(rig: &mut Rig, lock_id: &str) {
 
 /// Returns a call's result, if it has been answered.
 fn result(rig: &mut Rig, conn: ConnId) -> Option<String> {
-    let bytes = rig.heard(conn);
+    let bytes = rig.received(conn);
     if bytes.is_empty() {
         return None;
     }
@@ -111,7 +111,7 @@ fn new_leader_grants_grace_then_expires_locks_in_bounded_batches() {
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 1);
     rig.wait(Duration::from_secs(3600));
     rig.wait_in_steps(20, Duration::from_millis(25));
-    assert_eq!((rig.root.load().lock_count(), expiries(&rig)), (0, vec![256, 256, 256, 256, 256, 220]));
+    assert_eq!((rig.current_state.load().lock_count(), expiries(&rig)), (0, vec![256, 256, 256, 256, 256, 220]));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn log_time_that_lags_causes_no_flood_of_expiries() {
     rig.wait(TTL);
     rig.log_lag = TTL / 2;
     rig.wait(TTL);
-    assert_eq!((rig.root.load().lock_count(), expiries(&rig)), (0, vec![1, 1]));
+    assert_eq!((rig.current_state.load().lock_count(), expiries(&rig)), (0, vec![1, 1]));
 }
 
 // R8.3: a renewal that waited while this server was stalled is read after the lock's time, and counts all the same.
@@ -289,7 +289,7 @@ fn a_list_waits_for_its_prefix() {
     let list = |rig: &mut Rig, prefix: &str| {
         let query = QueryOptions {
             prefix: prefix.to_owned(),
-            min_query_index: rig.root.load().vars_index().0,
+            min_query_index: rig.current_state.load().vars_index().0,
             ..query_options()
         };
         rig.call("Variables.List", &GenericRequest { query })
@@ -297,7 +297,7 @@ fn a_list_waits_for_its_prefix() {
     let (of_locks, of_others) = (list(&mut rig, "lo"), list(&mut rig, "other"));
     release(&mut rig, "0");
     assert_eq!(rig.answer::<VariablesListResponse>(of_locks).unwrap().data.len(), 1);
-    assert!(rig.heard(of_others).is_empty());
+    assert!(rig.received(of_others).is_empty());
 }
 
 fn with_acl() -> Rig {
@@ -319,7 +319,7 @@ fn subscribe(rig: &mut Rig) -> ConnId {
     let query = QueryOptions { auth_token: "5ec2e700-0000-4000-8000-000000000001".to_owned(), ..query_options() };
     let topics = BTreeMap::from([("*".to_owned(), vec!["*".to_owned()])]);
     let conn = rig.stream("Event.Stream", &EventStreamRequest { topics, index: -1, query });
-    let first = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap();
+    let first = EventStreamWrapper::from_bytes(&rig.received(conn)).unwrap();
     assert!(first.error.is_none(), "{first:?}");
     conn
 }
@@ -330,10 +330,10 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
     let mut rig = with_acl();
     let conn = subscribe(&mut rig);
     let closed = "subscription closed by server, client should resubscribe";
-    let error = |rig: &mut Rig| EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap().error.unwrap();
+    let error = |rig: &mut Rig| EventStreamWrapper::from_bytes(&rig.received(conn)).unwrap().error.unwrap();
     let other = AclToken { accessor_id: "other".to_owned(), kind: "client".to_owned(), ..AclToken::default() };
     rig.apply_and_notify(Command::AclUpsertTokens { tokens: vec![other] });
-    let news = rig.heard(conn);
+    let news = rig.received(conn);
     assert!(!String::from_utf8_lossy(&news).contains(closed), "somebody else's token is no reason");
     let accessor_ids = vec!["acce5500-0000-4000-8000-000000000001".to_owned()];
     rig.apply_and_notify(Command::AclDeleteTokens { accessor_ids });
@@ -347,14 +347,14 @@ fn subscriptions_end_on_token_deletion_and_on_restore() {
         rig.feed(Input::Notices(vec![Notice::Applied { index: Index(index), touched, events: Events::new() }]));
     };
     // The subscription began on the new state, which is published before its notice.
-    let index = rig.root.load().index().0;
+    let index = rig.current_state.load().index().0;
     replaced(&mut rig, index);
     let policy = AclPolicy { name: "news".to_owned(), ..AclPolicy::default() };
     rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
-    let news = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap();
+    let news = EventStreamWrapper::from_bytes(&rig.received(conn)).unwrap();
     assert!(news.error.is_none(), "{news:?}");
     replaced(&mut rig, index + 2);
-    let failure = EventStreamWrapper::from_bytes(&rig.heard(conn)).unwrap().error.unwrap();
+    let failure = EventStreamWrapper::from_bytes(&rig.received(conn)).unwrap().error.unwrap();
     assert_eq!((failure.message.as_str(), failure.code), (closed, Some(500)));
 }
 
@@ -395,7 +395,7 @@ fn writes_and_refusals_are_audited_and_reads_are_not() {
     let accessor = "acce5500-0000-4000-8000-000000000001";
     assert_eq!(results, [("refused", Some("anonymous")), ("ok", Some(accessor))]);
     assert!(rig.audited.iter().all(|line| !line.contains("10c4-secret") && !line.contains("5ec2e700")));
-    assert_eq!(lines[1]["index"].as_u64().unwrap(), rig.root.load().index().0);
+    assert_eq!(lines[1]["index"].as_u64().unwrap(), rig.current_state.load().index().0);
 }
 
 // Whoever reads little would wait for them: the loop serves everybody.
@@ -408,7 +408,7 @@ fn long_lists_are_read_by_handler_threads_and_not_by_the_loop() {
         rig.runs = false;
         for method in ["Variables.List", "Holdfast.LockList", "Session.List", "Node.List", "ACL.ListTokens"] {
             let conn = rig.call(method, &options);
-            let answer = rig.heard(conn);
+            let answer = rig.received(conn);
             let came_back = answer.windows(10).any(|window| window == b"overloaded");
             assert_eq!(came_back, is_for_threads, "{method} of {rows} rows");
         }

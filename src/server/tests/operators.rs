@@ -26,12 +26,12 @@ impl Rig {
     }
 
     pub(super) fn newest(&self) -> String {
-        self.root.load().signing_keys().last().unwrap().key_id.clone()
+        self.current_state.load().signing_keys().last().unwrap().key_id.clone()
     }
 
     /// Returns the number of variables that are not encrypted under this key.
     pub(super) fn others(&self, key_id: &str) -> usize {
-        self.root.load().vars_not_under(key_id, usize::MAX).len()
+        self.current_state.load().vars_not_under(key_id, usize::MAX).len()
     }
 
     /// Begins a streaming call, past its ack.
@@ -39,7 +39,7 @@ impl Rig {
         let conn = self.dial(5);
         let header = StreamingHeader { method: method.to_owned() }.to_bytes();
         self.say(conn, &header);
-        assert_eq!(StreamingAck::from_bytes(&self.heard(conn)).unwrap().error, "");
+        assert_eq!(StreamingAck::from_bytes(&self.received(conn)).unwrap().error, "");
         self.say(conn, &argument.to_bytes());
         conn
     }
@@ -48,12 +48,12 @@ impl Rig {
     pub(super) fn save(&mut self) -> Vec<u8> {
         let options = query_options();
         let conn = self.stream("Operator.SnapshotSave", &options);
-        let bytes = self.heard(conn);
+        let bytes = self.received(conn);
         let mut d = Decoder::new(&bytes);
         let first = SnapshotSaveResponse::decode(&mut d).unwrap();
         assert_eq!((first.error_code, first.error_msg.as_str()), (0, ""));
         assert!(first.snapshot_checksum.starts_with("sha-256="), "{}", first.snapshot_checksum);
-        assert_eq!(first.meta.index, self.root.load().api_index().0);
+        assert_eq!(first.meta.index, self.current_state.load().api_index().0);
         bytes[d.position()..].to_vec()
     }
 
@@ -63,7 +63,7 @@ impl Rig {
     }
 
     fn answered(&mut self, conn: ConnId) -> Option<SnapshotSaveResponse> {
-        let bytes = self.heard(conn);
+        let bytes = self.received(conn);
         (!bytes.is_empty()).then(|| SnapshotSaveResponse::from_bytes(&bytes).unwrap())
     }
 
@@ -93,7 +93,7 @@ fn new_key_signs_and_encrypts_once_it_is_in_the_log() {
     rig.disk = Ok(false);
     let waiting = rig.rotate(false);
     assert_eq!(rig.wanted, [(None, true)]);
-    assert!(rig.heard(waiting).is_empty());
+    assert!(rig.received(waiting).is_empty());
     // One at a time.
     let second = rig.rotate(false);
     let error = rig.answer::<KeyringRotateResponse>(second).unwrap_err();
@@ -135,7 +135,7 @@ fn a_key_that_cannot_be_made_is_an_error_and_not_a_wait() {
     rig.disk = Ok(false);
     let conn = rig.rotate(true);
     rig.wait(Duration::from_secs(29));
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.wait(Duration::from_secs(1));
     assert_eq!(rig.answer::<KeyringRotateResponse>(conn).unwrap_err(), "a new key was not made in time");
     // Whoever is gone is not answered, and the key is there all the same.
@@ -159,13 +159,13 @@ fn all_variables_are_put_under_a_new_key_and_the_old_one_can_go() {
     // More than one entry holds, though they are few.
     rig.put("large/1", &old, &[1; 400 * 1024]);
     rig.put("large/2", &old, &[2; 400 * 1024]);
-    let before = rig.root.load_full();
+    let before = rig.current_state.load_full();
     let conn = rig.rotate(true);
     let key = rig.answer::<KeyringRotateResponse>(conn).unwrap().key.unwrap();
     assert_eq!(key.state, "rekeying");
     assert_eq!(rig.others(&key.key_id), 0);
     assert!(rig.lines.iter().any(|line| line == "all variables are encrypted with the newest key"), "{:?}", rig.lines);
-    let (state, sealer) = (rig.root.load_full(), rig.sealer(&key.key_id));
+    let (state, sealer) = (rig.current_state.load_full(), rig.sealer(&key.key_id));
     for var in state.vars_from("", "") {
         let was = before.var(&var.namespace, &var.path).unwrap();
         let open = |var: &crate::state::var::Var| {
@@ -211,7 +211,7 @@ fn undecryptable_variables_do_not_block_reencryption() {
     rig.rotate(true);
     let newest = rig.newest();
     assert_eq!(rig.others(&newest), 200);
-    let state = rig.root.load_full();
+    let state = rig.current_state.load_full();
     assert_eq!(*state.var("default", "b/behind").unwrap().sealed.as_ref().unwrap().key_id, *newest);
     let line = rig.lines.iter().find(|line| line.contains("not encrypted again")).unwrap();
     assert!(line.contains("count=200") && line.contains("key lost"), "{line}");
@@ -226,7 +226,7 @@ fn next_leader_resumes_an_unfinished_reencryption() {
     rig.runs = false;
     rig.rotate(true);
     assert_eq!(rig.others(&rig.newest()), 150);
-    let mut next = Rig::on(State::clone(&rig.root.load()), rig.keys.clone());
+    let mut next = Rig::on(State::clone(&rig.current_state.load()), rig.keys.clone());
     assert_eq!(next.newest(), rig.newest());
     assert_eq!(next.others(&next.newest()), 0);
     // And this one, once one has.
@@ -235,7 +235,7 @@ fn next_leader_resumes_an_unfinished_reencryption() {
     assert_eq!(rig.others(&rig.newest()), 0);
     // One that was not asked to leaves things as they are.
     next.rotate(false);
-    let mut third = Rig::on(State::clone(&next.root.load()), next.keys.clone());
+    let mut third = Rig::on(State::clone(&next.current_state.load()), next.keys.clone());
     third.lead(3);
     assert_eq!(third.others(&third.newest()), 150);
 }
@@ -258,10 +258,10 @@ fn saved_snapshot_is_restored() {
     rig.apply(scheduler("binpack"));
     rig.put("later", &key, b"x");
     for frame_bytes in [900_000, 1000] {
-        let before = rig.root.load().index();
+        let before = rig.current_state.load().index();
         let reply = rig.restore(&saved, frame_bytes);
         assert_eq!((reply.error_code, reply.error_msg.as_str()), (0, ""));
-        let state = rig.root.load_full();
+        let state = rig.current_state.load_full();
         assert_eq!(reply.meta.index, state.index().0);
         assert!(reply.meta.index > before.0 + 4, "in several entries");
         assert!(state.var("default", "later").is_none() && state.var("default", "many/29").is_some());
@@ -277,7 +277,7 @@ fn saved_snapshot_is_restored() {
 fn damaged_snapshot_is_refused_and_changes_nothing() {
     let mut rig = Rig::new();
     let saved = rig.save();
-    let index = rig.root.load().index();
+    let index = rig.current_state.load().index();
     let garbage = b"garbage".as_slice();
     let mut bent = saved.clone();
     let middle = bent.len() / 2;
@@ -293,7 +293,7 @@ fn damaged_snapshot_is_refused_and_changes_nothing() {
         let reply = rig.restore(bytes, 100);
         assert_eq!(reply.error_code, 500);
         assert!(reply.error_msg.contains(words), "{}", reply.error_msg);
-        assert_eq!(rig.root.load().index(), index, "nothing is written");
+        assert_eq!(rig.current_state.load().index(), index, "nothing is written");
     }
     // A good one goes through afterwards.
     assert_eq!(rig.restore(&saved, 100).error_code, 0);
@@ -341,7 +341,7 @@ fn restore_reports_lost_leadership_and_overload() {
     let reply = rig.restore(&saved, 1000);
     assert_eq!(reply.error_code, 500);
     assert_eq!(reply.error_msg, "leadership lost while restoring the snapshot: nothing was changed");
-    assert!(rig.root.load().var("default", "later").is_some());
+    assert!(rig.current_state.load().var("default", "later").is_some());
     rig.log = Log::Applies;
     // No handler has time to look through it.
     rig.runs = true;
@@ -361,7 +361,7 @@ fn frames_that_come_with_the_argument_are_kept() {
     let conn = rig.dial(5);
     let header = StreamingHeader { method: "Operator.SnapshotRestore".to_owned() }.to_bytes();
     rig.say(conn, &[header, write().to_bytes(), frame(&saved), last_frame("EOF")].concat());
-    let bytes = rig.heard(conn);
+    let bytes = rig.received(conn);
     let mut d = Decoder::new(&bytes);
     StreamingAck::decode(&mut d).unwrap();
     assert_eq!(SnapshotSaveResponse::decode(&mut d).unwrap().error_code, 0);
@@ -391,9 +391,9 @@ fn a_reload_whose_files_cannot_be_read_ends_with_an_error() {
     let request = query_options();
     let conn = rig.call("Holdfast.Reload", &request);
     rig.wait(Duration::from_secs(29));
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.wait(Duration::from_secs(2));
     assert!(rig.answer::<QueryOptions>(conn).unwrap_err().contains("were not read within 30s"));
     rig.feed(Input::ReloadEnded(Ok(Vec::new())));
-    assert!(rig.heard(conn).is_empty(), "a call has one answer");
+    assert!(rig.received(conn).is_empty(), "a call has one answer");
 }

@@ -43,7 +43,7 @@ fn query() -> QueryOptions {
 }
 
 fn is_denied(rig: &mut Rig, conn: ConnId) -> bool {
-    String::from_utf8_lossy(&rig.heard(conn)).contains("Permission denied")
+    String::from_utf8_lossy(&rig.received(conn)).contains("Permission denied")
 }
 
 #[test]
@@ -68,14 +68,14 @@ fn parked_query_ends_when_its_permission_is_revoked() {
     let ask = QueryOptions { min_query_index: 1 << 40, ..query() };
     let conn = rig.call("Node.List", &NodeListRequest { query: ask, ..NodeListRequest::default() });
     allow(&mut rig, "node {\n policy = \"write\"\n}\n");
-    assert!(rig.heard(conn).is_empty() && rig.server.parking.parked.waiters() == 1, "it waits on");
+    assert!(rig.received(conn).is_empty() && rig.server.parking.parked.waiters() == 1, "it waits on");
     allow(&mut rig, "");
     assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
 }
 
 /// Gives the token an expiration time `seconds` from now, and returns a query that is parked with it.
 fn park_until_expiry(rig: &mut Rig, seconds: i64) -> ConnId {
-    let known = rig.root.load().tokens_from("").next().unwrap().body.clone();
+    let known = rig.current_state.load().tokens_from("").next().unwrap().body.clone();
     rig.apply_and_notify(Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] });
     let expiration_time =
         Some(crate::wire::body::node::go_time(rig.server.ctx.wall.unix_nanos() + seconds * 1_000_000_000));
@@ -92,7 +92,7 @@ fn a_query_ends_with_its_token_although_the_deletion_is_deferred() {
     rig.apply_and_notify(Command::CalendarSet { offset: -365 * 86_400 * 1_000_000_000 });
     rig.apply_and_notify(Command::CalendarSet { offset: 0 });
     rig.wait(std::time::Duration::from_secs(9));
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.wait(std::time::Duration::from_secs(100));
     assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
     assert!(rig.proposed.iter().all(|command| !matches!(command, Command::AclExpireTokens { .. })));
@@ -105,7 +105,7 @@ fn deletions_of_tokens_back_off_while_log_time_lags() {
     rig.log_lag = std::time::Duration::from_secs(500);
     rig.wait(std::time::Duration::from_secs(600));
     let tries = rig.proposed.iter().filter(|command| matches!(command, Command::AclExpireTokens { .. })).count();
-    assert!((2..20).contains(&tries) && rig.root.load().tokens_from("").count() == 0, "{tries}");
+    assert!((2..20).contains(&tries) && rig.current_state.load().tokens_from("").count() == 0, "{tries}");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn node_connection_is_unbound_when_another_machine_takes_the_id() {
     let other = "5ec0de00-0000-4000-8000-000000000009";
     rig.apply_and_notify(register(&id));
     let conn = rig.dial(6);
-    let proven = ProvenNode::of(rig.root.load().node(&id).unwrap());
+    let proven = ProvenNode::of(rig.current_state.load().node(&id).unwrap());
     rig.server.conns.prove_node(conn, proven);
     rig.server.conns.bind_node(conn, &id.as_str().into(), WallTime::from_unix_nanos(START));
     rig.apply_and_notify(register(&id));

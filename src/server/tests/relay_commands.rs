@@ -40,7 +40,7 @@ fn command(rig: &mut Rig, method: &str) -> ConnId {
 
 /// Checks that the relay has asked the server with `method`, and answers that.
 fn reply(rig: &mut Rig, upstream: ConnId, method: &str, result: Result<Vec<u8>, &str>) {
-    let sent = String::from_utf8_lossy(&rig.heard(upstream)).into_owned();
+    let sent = String::from_utf8_lossy(&rig.received(upstream)).into_owned();
     assert!(sent.contains(method) && sent.contains("s3cret") && sent.contains("global"), "{sent:?}");
     let request = rig.server.forwarding.outbound.under_way().find(|(purpose, ..)| matches!(purpose, Purpose::Call(_)));
     let ((conn, stream), now) = (request.and_then(|(.., at)| at).unwrap(), rig.now);
@@ -60,7 +60,7 @@ fn a_nomad_server_judges_the_token_in_the_relays_region() {
         let (mut rig, upstream) = relay();
         let conn = command(&mut rig, "Holdfast.Drain");
         reply(&mut rig, upstream, "ACL.WhoAmI", Ok(who.clone()));
-        assert!(rig.heard(conn).is_empty() && rig.audited.is_empty());
+        assert!(rig.received(conn).is_empty() && rig.audited.is_empty());
         reply(&mut rig, upstream, "Agent.Profile", verdict);
         assert_eq!(rig.answer::<Raw>(conn).is_ok(), result == "ok");
         let [line] = rig.audited.as_slice() else { panic!("{:?}", rig.audited) };

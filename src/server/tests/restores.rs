@@ -41,11 +41,11 @@ fn foreign_archive() -> Vec<u8> {
 pub(super) fn force(rig: &mut Rig, archive: &[u8]) -> Vec<String> {
     let conn = rig.stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force: true, write: write() });
     rig.say(conn, &[frame(archive), last_frame("EOF")].concat());
-    SnapshotRestoreResponse::from_bytes(&rig.heard(conn)).unwrap().warnings.unwrap()
+    SnapshotRestoreResponse::from_bytes(&rig.received(conn)).unwrap().warnings.unwrap()
 }
 
 fn has(rig: &Rig, path: &str) -> bool {
-    rig.root.load().var("default", path).is_some()
+    rig.current_state.load().var("default", path).is_some()
 }
 
 #[test]
@@ -107,12 +107,12 @@ fn a_restore_wakes_the_watcher_of_a_variable_that_goes_back() {
     rig.put("a", &rig.newest(), NO_ITEMS);
     let archive = rig.save();
     rig.put("a", &rig.newest(), NO_ITEMS);
-    let min_query_index = rig.root.load().api_index().0;
+    let min_query_index = rig.current_state.load().api_index().0;
     let query = QueryOptions { min_query_index, ..query_options() };
     let watcher = rig.call("Variables.Read", &VariablesReadRequest { path: "a".to_owned(), query });
-    assert!(rig.heard(watcher).is_empty());
+    assert!(rig.received(watcher).is_empty());
     assert!(rig.restore(&archive, 1000).meta.index > 1 << 32);
-    assert!(!rig.heard(watcher).is_empty());
+    assert!(!rig.received(watcher).is_empty());
 }
 
 #[test]
@@ -122,16 +122,16 @@ fn a_new_leader_drops_the_chunks_of_an_unfinished_restore() {
     let known = rig.server.leader.known.clone();
     let next = Leadership { term: crate::base::id::Term(known.term.0 + 1), ..known };
     rig.feed(Input::Notices(vec![Notice::Leadership(Leadership::default()), Notice::Leadership(next)]));
-    assert_eq!(rig.root.load().restore_under_way(), None);
+    assert_eq!(rig.current_state.load().restore_under_way(), None);
 }
 
 #[test]
 fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls() {
     let mut before = leader(false);
     before.put("a", &before.newest(), NO_ITEMS);
-    let kept = before.root.load().api_index().0;
+    let kept = before.current_state.load().api_index().0;
     before.apply(Command::IndexSkip { min_index: 1 << 40 });
-    let snapshot: Vec<u8> = crate::state::snapshot::write(&before.root.load()).flatten().collect();
+    let snapshot: Vec<u8> = crate::state::snapshot::write(&before.current_state.load()).flatten().collect();
     let mut rig = Rig::on(crate::state::snapshot::read(&snapshot).unwrap(), before.keys.clone());
     let mut watch = |min_query_index: u64| {
         let (region, max_query_time) = ("global".to_owned(), 1_000_000_000);

@@ -73,7 +73,7 @@ pub(in crate::server) enum Log {
 
 pub(in crate::server) struct Rig {
     pub(in crate::server) server: Server,
-    pub(in crate::server) root: Arc<ArcSwap<State>>,
+    pub(in crate::server) current_state: Arc<ArcSwap<State>>,
     pub(in crate::server) now: Instant,
     pub(in crate::server) keys: BTreeMap<String, [u8; 32]>,
     /// Whether keys can be made, and whether they are made at once.
@@ -94,7 +94,7 @@ pub(in crate::server) struct Rig {
     pub(super) set_aside: BTreeMap<String, [u8; 32]>,
     pub(super) is_read_only: bool,
     pub(in crate::server) lines: Vec<String>,
-    pub(in crate::server) heard: BTreeMap<ConnId, Vec<u8>>,
+    pub(in crate::server) received: BTreeMap<ConnId, Vec<u8>>,
     pub(in crate::server) conns: u64,
     /// Tickets of the dials that the server has requested.
     pub(in crate::server) dials: Vec<u64>,
@@ -131,12 +131,12 @@ impl Rig {
     }
 
     pub(in crate::server) fn with(settings: Settings, state: State, keys: BTreeMap<String, [u8; 32]>) -> Rig {
-        let root = Arc::new(ArcSwap::from_pointee(state));
+        let current_state = Arc::new(ArcSwap::from_pointee(state));
         let now = Instant::ZERO + Duration::from_secs(1);
-        let server = Server::new(settings, Arc::clone(&root), now, WallTime::from_unix_nanos(START));
+        let server = Server::new(settings, Arc::clone(&current_state), now, WallTime::from_unix_nanos(START));
         let mut rig = Rig {
             server,
-            root,
+            current_state,
             now,
             keys,
             disk: Ok(true),
@@ -150,7 +150,7 @@ impl Rig {
             set_aside: BTreeMap::new(),
             is_read_only: false,
             lines: Vec::new(),
-            heard: BTreeMap::new(),
+            received: BTreeMap::new(),
             conns: 0,
             dials: Vec::new(),
             runs: true,
@@ -194,7 +194,7 @@ impl Rig {
             Output::Propose(proposals) => return vec![Input::Notices(self.propose(proposals))],
             Output::Run(job) if self.held_jobs.is_some() => self.held_jobs.get_or_insert_default().push(job),
             Output::Run(job) if self.runs => {
-                return vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.root.load()) }];
+                return vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.current_state.load()) }];
             }
             Output::Run(job) => return vec![Input::Ran { job: job.id, outcome: JobOutcome::Overloaded }],
             Output::MakeSigningKey { key_id, fresh } => {
@@ -220,7 +220,7 @@ impl Rig {
             Output::Flush(conn) if self.deaf == Some(conn) => {}
             Output::Flush(conn) => {
                 let bytes = self.server.to_send(conn).to_vec();
-                self.heard.entry(conn).or_default().extend(&bytes);
+                self.received.entry(conn).or_default().extend(&bytes);
                 self.server.sent(self.now, conn, bytes.len());
             }
             Output::Cluster(ClusterOutput::Consensus(inputs)) => self.inputs.extend(inputs),
@@ -235,7 +235,7 @@ impl Rig {
     pub(super) fn run_jobs(&mut self) -> Vec<Job> {
         let jobs = self.held_jobs.replace(Vec::new()).unwrap_or_default();
         for job in &jobs {
-            let outcome = run_job(job, &self.root.load());
+            let outcome = run_job(job, &self.current_state.load());
             self.feed(Input::Ran { job: job.id, outcome });
         }
         jobs
@@ -262,9 +262,10 @@ impl Rig {
                 continue;
             }
             let (index, applied) = self.apply_in(session, command);
-            notices.push(Notice::IndexOffset(self.root.load().index_offset()));
+            notices.push(Notice::IndexOffset(self.current_state.load().index_offset()));
             notices.push(Notice::Applied { index, touched: applied.touched, events: applied.events });
-            let resolution = Resolution::Applied { index: self.root.load().api_index(), result: applied.result };
+            let resolution =
+                Resolution::Applied { index: self.current_state.load().api_index(), result: applied.result };
             notices.push(Notice::Resolved { id, resolution });
         }
         notices
@@ -285,12 +286,12 @@ impl Rig {
         session: Option<SessionStamp>,
         command: Command,
     ) -> (Index, crate::state::Applied) {
-        let mut state = State::clone(&self.root.load());
+        let mut state = State::clone(&self.current_state.load());
         let index = Index(state.index().0 + 1);
         let passed = i64::try_from(self.now.since(Instant::ZERO + self.log_lag).as_nanos()).unwrap();
         let entry = Entry { time_unix_nanos: START + passed, session, command };
         let applied = state.apply(index, Term(2), &entry);
-        self.root.store(Arc::new(state));
+        self.current_state.store(Arc::new(state));
         (index, applied)
     }
 
@@ -369,8 +370,8 @@ impl Rig {
     }
 
     /// Takes the bytes that the server has sent on a connection since the last call.
-    pub(in crate::server) fn heard(&mut self, conn: ConnId) -> Vec<u8> {
-        std::mem::take(self.heard.entry(conn).or_default())
+    pub(in crate::server) fn received(&mut self, conn: ConnId) -> Vec<u8> {
+        std::mem::take(self.received.entry(conn).or_default())
     }
 
     /// Begins a call on a connection of its own.
@@ -383,7 +384,7 @@ impl Rig {
 
     /// The answer to a call, or the text of its error.
     pub(in crate::server) fn answer<T: Msg>(&mut self, conn: ConnId) -> Result<T, String> {
-        let bytes = self.heard(conn);
+        let bytes = self.received(conn);
         let mut d = Decoder::new(&bytes);
         let head = ReplyHead::decode(&mut d).unwrap();
         if head.error.is_empty() { Ok(T::decode(&mut d).unwrap()) } else { Err(head.error) }

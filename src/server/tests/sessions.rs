@@ -46,11 +46,11 @@ pub(super) fn stamped(session: &SessionReply, sequence: u64, body: &[u8]) -> Raw
 /// All bytes of an answer.
 fn bytes(rig: &mut Rig, method: &str, body: &Raw) -> Vec<u8> {
     let conn = rig.call(method, body);
-    rig.heard(conn)
+    rig.received(conn)
 }
 
 fn class_of(rig: &mut Rig, conn: ConnId) -> (Class, String) {
-    let bytes = rig.heard(conn);
+    let bytes = rig.received(conn);
     let head = ReplyHead::decode(&mut Decoder::new(&bytes)).unwrap();
     (Class::of(&head.class, &head.error), head.error)
 }
@@ -149,7 +149,7 @@ fn a_late_attempt_is_not_applied_after_a_resent_one_was_refused() {
     for attempt in [&late, &resent(&late)] {
         assert_eq!(result(&mut rig, "Node.Deregister", attempt).unwrap_err(), "node not found");
     }
-    assert!(rig.root.load().node(&node_id(1)).is_some());
+    assert!(rig.current_state.load().node(&node_id(1)).is_some());
 
     let query = query_options();
     let conn =
@@ -184,7 +184,7 @@ fn a_resent_write_gets_the_answer_of_an_attempt_that_is_ahead_of_it_in_the_log()
     let session = open(&mut rig, Duration::ZERO);
     rig.log = Log::Waits;
     let conn = rig.call("Node.Deregister", &resent(&deregistration(&session)));
-    assert!(rig.heard(conn).is_empty(), "the refusal waits for its entry");
+    assert!(rig.received(conn).is_empty(), "the refusal waits for its entry");
     let refusal = std::mem::take(&mut rig.waiting);
     rig.log = Log::Applies;
     result(&mut rig, "Node.Register", &registration(1, "one")).unwrap();
@@ -212,7 +212,7 @@ fn errors_about_sessions_say_their_class() {
     }
     // Whoever does not show that it knows the field does not get it.
     let conn = rig.call("Variables.Apply", &Raw(b"\x81\xa6Region\xa6global".as_slice().into()));
-    let bytes = rig.heard(conn);
+    let bytes = rig.received(conn);
     assert!(!String::from_utf8_lossy(&bytes).contains("HoldfastClass"));
 }
 
@@ -223,7 +223,7 @@ fn a_stamped_write_outlives_the_loss_of_leadership() {
     let session = open(&mut rig, Duration::ZERO);
     rig.log = Log::Loses;
     let conn = rig.call("Variables.Apply", &stamped(&session, 1, &set("a", "one")));
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.log = Log::Applies;
     rig.wait(Duration::from_millis(400));
     let reply = rig.answer::<Raw>(conn);
@@ -244,7 +244,7 @@ fn http(rig: &mut Rig, line: &str, headers: &str, body: &str) -> String {
     let conn = rig.dial_http();
     let text = format!("{line} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n{headers}\r\n{body}", body.len());
     rig.say(conn, text.as_bytes());
-    String::from_utf8_lossy(&rig.heard(conn)).into_owned()
+    String::from_utf8_lossy(&rig.received(conn)).into_owned()
 }
 
 // R2.12, R2.22, R2.24, R2.28: the whole life of a session over HTTP.
@@ -306,7 +306,7 @@ fn a_short_session_ends_before_a_long_one() {
     rig.wait(Duration::from_secs(1));
     let short = open(&mut rig, Duration::from_secs(20));
     rig.wait_in_steps(100, Duration::from_millis(500));
-    let state = rig.root.load();
+    let state = rig.current_state.load();
     assert!(state.session(short.id).is_none() && state.session(long.id).is_some());
 }
 
@@ -322,7 +322,7 @@ fn a_leader_ends_silent_sessions_and_no_others() {
         let conn = rig.call("Session.KeepAlive", &request);
         assert!(rig.answer::<SessionReply>(conn).is_ok());
     }
-    let state = rig.root.load_full();
+    let state = rig.current_state.load_full();
     assert!(state.session(silent.id).is_none() && state.session(kept.id).is_some());
     assert_eq!(rig.server.metrics().counter(Id::SessionsExpired), 1);
     // A new leader, long after: it gives everybody the whole of its time to say something.
@@ -330,15 +330,15 @@ fn a_leader_ends_silent_sessions_and_no_others() {
     rig.now += Duration::from_secs(3_600);
     rig.lead(9);
     rig.wait(Duration::from_secs(19));
-    assert!(rig.root.load().session(kept.id).is_some());
+    assert!(rig.current_state.load().session(kept.id).is_some());
     let request = SessionRequest { id: kept.id, key: kept.key.clone(), write: write() };
     let conn = rig.call("Session.KeepAlive", &request);
     assert!(rig.answer::<SessionReply>(conn).is_ok());
     rig.wait(Duration::from_secs(15));
-    assert!(rig.root.load().session(kept.id).is_some());
+    assert!(rig.current_state.load().session(kept.id).is_some());
     let conn = rig.call("Session.Close", &SessionRequest { id: kept.id, key: kept.key, write: write() });
     assert!(rig.answer::<Raw>(conn).is_ok());
-    assert_eq!(rig.root.load().session_count(), 0);
+    assert_eq!(rig.current_state.load().session_count(), 0);
 }
 
 // R8.22: what ends together ends in entries of a bounded size.
@@ -353,7 +353,7 @@ fn thousands_of_sessions_end_together_in_a_few_entries() {
     rig.lead(3);
     rig.wait(Duration::from_secs(6));
     rig.wait_in_steps(40, Duration::from_millis(500));
-    assert_eq!(rig.root.load().session_count(), 0);
+    assert_eq!(rig.current_state.load().session_count(), 0);
     let ends = rig.proposed.iter().filter_map(|command| match command {
         Command::SessionsExpire { ids } => Some(ids.len()),
         _ => None,
@@ -392,7 +392,7 @@ fn a_session_ends_with_the_token_that_opened_it() {
     let conn = rig.call("ACL.UpsertTokens", &tokens);
     rig.answer::<AclTokenUpsertResponse>(conn).unwrap();
     rig.wait(Duration::from_secs(1));
-    let left: Vec<u64> = rig.root.load().sessions().map(|session| session.id).collect();
+    let left: Vec<u64> = rig.current_state.load().sessions().map(|session| session.id).collect();
     assert_eq!(left, [kept.0]);
 }
 
@@ -400,7 +400,7 @@ fn a_session_ends_with_the_token_that_opened_it() {
 fn sessions_are_limited_per_client_and_operators_can_close_any() {
     let mut rig = Rig::new();
     let session = open(&mut rig, Duration::from_secs(60));
-    let owner = rig.root.load().session(session.id).unwrap().open.accessor_id.clone();
+    let owner = rig.current_state.load().session(session.id).unwrap().open.accessor_id.clone();
     assert!(owner.starts_with("address "), "{owner}");
     let key = SessionKey(vec![1; 16]);
     for _ in 1..MAX_SESSIONS_OF_ONE {
@@ -414,7 +414,7 @@ fn sessions_are_limited_per_client_and_operators_can_close_any() {
     let conn =
         rig.call("Session.Close", &SessionRequest { id: session.id, write: write(), ..SessionRequest::default() });
     assert!(rig.answer::<Raw>(conn).is_ok());
-    assert!(rig.root.load().session(session.id).is_none());
+    assert!(rig.current_state.load().session(session.id).is_none());
     open(&mut rig, Duration::from_secs(60));
 }
 

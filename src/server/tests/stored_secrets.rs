@@ -101,7 +101,7 @@ impl Secrets {
         assert_eq!(self.acquire(rig, 1, &self.path), self.lock);
         assert_eq!([2, 3].map(|sequence| self.renew(rig, sequence, &self.lock)), [200; 2]);
         assert_eq!(self.renew(rig, 4, &digest_of(&self.lock)), 409, "a digest is no credential");
-        assert!(rig.root.load().token_by_secret(&digest_of(&self.token)).is_none());
+        assert!(rig.current_state.load().token_by_secret(&digest_of(&self.token)).is_none());
     }
 
     fn assert_exchanged(&self, rig: &mut Rig) {
@@ -131,7 +131,7 @@ fn logged(rig: &Rig) -> Vec<u8> {
 }
 
 fn saved(rig: &Rig) -> Vec<u8> {
-    snapshot::write(&rig.root.load()).flatten().collect()
+    snapshot::write(&rig.current_state.load()).flatten().collect()
 }
 
 /// Returns a leader with the state of `rig` and with none of its keys.
@@ -161,7 +161,7 @@ fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_e
         }
         let written = [logged(rig), saved(rig)].concat();
         assert_eq!((old.found_in(&written), new.found_in(&written)), (0, 0));
-        rig.root.load().check_secret_copies();
+        rig.current_state.load().check_secret_copies();
     }
 }
 
@@ -222,9 +222,9 @@ fn a_full_rotation_frees_the_old_key_and_a_server_without_the_key_still_authenti
     let (_, error) = ask(&mut keyless, &format!("GET /v1/acl/token/{}", secrets.accessor), &root, &Value::Null);
     assert!(error.as_str().is_some_and(|error| error.contains(&first)), "{error}");
 
-    assert!(rig.root.load().is_key_used(&first));
+    assert!(rig.current_state.load().is_key_used(&first));
     assert_eq!(ask(&mut rig, "PUT /v1/operator/keyring/rotate?full=true", &root, &Value::Null).0, 200);
-    assert!(!rig.root.load().is_key_used(&first));
+    assert!(!rig.current_state.load().is_key_used(&first));
     secrets.assert_usable(&mut rig, &root);
 }
 
@@ -233,11 +233,11 @@ fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
     let (rig, root, old) = unconverted();
     let mut target = Rig::on(State::new(), rig.keys.clone());
     convert(&mut target);
-    let archive = Rig::on(State::clone(&rig.root.load()), rig.keys.clone()).save();
+    let archive = Rig::on(State::clone(&rig.current_state.load()), rig.keys.clone()).save();
     force(&mut target, &archive);
     let bytes = saved(&target);
     assert_eq!(old.found_in(&bytes), 0);
-    target.root.load().check_secret_copies();
+    target.current_state.load().check_secret_copies();
     old.assert_usable(&mut leader_on(snapshot::read(&bytes).unwrap(), Some(&target)), &root);
 }
 
@@ -331,5 +331,5 @@ fn an_update_that_follows_a_deletion_in_the_log_revives_no_token_or_role() {
         rig.agree();
         assert_eq!(conns.map(|conn| response(&mut rig, conn).0 == 200), [true, false], "{path}");
     }
-    assert!(rig.root.load().token_by_secret(&token).is_none());
+    assert!(rig.current_state.load().token_by_secret(&token).is_none());
 }

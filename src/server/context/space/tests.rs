@@ -125,8 +125,9 @@ fn leader_low_on_space_refuses_writes_until_another_can_lead() {
 // R8.17
 #[test]
 fn the_reserve_grows_with_the_state_and_counts_surplus_snapshots() {
-    let is_short =
-        |free, snapshot, surplus_bytes| judge(false, DiskStatus { surplus_bytes, ..reading(free, snapshot) }).is_short;
+    let is_short = |free, snapshot, surplus_bytes| {
+        disk_status(false, DiskStatus { surplus_bytes, ..reading(free, snapshot) }).is_short
+    };
     assert!(!is_short(6000, 5000, 0) && is_short(5999, 5000, 0));
     assert!(!is_short(3000, 5000, 3000), "the part of the snapshot that is written is no longer needed");
     assert!(is_short(999, 5000, 9000), "the floor itself must be free");
@@ -179,7 +180,7 @@ fn lagging_server_reserves_space_for_the_leaders_snapshot_unless_it_is_needed() 
         let servers =
             SpaceContext { all: &all, own, leader, is_alone: false, leads: false, may_hand_over: false, is_lax: false };
         space.evaluate(Instant::ZERO, &servers);
-        assert_eq!(space.reported.snapshot_room_bytes, expected, "{name}");
+        assert_eq!(space.reported.snapshot_reserve_bytes, expected, "{name}");
         space.read(reading(4000, 10));
         assert_eq!(space.own.unwrap().is_short, leader.is_some(), "{name}: the leader's state will not fit");
     }

@@ -26,7 +26,7 @@ fn ask(pair: &mut Pair, line: &str, body: &str) -> String {
     let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     pair.entry().say(conn, request.as_bytes());
     pair.wait(Duration::from_millis(500));
-    String::from_utf8_lossy(&pair.entry().heard(conn)).into_owned()
+    String::from_utf8_lossy(&pair.entry().received(conn)).into_owned()
 }
 
 /// Returns the health conditions that are about failed calls.
@@ -78,6 +78,6 @@ fn an_error_of_a_node_keeps_its_status() {
         let target = format!("/v1/client/stats?node_id={}", node_id(1));
         rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
         super::answer(&mut rig, Err(error));
-        assert_eq!(&String::from_utf8_lossy(&rig.heard(conn))[9..12], status, "{error}");
+        assert_eq!(&String::from_utf8_lossy(&rig.received(conn))[9..12], status, "{error}");
     }
 }

@@ -21,7 +21,7 @@ fn received(via: Via, index: i64, time: Duration) -> [String; 2] {
     pair.leader.call("Node.Register", &registration(2, "after"));
     pair.exchange();
     pair.wait(time);
-    let texts = [rpc, http].map(|conn: ConnId| String::from_utf8_lossy(&pair.entry().heard(conn)).into_owned());
+    let texts = [rpc, http].map(|conn: ConnId| String::from_utf8_lossy(&pair.entry().received(conn)).into_owned());
     for text in &texts {
         let has = |number| text.matches(&format!("\"Key\":\"{}\"", node_id(number))).count();
         assert_eq!((has(1), has(2), text.contains("resubscribe")), (0, 1, false), "{via:?} from {index}: {text}");

@@ -34,7 +34,7 @@ fn lose_leader(pair: &mut Pair, via: Via) {
 /// Returns the error that a call gets, and the time that it takes from now.
 fn refusal(pair: &mut Pair, conn: ConnId) -> (String, Duration) {
     let mut waited = Duration::ZERO;
-    while pair.entry().heard.get(&conn).is_none_or(Vec::is_empty) && waited < HOLD * 4 {
+    while pair.entry().received.get(&conn).is_none_or(Vec::is_empty) && waited < HOLD * 4 {
         pair.wait(STEP);
         waited += STEP;
     }
@@ -113,7 +113,7 @@ fn a_lock_waiter_behind_a_relay_outlasts_a_handover_at_any_time() {
         pair.exchange();
         pair.leader.lead(10);
         pair.wait(Duration::from_secs(1));
-        assert_eq!(String::from_utf8_lossy(&pair.entry().heard(waiter)), "", "after {waited} ms");
+        assert_eq!(String::from_utf8_lossy(&pair.entry().received(waiter)), "", "after {waited} ms");
     }
 }
 

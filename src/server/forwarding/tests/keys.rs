@@ -34,12 +34,12 @@ fn with_a_variable(leader: Option<u64>) -> Rig {
 #[test]
 fn a_query_that_wakes_before_the_key_ring_is_there_is_served_by_the_leader() {
     let mut rig = with_a_variable(Some(2));
-    let seen = rig.root.load().index().0;
+    let seen = rig.current_state.load().index().0;
     let conns = [read_variable(&mut rig, seen), read_variable(&mut rig, seen)];
     assert_eq!((rig.server.parking.parked.waiters(), rig.server.parking.parked.groups()), (2, 1));
     let again = rig.proposed.last().unwrap().clone();
     rig.apply_and_notify(again);
-    assert!(conns.iter().all(|conn| rig.heard(*conn).is_empty()), "nobody is told of keys");
+    assert!(conns.iter().all(|conn| rig.received(*conn).is_empty()), "nobody is told of keys");
     assert_eq!((rig.server.parking.parked.waiters(), rig.server.parking.parked.groups()), (0, 0));
     connect(&mut rig, SECOND);
     for (_, conn, stream) in in_flight(&rig.server.forwarding) {
@@ -54,7 +54,7 @@ fn read_waits_for_the_key_ring_while_there_is_no_leader() {
     let mut rig = with_a_variable(None);
     let conn = read_variable(&mut rig, 0);
     rig.wait(Duration::from_secs(1));
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     follow(&mut rig, Some(2));
     connect(&mut rig, SECOND);
     answer(&mut rig, Ok(b"\x80".to_vec()));

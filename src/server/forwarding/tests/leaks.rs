@@ -233,7 +233,7 @@ fn run(seed: u64) -> usize {
     for _ in 0..SESSIONS {
         let session: SessionReply = world.must(CALLER, "Session.Open", json!({}));
         keys.push(session.key.to_hex());
-        assert!(world.pair.leader.root.load().stores_digests());
+        assert!(world.pair.leader.current_state.load().stores_digests());
         let mut requests = Vec::new();
         world.plant();
         for newest in 1..=NUMBERS_PER_SESSION {
@@ -249,7 +249,7 @@ fn run(seed: u64) -> usize {
             }
         }
         for (nth, (_, conn)) in requests.iter().enumerate() {
-            let received = String::from_utf8_lossy(&world.pair.entry().heard(*conn)).into_owned();
+            let received = String::from_utf8_lossy(&world.pair.entry().received(*conn)).into_owned();
             let leak = hidden.iter().find(|secret| received.contains(*secret));
             assert_eq!(leak, None, "seed {seed}: {:#?}\n{received}", &requests[..=nth]);
             shown += readable.iter().filter(|secret| received.contains(*secret)).count();
@@ -257,7 +257,7 @@ fn run(seed: u64) -> usize {
         }
     }
     let logs = |rig: &Rig| [rig.lines.join("\n"), rig.audited.join("\n")].concat();
-    let state: Vec<u8> = crate::state::snapshot::write(&world.pair.leader.root.load()).flatten().collect();
+    let state: Vec<u8> = crate::state::snapshot::write(&world.pair.leader.current_state.load()).flatten().collect();
     let logged = logs(&world.pair.leader) + &logs(world.pair.entry()) + &String::from_utf8_lossy(&state);
     let mut secrets = hidden.iter().chain(&readable).chain(&keys).map(String::as_str).chain([CALLER]);
     assert_eq!(secrets.find(|secret| logged.contains(secret)), None, "seed {seed}: in a log or the state");

@@ -31,7 +31,7 @@ fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
     }
     connect(&mut rig, SECOND);
     answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(!rig.heard(conn).is_empty());
+    assert!(!rig.received(conn).is_empty());
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn blocking_query_survives_repeated_server_losses() {
                 if let Some((_, there, _)) = in_flight(&rig.server.forwarding).into_iter().next() {
                     break there;
                 }
-                if !rig.heard(conn).is_empty() {
+                if !rig.received(conn).is_empty() {
                     assert!(is_answered);
                     return;
                 }
@@ -58,7 +58,7 @@ fn blocking_query_survives_repeated_server_losses() {
             rig.wait(stay);
             rig.feed(Input::Failed { conn: there, error: "connection reset by peer".to_owned() });
         }
-        assert!(!is_answered && rig.heard(conn).is_empty());
+        assert!(!is_answered && rig.received(conn).is_empty());
     }
 }
 
@@ -110,7 +110,7 @@ fn leader_change_does_not_extend_a_lock_wait() {
             rig.wait(Duration::from_millis(400));
         }
         assert_eq!(in_flight(&rig.server.forwarding).len(), 1, "with {left} s left");
-        let sent = rig.heard(conn);
+        let sent = rig.received(conn);
         let at = sent.windows(8).position(|name| name == b"WaitTime").expect("it says how long it waits");
         let wait_nanos = Decoder::new(&sent[at + 8..]).i64().unwrap();
         assert_eq!((wait_nanos + 500_000_000) / 1_000_000_000, left, "{wait_nanos}");

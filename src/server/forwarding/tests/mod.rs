@@ -136,7 +136,7 @@ fn a_follower_passes_calls_on_and_gives_answers_back_as_they_came() {
     let mut rig = follower(2);
     let (first, second) = (read(&mut rig, "global", false), write(&mut rig));
     assert_eq!(rig.server.forwarding.outbound.waiting(), 2, "both wait for the one dial");
-    assert!(rig.heard(first).is_empty());
+    assert!(rig.received(first).is_empty());
     connect(&mut rig, SECOND);
     assert_eq!(in_flight(&rig.server.forwarding).len(), 2);
     for (nth, (_, conn, stream)) in in_flight(&rig.server.forwarding).into_iter().enumerate() {
@@ -181,7 +181,7 @@ fn a_read_goes_to_the_next_leader_and_a_write_that_was_sent_is_of_unknown_outcom
     connect(&mut rig, THIRD);
     follow(&mut rig, None);
     lose(&mut rig, true);
-    assert!(rig.heard(conn).is_empty(), "it is held");
+    assert!(rig.received(conn).is_empty(), "it is held");
     follow(&mut rig, Some(3));
     assert_eq!(in_flight(&rig.server.forwarding)[0].0, THIRD);
     answer(&mut rig, Ok(b"\xa1x".to_vec()));
@@ -194,7 +194,7 @@ fn a_read_goes_to_the_next_leader_and_a_write_that_was_sent_is_of_unknown_outcom
     // A write of which no byte has left is not lost.
     let conn = write(&mut rig);
     lose(&mut rig, false);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     follow(&mut rig, Some(2));
     assert_eq!(in_flight(&rig.server.forwarding)[0].0, SECOND);
 }
@@ -229,7 +229,7 @@ fn call_is_held_and_then_fails_if_the_leader_is_unreachable() {
             }
             rig.wait(Duration::from_millis(80));
         }
-        assert!(rig.heard(conn).is_empty(), "{leader:?}");
+        assert!(rig.received(conn).is_empty(), "{leader:?}");
         rig.wait(Duration::from_millis(600));
         assert_eq!(rig.answer::<SchedulerConfiguration>(conn).unwrap_err(), "No cluster leader");
     }
@@ -241,7 +241,7 @@ fn leader_without_a_lease_serves_no_consistent_reads() {
     let mut rig = rig_with(settings());
     rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO)]));
     let conn = read(&mut rig, "global", false);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.feed(Input::Notices(vec![Notice::Lease(LEASE_FOR_EVER)]));
     assert!(rig.answer::<String>(conn).is_ok(), "served at once when the lease is renewed");
     rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO)]));
@@ -267,7 +267,7 @@ fn queries_parked_at_a_deposed_leader_go_to_the_new_one() {
     assert_eq!(rig.server.parking.parked.waiters(), 1, "who allows stale answers stays");
     connect(&mut rig, SECOND);
     answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(!rig.heard(consistent).is_empty() && rig.heard(stale).is_empty());
+    assert!(!rig.received(consistent).is_empty() && rig.received(stale).is_empty());
 }
 
 // R1.89: a paused leader wakes up to changes that it has not told yet, and learns only then that another leads.
@@ -282,12 +282,12 @@ fn paused_leader_does_not_answer_queries_from_its_old_state() {
     rig.feed(Input::Notices(vec![Notice::Lease(rig.now + Duration::from_secs(1))]));
     rig.now += Duration::from_secs(3);
     rig.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
-    assert!(rig.heard(conn).is_empty(), "somebody else may have written since");
+    assert!(rig.received(conn).is_empty(), "somebody else may have written since");
     follow(&mut rig, Some(2));
     connect(&mut rig, SECOND);
     rig.wait(Duration::from_millis(400));
     answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(!rig.heard(conn).is_empty());
+    assert!(!rig.received(conn).is_empty());
 }
 
 #[test]
@@ -388,10 +388,10 @@ fn a_consistent_read_waits_until_this_replica_has_caught_up() {
     let patch = crate::forward::patch::Patch { consistent: true, ..Default::default() };
     let body = crate::forward::patch::patched(&body, &patch).unwrap();
     let conn = rig.call("Status.Peers", &crate::wire::msgpack::Raw(body.into()));
-    assert!(rig.heard(conn).is_empty() && in_flight(&rig.server.forwarding).is_empty());
+    assert!(rig.received(conn).is_empty() && in_flight(&rig.server.forwarding).is_empty());
     let id = rig.server.calls.ids().next().unwrap();
     rig.feed(Input::Notices(vec![Notice::ReadReady { id, ok: false }]));
-    assert!(rig.heard(conn).is_empty(), "it is held and asked for again");
+    assert!(rig.received(conn).is_empty(), "it is held and asked for again");
     rig.wait(Duration::from_millis(400));
     rig.feed(Input::Notices(vec![Notice::ReadReady { id, ok: true }]));
     assert_eq!(rig.answer::<Vec<String>>(conn).map(|peers| peers.len()), Ok(3));
@@ -436,7 +436,7 @@ fn snapshot_request_is_forwarded_to_the_leader() {
     let mut rig = follower(2);
     let options = query_options();
     let conn = rig.stream("Operator.SnapshotSave", &options);
-    assert!(rig.heard(conn).is_empty(), "it waits for the dial");
+    assert!(rig.received(conn).is_empty(), "it waits for the dial");
     let far = connect(&mut rig, SECOND);
     let (now, stream) = (rig.now, StreamId(2));
     assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::StreamUse::Stream(_))));
@@ -444,18 +444,18 @@ fn snapshot_request_is_forwarded_to_the_leader() {
     rig.server.with_streams(now, |streams, h| streams.on_bytes(h, far, stream, b"archive".to_vec()));
     rig.server.with_streams(now, |streams, h| streams.on_finished(h, far, stream));
     rig.feed(Input::Timeout);
-    assert_eq!(rig.heard(conn), b"archive");
+    assert_eq!(rig.received(conn), b"archive");
     // The leader is lost before it said anything.
     let conn = rig.stream("Operator.SnapshotSave", &options);
     rig.server.with_streams(now, |streams, h| streams.on_acked(h, far, StreamId(4), ""));
     rig.feed(Input::Failed { conn: far, error: "reset".to_owned() });
-    let reply = SnapshotSaveResponse::from_bytes(&rig.heard(conn)).unwrap();
+    let reply = SnapshotSaveResponse::from_bytes(&rig.received(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "rpc error: stream closed"));
     // Nobody leads.
     follow(&mut rig, None);
     let conn = rig.stream("Operator.SnapshotSave", &options);
     rig.wait_in_steps(20, Duration::from_millis(300));
-    let reply = SnapshotSaveResponse::from_bytes(&rig.heard(conn)).unwrap();
+    let reply = SnapshotSaveResponse::from_bytes(&rig.received(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "No cluster leader"));
 }
 
@@ -468,10 +468,10 @@ fn a_forwarded_snapshot_waits_until_the_new_leader_is_ready() {
     let hop = crate::wire::patch::Patch { hop: true, ..crate::wire::patch::Patch::default() };
     let argument = crate::wire::msgpack::Raw(crate::wire::patch::patched(&options.to_bytes(), &hop).unwrap().into());
     let conn = rig.stream("Operator.SnapshotSave", &argument);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     rig.lead(10);
     rig.wait(Duration::from_secs(1));
-    let first = SnapshotSaveResponse::decode(&mut crate::wire::msgpack::Decoder::new(&rig.heard(conn))).unwrap();
+    let first = SnapshotSaveResponse::decode(&mut crate::wire::msgpack::Decoder::new(&rig.received(conn))).unwrap();
     assert_eq!(first.error_msg, "");
 }
 

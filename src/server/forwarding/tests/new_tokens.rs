@@ -15,13 +15,13 @@ fn ask(target: &str, leader: Option<u64>) -> (Rig, ConnId, CallId) {
     follow(&mut rig, leader);
     let conn = rig.dial_http();
     rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: a\r\nX-Nomad-Token: {SECRET}\r\n\r\n").as_bytes());
-    assert_eq!(String::from_utf8_lossy(&rig.heard(conn)), "", "{target}");
+    assert_eq!(String::from_utf8_lossy(&rig.received(conn)), "", "{target}");
     let Some(consensus::Input::ReadIndex { id }) = rig.inputs.pop() else { panic!("no read index for {target}") };
     (rig, conn, id)
 }
 
 fn status(rig: &mut Rig, conn: ConnId) -> String {
-    String::from_utf8_lossy(&rig.heard(conn)).chars().skip(9).take(3).collect()
+    String::from_utf8_lossy(&rig.received(conn)).chars().skip(9).take(3).collect()
 }
 
 #[test]

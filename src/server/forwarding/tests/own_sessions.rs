@@ -65,7 +65,7 @@ fn lost_write_is_resent_to_the_new_leader_with_the_same_stamp() {
         [(70, 2, 2)]
     );
     lose(&mut rig, true);
-    assert!(rig.heard(conn).is_empty(), "neither failed nor unknown");
+    assert!(rig.received(conn).is_empty(), "neither failed nor unknown");
     follow(&mut rig, Some(3));
     assert_eq!(in_flight(&rig.server.forwarding)[0].0, THIRD);
     assert_eq!(places(&rig), place);
@@ -84,7 +84,7 @@ fn only_a_write_that_is_sent_again_is_marked_as_resent() {
     let mut rig = with_session(70);
     let is_marked = |rig: &mut Rig| {
         let (_, conn, _) = in_flight(&rig.server.forwarding)[0];
-        String::from_utf8_lossy(&rig.heard(conn)).contains("HoldfastResent")
+        String::from_utf8_lossy(&rig.received(conn)).contains("HoldfastResent")
     };
     write(&mut rig);
     assert!(!is_marked(&mut rig));
@@ -171,7 +171,7 @@ fn new_server_sends_its_cluster_id_when_opening_a_session() {
     follow(&mut rig, Some(2));
     let leader = connect(&mut rig, SECOND);
     let _ = write(&mut rig);
-    let sent = rig.heard(leader);
+    let sent = rig.received(leader);
     assert!(sent.windows(15).any(|part| part == b"the one cluster"));
 }
 
@@ -183,7 +183,7 @@ fn write_waits_for_a_session_through_temporary_refusals() {
     let conn = write(&mut rig);
     for moment in ["too many writes wait to be agreed on (limit 3)", "leadership lost while committing log"] {
         answer(&mut rig, Err(moment));
-        assert!(in_flight(&rig.server.forwarding).is_empty() && rig.heard(conn).is_empty(), "{moment}");
+        assert!(in_flight(&rig.server.forwarding).is_empty() && rig.received(conn).is_empty(), "{moment}");
         rig.wait(Duration::from_millis(400));
         assert!(is_opening(&rig.server.forwarding), "{moment}");
     }
@@ -216,7 +216,7 @@ fn the_next_leader_is_asked_for_a_session_at_once() {
     follow(&mut rig, Some(3));
     let sent: Vec<String> = in_flight(&rig.server.forwarding).into_iter().map(|(address, ..)| address).collect();
     assert_eq!(sent, [SECOND, THIRD]);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
 }
 
 // A write at the leader itself has a place before it is proposed: it may outlive that leadership.
@@ -224,7 +224,7 @@ fn the_next_leader_is_asked_for_a_session_at_once() {
 fn leader_stamps_its_own_writes_from_the_first() {
     let mut rig = leader_of(3);
     let conn = write(&mut rig);
-    assert!(!rig.heard(conn).is_empty());
+    assert!(!rig.received(conn).is_empty());
     assert_eq!(rig.server.metrics().counter(Id::Stamped), 1);
 }
 
@@ -249,7 +249,7 @@ pub(super) fn leader_with(settings: Settings, voters: u64) -> Rig {
 fn register_late(voters: u64) -> (Rig, ConnId) {
     let mut rig = leader_of(voters);
     let session = write(&mut rig);
-    assert!(!rig.heard(session).is_empty());
+    assert!(!rig.received(session).is_empty());
     rig.log = Log::Waits;
     let conn = rig.call("Node.Register", &registration(1, "n"));
     follow(&mut rig, Some(2));
@@ -268,7 +268,7 @@ fn a_registration_that_outlived_its_leadership_is_not_written_twice() {
     assert_eq!(rig.answer::<NodeUpdateResponse>(conn).unwrap_err(), HEARTBEAT_NOT_RESET);
     // With one it is, and its caller hears nothing of that.
     let (mut rig, conn) = register_late(3);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
     assert_eq!((in_flight(&rig.server.forwarding).len(), places(&rig).len()), (1, 1));
     answer(&mut rig, Ok(b"\x80".to_vec()));
     assert!(rig.answer::<NodeUpdateResponse>(conn).is_ok());
@@ -309,7 +309,7 @@ fn write_in_a_full_session_is_stamped_in_a_new_one() {
     let (at, stream) = calls.filter(|call| *call.0 == Purpose::Session).find_map(|call| call.2).unwrap();
     answer_on(&mut rig, at, stream, Ok(session(90).into()));
     assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
-    assert!(rig.heard(conn).is_empty());
+    assert!(rig.received(conn).is_empty());
 }
 
 // R2.31

@@ -85,13 +85,13 @@ impl Pair {
                 links.push((near, far));
             }
             for (near, far) in links.iter().copied() {
-                let up = front.heard(near);
+                let up = front.received(near);
                 if !up.is_empty() {
                     // The follower has no raft link, over which it would get a pass.
                     leader.server.ctx.passes = Arc::new([(FOLLOWER_ID.to_owned(), SessionKey::default())].into());
                     leader.say(far, &up);
                 }
-                let down = leader.heard(far);
+                let down = leader.received(far);
                 if !down.is_empty() {
                     front.say(near, &down);
                 }
@@ -103,7 +103,7 @@ impl Pair {
     /// Gives a follower the leader's state.
     pub(super) fn replicate(&mut self) {
         if let Some(front) = self.front.as_ref().filter(|front| !front.server.settings.is_relay()) {
-            front.root.store(self.leader.root.load_full());
+            front.current_state.store(self.leader.current_state.load_full());
         }
     }
 

@@ -149,7 +149,7 @@ fn a_heartbeat_that_a_nomad_follower_passed_to_a_hung_leader_goes_to_the_next_le
     cluster.leader = Cluster::other_than(&[follower]);
     cluster.frozen = vec![cluster.leader];
     cluster.run(Duration::from_secs(2));
-    assert!(cluster.rig.heard(conn).is_empty());
+    assert!(cluster.rig.received(conn).is_empty());
     cluster.leader = Cluster::other_than(&[follower, cluster.leader]);
     cluster.run(Duration::from_secs(1));
     assert!(cluster.rig.answer::<NodeUpdateResponse>(conn).is_ok());

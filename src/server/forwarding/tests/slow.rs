@@ -19,7 +19,7 @@ fn a_forwarded_read_times_out_only_when_its_answer_stops_arriving() {
         reply.str(&text);
         for piece in reply.out.chunks(100).take(if stalls { 21 } else { usize::MAX }) {
             rig.wait(Duration::from_secs(3));
-            assert!(rig.heard(caller).is_empty());
+            assert!(rig.received(caller).is_empty());
             let length = piece.len().try_into().unwrap();
             let header = Header { frame_type: FrameType::Data, flags: 0, stream: stream.0, length };
             rig.say(conn, &[&header.encode(), piece].concat());

@@ -201,7 +201,7 @@ fn a_trusted_relays_node_sessions_do_not_share_a_limit() {
             let query = QueryOptions { region, auth_token: id.clone(), ..QueryOptions::default() };
             let body = NodeSpecificRequest { node_id: id.clone(), secret_id: id, query }.to_bytes();
             let conn = send(&mut rig, peer, "Node.GetClientAllocs", &body);
-            answered += usize::from(!rig.heard(conn).is_empty());
+            answered += usize::from(!rig.received(conn).is_empty());
         }
         assert_eq!(answered, admitted, "{peer}");
     }
@@ -214,7 +214,7 @@ fn a_relay_admits_many_local_programs_and_limits_other_machines() {
         let is_admitted = |_: &u32| {
             let conn = rig.accept(Listener::Http, peer);
             rig.say(conn, b"GET /v1/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n");
-            !rig.heard(conn).starts_with(b"HTTP/1.1 429") && rig.server.conns.is_busy(conn)
+            !rig.received(conn).starts_with(b"HTTP/1.1 429") && rig.server.conns.is_busy(conn)
         };
         assert_eq!((0..200).filter(is_admitted).count(), admitted, "{peer}");
     }

@@ -41,10 +41,10 @@ fn beside_waiters(work: impl Fn(&mut Pair, ConnId)) {
         pair.send(first, "Variables.Apply", &lock("lock-acquire", "lock", 2, 200));
         pair.send(second, "Variables.Apply", &lock("lock-acquire", "lock", 3, 200));
         assert_eq!(pair.leader.server.lock_queue.len(), 2, "{via:?}");
-        assert_ne!(pair.leader.root.load().session_count(), 0, "{via:?}");
+        assert_ne!(pair.leader.current_state.load().session_count(), 0, "{via:?}");
         work(&mut pair, conn);
         for (holder, next) in [(1, first), (2, second)] {
-            assert!(pair.entry().heard(second).is_empty(), "{via:?}");
+            assert!(pair.entry().received(second).is_empty(), "{via:?}");
             assert_eq!(apply(&mut pair, conn, &lock("lock-release", "lock", holder, 0)), "ok", "{via:?}");
             assert_eq!(pair.entry().answer::<VariablesApplyResponse>(next).unwrap().result, "ok", "{via:?}");
         }
@@ -53,7 +53,7 @@ fn beside_waiters(work: impl Fn(&mut Pair, ConnId)) {
 
 /// Asserts that all results but the last have been acknowledged.
 fn assert_acknowledged(pair: &Pair) {
-    let kept: usize = pair.leader.root.load().sessions().map(|session| session.kept().0).sum();
+    let kept: usize = pair.leader.current_state.load().sessions().map(|session| session.kept().0).sum();
     assert_eq!(kept, 1);
 }
 

@@ -19,7 +19,7 @@ pub(super) fn reencrypt(
         if batch.secrets.len() == BATCH_VARS || bytes > BATCH_BYTES {
             break;
         }
-        match cipher.open_secret(copy).and_then(|secret| cipher.seal_secret(&copy.digest, &secret)) {
+        match cipher.decrypt_secret(copy).and_then(|secret| cipher.encrypt_secret(&copy.digest, &secret)) {
             Ok(sealed) => {
                 bytes += copy.holder.len() + sealed.bytes.0.len();
                 batch.secrets.push(SecretCopy { sealed, ..copy.clone() });

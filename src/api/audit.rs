@@ -122,6 +122,8 @@ pub(super) enum Field {
     Object(&'static str, &'static [&'static str]),
     /// A list of objects, each read like [`Field::Object`].
     Objects(&'static str, &'static [&'static str]),
+    /// A list of the names of secrets that a management token fetches, which a successful call's line has in full.
+    AllNames(&'static str),
     /// A map whose keys name objects.
     MapKeys(&'static str),
     /// The caller's token. This variant and the following ones are named after their keys.
@@ -172,7 +174,7 @@ impl Field {
     fn key(self) -> &'static str {
         match self {
             Field::Name(key) | Field::Number(key) | Field::Secret(key) | Field::MapKeys(key) => key,
-            Field::Object(key, _) | Field::Objects(key, _) => key,
+            Field::Object(key, _) | Field::Objects(key, _) | Field::AllNames(key) => key,
             Field::AuthToken => "AuthToken",
             Field::Namespace => "Namespace",
             Field::Op => "Op",
@@ -197,6 +199,7 @@ impl Field {
             Field::Secret(_) => subject.secrets.push(text(d)?.unwrap_or_default().to_owned()),
             Field::Object(_, keys) => read_names(d, keys, subject)?,
             Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
+            Field::AllNames(_) => each(d, |d| d.str().map(|name| subject.add_up_to(MAX_AUTHORIZED_OBJECTS, name)))?,
             Field::MapKeys(_) => {
                 for _ in 0..d.map()?.unwrap_or(0) {
                     subject.add(d.str()?);
@@ -272,15 +275,14 @@ impl Extract {
         // Fields before a malformed part are kept.
         let _ = find_fields(&mut Decoder::new(body), audit, &mut values);
         // Lists come last, so that none can push a single name over the limit. A variable overrides the namespace.
-        values.sort_by_key(|(field, _)| {
-            matches!(field, Field::Objects(..) | Field::MapKeys(_) | Field::Var | Field::Ops)
+        values.sort_by_key(|(field, _)| match field {
+            Field::Objects(..) | Field::MapKeys(_) => 2,
+            Field::AllNames(_) | Field::Var | Field::Ops => 1,
+            _ => 0,
         });
         for (field, mut value) in values {
             // A handler skips the fields that it does not know, so a malformed one must not hide the others.
             let _ = field.read(&mut value, &mut read);
-        }
-        if audit.recorded != Recorded::Always {
-            read.truncate_for_refusal();
         }
         if read.subject.namespace.is_empty() && audit.namespaced {
             read.subject.namespace = "default".to_owned();
@@ -336,8 +338,12 @@ impl Subject {
     }
 
     fn add(&mut self, name: &str) {
+        self.add_up_to(MAX_OBJECTS, name);
+    }
+
+    fn add_up_to(&mut self, limit: usize, name: &str) {
         if name.is_empty() {
-        } else if self.objects.len() < MAX_AUTHORIZED_OBJECTS {
+        } else if self.objects.len() < limit {
             self.objects.push(cut(name, MAX_NAME_BYTES));
         } else {
             self.more += 1;

@@ -10,7 +10,7 @@ use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
-use super::audit::Field::{MapKeys, Name, Objects, Secret};
+use super::audit::Field::{AllNames, MapKeys, Name, Objects, Secret};
 use super::audit::Recorded::{Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
@@ -169,7 +169,8 @@ methods! {
     "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
     "ACL.GetRolesByID" Heavy => acl::roles::get_set, "own, or management", COMMON;
     "ACL.GetToken" Light => acl::tokens::get, "own, or management", ALWAYS;
-    "ACL.GetTokens" Heavy => acl::tokens::get_set, "management", ALWAYS;
+    "ACL.GetTokens" Heavy => acl::tokens::get_set,
+        "management", Audit::with(&[AllNames("AccessorIDS")]).records(Always);
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
     "ACL.ListPolicies" Heavy => acl::policies::list, "filtered", COMMON;

@@ -103,7 +103,9 @@ fn an_introduction_a_list_and_a_drain_say_what_they_concern() {
 #[test]
 fn extra_fields_neither_hide_what_is_read_nor_inflate_an_error() {
     let body = crate::wire::msgpack::owned(|e| {
-        e.map(5);
+        e.map(6);
+        e.str("AccessorIDS");
+        vec!["fetched".to_owned(); 70].encode(e);
         e.str("Tokens");
         vec![AclToken { name: "decoy".to_owned(), secret_id: "e".to_owned(), ..AclToken::default() }; 70].encode(e);
         ["Namespace", "dev", "Namespace", "real", "AccessorID", "read", "Var"].into_iter().for_each(|text| e.str(text));
@@ -112,7 +114,8 @@ fn extra_fields_neither_hide_what_is_read_nor_inflate_an_error() {
     let subject = of(&World::new(), "ACL.GetToken", &body);
     assert_eq!([&subject.namespace, &subject.objects[0]], ["real", "read"]);
     assert_eq!(subject.without_secrets("denied"), "d<secret>ni<secret>d");
-    assert_eq!(Extract::of("ACL.GetTokens", &body).subject.objects.len(), 71);
+    let count = |method| Extract::of(method, &body).subject.objects.len();
+    assert_eq!(["ACL.GetTokens", "ACL.GetToken"].map(count), [71, MAX_OBJECTS]);
 }
 
 #[test]

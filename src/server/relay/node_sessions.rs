@@ -141,8 +141,14 @@ impl NodeSessions {
             return;
         }
         let Some(node) = proven_on(cx, conn).filter(|proven| proven.id == *node_id) else { return };
-        let replaces = |one: &NodeSession| one.node != node && !is_better(&one.node, &node);
-        if has_registered || self.by_node.get(node_id).is_some_and(replaces) {
+        let known = self.by_node.get(node_id).filter(|_| !has_registered);
+        // A server that lacks the node accepts any secret, so its reply cannot contest a recent registration.
+        let is_contested = known.is_some_and(|one| one.node != node && cx.now < one.registration_counts_until);
+        if is_contested && cx.conns.nodes.of(node_id).nth(1).is_some() {
+            cx.conns.unbind_node(conn, node_id);
+            return;
+        }
+        if !known.is_some_and(|one| is_better(&one.node, &node)) {
             unbind_others(cx, &node);
         }
         if !self.by_node.contains_key(node_id) {

@@ -298,19 +298,17 @@ fn a_repeated_field_proves_only_the_node_that_the_leader_has_judged() {
 }
 
 #[test]
-fn a_relay_ends_a_claim_to_a_node_that_shows_another_secret_without_registering() {
+fn a_relay_binds_the_latest_secret_of_a_node_unless_it_contests_a_recent_registration() {
     let mut rig = Rig::with(relay_settings(), State::new(), Default::default());
-    let id: Arc<str> = node_id(1).into();
-    let conns = [node_id(2), node_id(3)].map(|secret| {
-        let (conn, server) = (rig.dial(6), &mut rig.server);
+    let (id, mut bound): (Arc<str>, _) = (node_id(1).into(), None);
+    for (secret, registers, wins) in [(2, false, true), (3, false, true), (4, true, true), (5, false, false)] {
+        let (conn, server, secret_id) = (rig.dial(6), &mut rig.server, node_id(secret).into());
         server.conns.bind_node(conn, &id, server.ctx.wall);
-        server
-            .conns
-            .prove_node(conn, crate::api::ProvenNode { id: id.clone(), secret_id: secret.into(), abroad: None });
-        server.relay.as_mut().unwrap().node_sessions.ensure_session(context!(server, rig.now), conn, &id, false);
-        conn
-    });
-    assert_eq!(Vec::from_iter(rig.server.conns.nodes.of(&id).map(|(conn, _)| conn)), conns[1..]);
+        server.conns.prove_node(conn, crate::api::ProvenNode { id: id.clone(), secret_id, abroad: None });
+        server.relay.as_mut().unwrap().node_sessions.ensure_session(context!(server, rig.now), conn, &id, registers);
+        bound = wins.then_some(conn).or(bound);
+        assert!(server.conns.nodes.of(&id).map(|(conn, _)| conn).eq(bound), "{secret}");
+    }
 }
 
 #[test]

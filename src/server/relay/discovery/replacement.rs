@@ -80,8 +80,10 @@ impl Discovery {
         let is_known = |server: &Neighbour| is_same_kind && self.listed.iter().any(|known| is_same(known, server));
         if !self.listed.is_empty() && !table.iter().any(is_known) {
             self.replacement.refused.insert(Arc::clone(to));
-            // An address that has not answered may be one of the known cluster's, under another name.
-            let is_all_that_is_listed = self.configured.iter().all(|one| self.replacement.refused.contains(one));
+            // Any other address may be one of the known cluster's, under another name.
+            let is_foreign =
+                |one| self.replacement.refused.contains(one) || table.iter().any(|its| its.address == *one);
+            let is_all_that_is_listed = self.configured.iter().all(is_foreign);
             let is_meant =
                 is_all_that_is_listed || self.replacement.successors.contains(to) || self.is_known_address(to);
             if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {

@@ -26,6 +26,8 @@ pub(super) const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 const LIMIT_FACTOR_MAX: u32 = 4;
 /// Time that a connection must last to reset the backoff, since a server may accept sessions and drop them at once.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(5);
+/// Time within which all servers are expected to learn of a registration.
+const REPLICATION_LAG_MAX: Duration = Duration::from_secs(60);
 /// Time for which a node that has shown only its identity may yet show its secret before the first attempt. An agent
 /// asks for its allocations, with the secret, as soon as a heartbeat has succeeded.
 const SECRET_WAIT: Duration = Duration::from_millis(500);
@@ -81,6 +83,8 @@ struct Attempt {
 pub(super) struct NodeSession {
     /// The node and its secret, or else its most recent identity.
     pub(super) node: ProvenNode,
+    /// The time until which a server may not know of the node's last registration through this relay.
+    pub(super) registration_counts_until: Instant,
     link: Option<Link>,
     attempt: Option<Attempt>,
     /// The deadline of the attempt or introduction in progress, or else the time of the next attempt.
@@ -104,6 +108,7 @@ impl NodeSession {
         let due = Some(if is_uuid(&node.secret_id) { now } else { now + SECRET_WAIT });
         NodeSession {
             node,
+            registration_counts_until: now,
             link: None,
             attempt: None,
             due,
@@ -292,7 +297,7 @@ impl NodeSession {
     /// Repeats the introduction after the node has registered. A holdfast server ties no connection to a node that it
     /// does not know, and unties the connections of one that is purged.
     pub(super) fn on_registered(&mut self, step: &mut Step<'_>) {
-        self.is_outdated = true;
+        (self.is_outdated, self.registration_counts_until) = (true, step.now + REPLICATION_LAG_MAX);
         self.introduce_again(step);
     }
 

@@ -15,6 +15,7 @@ use crate::base::id::{ConnId, ReplicaId};
 use crate::base::time::Instant;
 use crate::consensus::raft;
 use crate::state::State;
+use crate::state::fnv;
 use crate::wire::raft::{CHUNK_BYTES_MAX, RaftFrame, RaftMessage};
 
 use super::link_sender::LinkSender;
@@ -120,10 +121,7 @@ fn transfer_of(message: &RaftMessage) -> u64 {
     let place = message.snapshot.clone().unwrap_or_default();
     let parts = [place.index, place.term, message.to, message.from];
     // FNV-1a over the parts: an id among a handful, not a secret.
-    parts
-        .iter()
-        .flat_map(|part| part.to_be_bytes())
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    parts.iter().fold(fnv::OFFSET_BASIS, |hash, part| fnv::extend(hash, &part.to_be_bytes()))
 }
 
 impl Transfers {

@@ -13,6 +13,7 @@ use crate::api::auth::node::is_of_nodes;
 use crate::api::{Caller, Method};
 use crate::base::id::CallId;
 use crate::base::slab::{Key, Slab};
+use crate::state::fnv;
 use crate::state::watch::{KV_NAMESPACE, Touched, WatchKey};
 use crate::wire::body::query::without_zeros;
 
@@ -48,10 +49,7 @@ impl Query {
     }
 
     fn hash(&self) -> u64 {
-        let name = self.method.name.as_bytes();
-        name.iter().chain(self.body.iter()).fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        })
+        fnv::extend(fnv::extend(fnv::OFFSET_BASIS, self.method.name.as_bytes()), &self.body)
     }
 }
 

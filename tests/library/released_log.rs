@@ -17,8 +17,14 @@ use holdfast::wire::entry::{Command, Entry, NEWEST_COMMAND};
 use self::write_log::{apply, snapshot_bytes};
 
 /// The recorded logs: a released commit or the build that added commands, and the tag of its newest command.
-const RELEASES: &[(&str, u64)] =
-    &[("9a46b5d", 44), ("command-47", 47), ("command-57", 57), ("command-59", 59), ("command-63", 63)];
+const RELEASES: &[(&str, u64)] = &[
+    ("9a46b5d", 44),
+    ("command-47", 47),
+    ("command-57", 57),
+    ("command-59", 59),
+    ("command-63", 63),
+    ("command-64", 64),
+];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/log").join(release).join(name)).unwrap()

@@ -98,12 +98,12 @@ fn rows(list: &str, violations: &mut Vec<String>) -> Vec<Row> {
     rows
 }
 
-/// The test functions of a file, and the rows of its `faults!` tables, each of which is one.
+/// The test functions of a file, and the rows of its `mutants!` tables, each of which is one.
 fn add_tests(text: &str, into: &mut BTreeSet<String>) {
     let (mut after_mark, mut in_table) = (false, false);
     for line in text.lines().map(str::trim) {
         after_mark |= line == "#[test]";
-        in_table = line == "faults! {" || (in_table && line != "}");
+        in_table = line == "mutants! {" || (in_table && line != "}");
         let name = line.split("fn ").nth(1).and_then(|rest| rest.split('(').next());
         match name {
             Some(name) if after_mark => {
@@ -169,7 +169,7 @@ fn every_rule_has_a_row_and_a_test() {
 
 #[test]
 fn each_kind_of_fault_is_found() {
-    let source = "// R1.1\n#[test]\nfn one() {}\n//! (R1.3 to\n//! R1.5)\nfaults! {\n    ALL;\n    two: Two;\n}\n";
+    let source = "// R1.1\n#[test]\nfn one() {}\n//! (R1.3 to\n//! R1.5)\nmutants! {\n    ALL;\n    two: Two;\n}\n";
     let list = "| R1.1 | a | `one` |\n| R1.3 | b | `two` |\n| R1.4 | c | `tests/c.sh` |\n| R1.5 | d | `one`, `two` |\n";
     let found = |source: &str, list: &str| {
         let files = [("src/a.rs", source), ("tests/c.sh", ""), (LIST, list)];

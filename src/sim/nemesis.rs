@@ -43,7 +43,7 @@ pub enum ClusterNemesis {
     Slow(HostNumber, Option<Slow>),
     /// Transfers leadership to a random server.
     Transfer,
-    /// Kills a server permanently and schedules its removal.
+    /// Kills a server permanently and schedules its removal. Spares the only key ring of a database.
     Retire(HostNumber),
     /// Removes a server from the configuration, as an operator would.
     Remove(HostNumber),
@@ -341,6 +341,11 @@ impl World {
                 self.transfer(to);
             }
             ClusterNemesis::Retire(host) => {
+                // A server that has yet to join has no keys, and rightly does not take the lease.
+                let mut others = self.ground.sites.iter().enumerate().filter(|(other, _)| *other != host);
+                if self.ground.options.has_database() && others.all(|(_, other)| other.signing_keys.is_empty()) {
+                    return;
+                }
                 self.ground.injected_long("members removed");
                 self.ground.site(host).gone = true;
                 self.die(host);

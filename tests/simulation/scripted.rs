@@ -125,20 +125,17 @@ fn node_drained_as_its_ttl_expires_goes_down_promptly() {
 }
 
 #[test]
-fn server_with_keys_but_no_membership_succeeds_a_retired_leader() {
+fn only_member_is_not_retired_while_another_server_waits_to_join() {
     let of = |seed| Options { servers: 2, ..idle(Options::with_database(seed)) };
     let script = |options| {
-        let mut world = World::new(Options { keep_log: true, ..options });
-        let leader = wait_for(&mut world, "both servers to have keys", 15 * SECOND, |world| {
-            world.ground.watch.leader().filter(|_| world.ground.sites.iter().all(|host| !host.signing_keys.is_empty()))
-        });
+        let mut world = World::new(options);
+        world.ground.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Part(vec![0])));
+        world.run_until(Instant::ZERO + 5 * SECOND);
+        let leader = world.ground.watch.leader().unwrap();
+        assert!(world.ground.sites[1 - leader].signing_keys.is_empty(), "the other server has joined");
         world.ground.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Retire(leader)));
-        wait_for(&mut world, "a successor", 10 * SECOND, |world| {
-            world.ground.watch.leader().filter(|new| *new != leader)
-        });
-        let mut report = world.run();
-        assert!(report.log.drain(..).any(|line| line.contains("adds itself")), "the successor was a member already");
-        report
+        world.ground.after(SECOND, Event::Cluster(ClusterNemesis::Mend));
+        world.run()
     };
     try_all(seeds(2), of, script, drop);
 }

@@ -318,11 +318,11 @@ fn an_update_that_follows_a_deletion_in_the_log_revives_no_token_or_role() {
     let policy = AclPolicy { name: "p".to_owned(), ..AclPolicy::default() };
     rig.apply(Command::AclUpsertPolicies { policies: vec![policy] });
     rig.apply(Command::AclUpsertRoles { roles: vec![AclRole { id: "r".to_owned(), ..AclRole::default() }] });
-    rig.log = Log::Waits;
     for (path, body) in [
         (format!("token/{accessor}"), json!({ "AccessorID": accessor, "Type": "management", "Name": "renamed" })),
         ("role/r".to_owned(), json!({ "ID": "r", "Name": "renamed", "Policies": [{ "Name": "p" }] })),
     ] {
+        rig.log = Log::Waits;
         let conns = ["DELETE", "POST"].map(|verb| {
             let conn = rig.dial_http();
             rig.say(conn, request(&format!("{verb} /v1/acl/{path}"), &root, &body.to_string()).as_bytes());

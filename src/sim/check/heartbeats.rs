@@ -50,7 +50,7 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
         };
         // A leader that continues into the next term without a break keeps the timers of the previous one.
         let led = case.history.lives.get(expiry.life).into_iter().flat_map(|life| &life.led);
-        let since = led.map(|(from, _)| *from).filter(|from| *from <= at).max();
+        let since = led.clone().map(|(from, _)| *from).filter(|from| *from <= at).max();
         let began = since.map_or(began, |since| since.min(began));
         let beats = case.history.operations.iter().filter(|one| one.asked.node() == node && one.invoked >= began);
         let beats = beats.filter(|one| one.returned <= at).filter_map(reset).filter(|reset| reset.sure);
@@ -61,12 +61,21 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
             let resets = others.filter(|one| one.invoked <= at).filter_map(reset);
             resets.into_iter().any(|reset| !reset.sure || reset.from < began)
         };
+        // A heartbeat on its way here when an earlier leadership ended was repeated elsewhere, and may still arrive.
+        // It then replaces the failover TTL, but must not cut short a TTL that the node was given.
+        let may_be_delayed = || {
+            let mut ends = led.clone().filter_map(|(_, to)| *to).filter(|end| *end <= began);
+            let resets = case.history.operations.iter().filter(|one| one.asked.node() == node).filter_map(reset);
+            at + SKEW >= began + MIN_TTL + GRACE
+                && resets.clone().all(|one| one.to > at || one.from + one.least + GRACE <= at + SKEW)
+                && ends.any(|end| resets.clone().any(|one| (one.from..=one.to).contains(&end)))
+        };
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {
                 violations
                     .push(format!("node {node:?} was down at t={at}, heard at t={} for {:?}", last.from, last.least));
             }
-            None if at + SKEW < began + FAILOVER_TTL && !unsure(began) => {
+            None if at + SKEW < began + FAILOVER_TTL && !unsure(began) && !may_be_delayed() => {
                 violations.push(format!("node {node:?} was down at t={at}, the leader began at t={began}"));
             }
             _ => {}

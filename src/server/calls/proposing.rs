@@ -17,7 +17,7 @@ use crate::wire::entry::var::VarOpKind;
 
 use super::sessions::{entry_stamp, on_out_of_place};
 use crate::server::context::{Next, ServerContext};
-use crate::server::forwarding::{OwnSessions, is_repeatable};
+use crate::server::forwarding::{Forwarding, is_repeatable};
 use crate::server::outputs::Outputs;
 use crate::server::tables::calls::{Step, Written};
 
@@ -40,18 +40,24 @@ pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command
 /// `Break` with the call's next step.
 pub(in crate::server) fn settle(
     cx: &mut ServerContext<'_>,
-    stamps: &mut OwnSessions,
+    forwarding: &mut Forwarding,
     id: CallId,
     resolution: Resolution,
 ) -> ControlFlow<Next, (Finish, Resolved)> {
     let Some(active) = cx.calls.active(id) else { return ControlFlow::Break(Next::Wait) };
     let Some(finish) = active.take_finish() else { return ControlFlow::Break(Next::Wait) };
+    // The proposal has waited without a leader, which counts towards the hold timeout.
+    if forwarding.leaderless_since.is_some() {
+        active.retries.restart(cx.now, active.since, forwarding.leaderless_since);
+    }
     ControlFlow::Break(match resolution {
         Resolution::Applied { result: ApplyResult::Repeated(answered), .. } => {
             active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
             Next::Repeat(answered)
         }
-        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => on_out_of_place(cx, stamps, id, &text),
+        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => {
+            on_out_of_place(cx, &mut forwarding.stamps, id, &text)
+        }
         Resolution::Applied { index, result } => {
             let result = match &finish {
                 Finish::Decided(ReplyResult::Error(text)) => ApplyResult::Refused(text.clone()),

@@ -265,7 +265,7 @@ impl Server {
             self.health.outages.on_rejected(now, active, text);
         }
         match self.writes.settle(id) {
-            None => match proposing::settle(context!(self, now), &mut self.forwarding.stamps, id, resolution) {
+            None => match proposing::settle(context!(self, now), &mut self.forwarding, id, resolution) {
                 ControlFlow::Continue((finish, resolved)) => {
                     let is_small = cost::is_small_finish(&finish, &resolved);
                     self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);

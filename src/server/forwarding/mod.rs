@@ -60,7 +60,7 @@ pub(super) struct Forwarding {
     pub(super) stamps: OwnSessions,
     refresh_at: Option<Instant>,
     /// Time since which this region is known to have no leader.
-    leaderless_since: Option<Instant>,
+    pub(super) leaderless_since: Option<Instant>,
 }
 
 /// The purpose of an outbound call, which determines where its result goes.

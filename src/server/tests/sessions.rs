@@ -239,6 +239,19 @@ fn a_stamped_write_outlives_the_loss_of_leadership() {
     assert!(error.contains(&format!("(session {}, write 2)", session.id)), "{error}");
 }
 
+#[test]
+fn the_wait_of_a_deposed_leaders_proposal_counts_towards_the_hold_timeout() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::ZERO);
+    rig.log = Log::Waits;
+    let conn = rig.call("Variables.Apply", &stamped(&session, 1, &set("a", "one")));
+    rig.feed(Input::Notices(vec![Notice::Leadership(Leadership { term: Term(4), ..Leadership::default() })]));
+    rig.wait_in_steps(50, Duration::from_millis(100));
+    let (id, resolution) = (rig.waiting[0].id, crate::consensus::Resolution::Unknown);
+    rig.feed(Input::Notices(vec![Notice::Resolved { id, resolution }]));
+    assert_eq!(class_of(&mut rig, conn).0, Class::OutcomeUnknown);
+}
+
 /// Sends an HTTP request on a new connection, and returns the whole response.
 fn http(rig: &mut Rig, line: &str, headers: &str, body: &str) -> String {
     let conn = rig.dial_http();

@@ -89,7 +89,7 @@ impl Discovery {
             if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
                 let until = match is_meant {
                     true => format!("the present one has been gone for {GONE_AFTER:?}"),
-                    false => "relay.servers lists only that cluster or the relay restarts".to_owned(),
+                    false => "relay.servers names it as the replacement or the relay restarts".to_owned(),
                 };
                 let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
                 outputs.log_limited(now, Cause::OtherCluster, Level::Warn, text);

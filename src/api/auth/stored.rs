@@ -29,6 +29,11 @@ impl VariableCipher {
             _ => self.open(NAMESPACE, &copy.digest, &copy.sealed),
         }
     }
+
+    /// Returns a copy that is encrypted under the newest key.
+    pub(crate) fn reencrypt_secret(&self, copy: &SecretCopy) -> Result<SecretCopy, DecryptError> {
+        Ok(SecretCopy { sealed: self.encrypt_secret(&copy.digest, &self.decrypt_secret(copy)?)?, ..copy.clone() })
+    }
 }
 
 /// Returns a command as it goes into the log: without its secrets, once the state has been converted.

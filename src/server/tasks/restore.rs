@@ -15,6 +15,7 @@ use ring::digest::{SHA256, digest};
 
 use self::plan::{Plan, Target};
 use crate::api::operator::snapshot::RESTORE_FAILED;
+use crate::api::var::encryption::VariableCipher;
 use crate::base::id::Index;
 use crate::base::slab::Key;
 use crate::consensus::Resolution;
@@ -125,12 +126,17 @@ fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
     Ok((meta, state, read))
 }
 
-/// Unpacks an archive and validates the state in it.
+/// Unpacks an archive and validates the state in it. With a `cipher`, that state then has no readable secret.
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored, worded for the caller.
-pub(in crate::server) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
-    let (_, state, read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
+pub(in crate::server) fn unpack(bytes: &[u8], cipher: Option<&VariableCipher>) -> Result<Unpacked, String> {
+    let (_, mut state, mut read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
+    if let Some(cipher) = cipher.filter(|_| read.has_readable_secrets()) {
+        read.protect_secrets(|copy| cipher.reencrypt_secret(copy))
+            .map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
+        state = crate::state::snapshot::write(&read).flatten().collect();
+    }
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
     let keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();

@@ -235,6 +235,8 @@ fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
     convert(&mut target);
     let archive = Rig::on(State::clone(&rig.current_state.load()), rig.keys.clone()).save();
     force(&mut target, &archive);
+    let encode = |command| Entry { time_unix_nanos: 0, session: None, command }.encode();
+    assert_eq!(old.found_in(&Vec::from_iter(target.proposed.drain(..).flat_map(encode))), 0);
     let bytes = saved(&target);
     assert_eq!(old.found_in(&bytes), 0);
     target.current_state.load().check_secret_copies();

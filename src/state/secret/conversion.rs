@@ -6,7 +6,7 @@ use crate::base::id::Index;
 use crate::state::{Applied, State};
 use crate::wire::entry::secret::SecretCopy;
 
-use super::copies::{Holder, unencrypted};
+use super::copies::{Holder, UNENCRYPTED, unencrypted};
 use super::{digest_of, is_digest};
 
 /// Collects the copies of the secrets that the tables replace.
@@ -37,5 +37,16 @@ impl State {
         conversion.0.into_iter().for_each(|copy| self.secret_copies.put(copy));
         self.secret_copies.index = index;
         Applied::default()
+    }
+
+    /// Converts the state of an archive before it goes into the log, and encrypts its copies with `encrypt`.
+    pub(crate) fn protect_secrets<E>(
+        &mut self,
+        encrypt: impl Fn(&SecretCopy) -> Result<SecretCopy, E>,
+    ) -> Result<(), E> {
+        self.convert_secrets(self.api_index());
+        let copies = self.secret_copies_under(&[UNENCRYPTED]).map(encrypt).collect::<Result<Vec<_>, E>>()?;
+        self.keep_copies(&copies);
+        Ok(())
     }
 }

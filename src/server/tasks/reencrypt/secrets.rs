@@ -2,7 +2,6 @@
 
 use crate::api::var::encryption::VariableCipher;
 use crate::state::State;
-use crate::wire::entry::secret::SecretCopy;
 
 use super::{BATCH_BYTES, BATCH_VARS, ReencryptedBatch};
 
@@ -19,10 +18,10 @@ pub(super) fn reencrypt(
         if batch.secrets.len() == BATCH_VARS || bytes > BATCH_BYTES {
             break;
         }
-        match cipher.decrypt_secret(copy).and_then(|secret| cipher.encrypt_secret(&copy.digest, &secret)) {
-            Ok(sealed) => {
-                bytes += copy.holder.len() + sealed.bytes.0.len();
-                batch.secrets.push(SecretCopy { sealed, ..copy.clone() });
+        match cipher.reencrypt_secret(copy) {
+            Ok(copy) => {
+                bytes += copy.holder.len() + copy.sealed.bytes.0.len();
+                batch.secrets.push(copy);
             }
             Err(error) => {
                 batch.damaged += 1;

@@ -27,7 +27,7 @@ const IDS: [&str; 3] = [
     "f0000000-0000-0000-0000-000000000002",
 ];
 
-fn holdfast(line: &[&str]) -> (Exit, String, String) {
+pub(super) fn holdfast(line: &[&str]) -> (Exit, String, String) {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let words = std::iter::once("holdfast").chain(line.iter().copied());
     let exit = run(words.map(Into::into), &mut out, &mut err);

@@ -14,13 +14,7 @@ use serde_json::Value;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
-use crate::cli::run as run_line;
-
-fn holdfast(line: &[&str]) -> (Exit, String, String) {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
-    let exit = run_line(["holdfast"].iter().chain(line).map(Into::into), &mut out, &mut err);
-    (exit, String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())
-}
+use crate::cli::tests::holdfast;
 
 /// Runs `holdfast tls` in a folder; it must end well.
 fn tls(folder: &Path, line: &[&str]) -> String {

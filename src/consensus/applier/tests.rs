@@ -39,7 +39,8 @@ fn new() -> Applier {
     Applier::new(State::new(), &limits())
 }
 
-fn key(id: u64, padding: usize) -> Proposal {
+/// Adds a key, with a name that is longer by `padding` bytes.
+pub(in crate::consensus) fn proposal(id: u64, padding: usize) -> Proposal {
     let key_id = format!("key-{id}{}", "x".repeat(padding));
     let command = Command::SigningKeyAdd { key_id, public_key: vec![7; 32], create_time: 1 };
     Proposal { id: CallId(id), session: None, command }
@@ -69,7 +70,7 @@ fn ended(notices: &[Notice]) -> Vec<(u64, Resolution)> {
 #[test]
 fn notices_leave_in_one_order_whatever_came_first() {
     let mut applying = new();
-    let [one] = &stamp(&mut applying, 5, vec![key(1, 0)])[..] else { panic!("one entry") };
+    let [one] = &stamp(&mut applying, 5, vec![proposal(1, 0)])[..] else { panic!("one entry") };
     applying.wait(Index(1), Term(2), PendingProposal { id: one.id, bytes: one.data.len(), entry: None });
     applying.notify(Notice::Installed { index: Index(9) });
     applying.resolve(CallId(7), Resolution::NotLeader);
@@ -91,10 +92,10 @@ fn an_entry_is_never_stamped_before_the_last_one() {
     let mut applying = new();
     let time = |stamped: &[Stamped]| Entry::decode(&stamped[0].data).unwrap().time_unix_nanos;
     for (wall, expected) in [(5_000, 5_000), (4_000, 5_000), (6_000, 6_000)] {
-        assert_eq!(time(&stamp(&mut applying, wall, vec![key(1, 0)])), expected);
+        assert_eq!(time(&stamp(&mut applying, wall, vec![proposal(1, 0)])), expected);
     }
     applying.begin_term(Instant::ZERO, Some((Index(1), 9_000)));
-    assert_eq!(time(&stamp(&mut applying, 7_000, vec![key(1, 0)])), 9_000, "nor before what another leader wrote");
+    assert_eq!(time(&stamp(&mut applying, 7_000, vec![proposal(1, 0)])), 9_000, "nor before what another leader wrote");
 }
 
 // R7.17
@@ -105,7 +106,7 @@ fn the_wall_clock_is_ignored_while_an_entry_of_unknown_outcome_may_acquire_a_loc
     applier.wait(Index(1), Term(1), PendingProposal { id: CallId(1), bytes: 10, entry: None });
     applier.settle_until(Instant::ZERO);
     applier.expire(Instant::ZERO);
-    let next = |applier: &mut Applier| Entry::decode(&stamp(applier, 9_000, vec![key(2, 0)])[0].data).unwrap();
+    let next = |applier: &mut Applier| Entry::decode(&stamp(applier, 9_000, vec![proposal(2, 0)])[0].data).unwrap();
     assert_eq!(next(&mut applier).time_unix_nanos, 5_000);
     applier.withdraw(Index(1), &Resolution::NotLeader);
     assert_eq!(next(&mut applier).time_unix_nanos, 9_000);
@@ -114,7 +115,7 @@ fn the_wall_clock_is_ignored_while_an_entry_of_unknown_outcome_may_acquire_a_loc
 #[test]
 fn oversized_proposal_is_rejected_without_affecting_its_batch() {
     let mut applying = new();
-    let taken = stamp(&mut applying, 1, vec![key(1, 0), key(2, 5000), key(3, 2000)]);
+    let taken = stamp(&mut applying, 1, vec![proposal(1, 0), proposal(2, 5000), proposal(3, 2000)]);
     assert_eq!(taken.iter().map(|one| one.id.0).collect::<Vec<_>>(), [1, 3]);
     let (_, notices) = published(&mut applying);
     let [Notice::Resolved { id: CallId(2), resolution: Resolution::Rejected(_) }, Notice::LargeEntry { .. }] =
@@ -127,7 +128,7 @@ fn oversized_proposal_is_rejected_without_affecting_its_batch() {
 #[test]
 fn internal_entry_advances_the_index_but_not_the_time() {
     let mut applying = new();
-    let one = stamp(&mut applying, 5_000, vec![key(1, 0)]).remove(0);
+    let one = stamp(&mut applying, 5_000, vec![proposal(1, 0)]).remove(0);
     applying.apply(Index(1), Term(1), &one.data).unwrap();
     applying.apply(Index(2), Term(1), &[]).unwrap();
     applying.apply_internal(Index(3), Term(1), 100);
@@ -254,7 +255,7 @@ fn the_calendar_is_set_once_and_again_if_that_entry_is_withdrawn() {
     let mut applier = new();
     applier.allow_calendar(true);
     write_at(&mut applier, 0, NOW, Command::Noop);
-    assert_eq!([1, 2].map(|id| stamp(&mut applier, NOW - YEAR, vec![key(id, 0)]).len()), [2, 1]);
+    assert_eq!([1, 2].map(|id| stamp(&mut applier, NOW - YEAR, vec![proposal(id, 0)]).len()), [2, 1]);
     applier.withdraw(Index(2), &Resolution::NotLeader);
-    assert_eq!(stamp(&mut applier, NOW - YEAR, vec![key(3, 0)]).len(), 2);
+    assert_eq!(stamp(&mut applier, NOW - YEAR, vec![proposal(3, 0)]).len(), 2);
 }

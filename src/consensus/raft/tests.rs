@@ -7,6 +7,7 @@ mod space;
 
 use super::*;
 use crate::base::id::CallId;
+use crate::consensus::applier::tests::{limits as applier_limits, proposal};
 use crate::consensus::{Input, LogEntry, Notice, Output, Proposal, Resolution, SnapshotMeta};
 use crate::state::ApplyResult;
 use crate::wire::entry::Command;
@@ -15,17 +16,7 @@ use crate::wire::raft::RaftMessage;
 
 /// Settings small enough for tests.
 pub(super) fn limits() -> Limits {
-    Limits {
-        max_entry_bytes: 4096,
-        warn_entry_bytes: 1024,
-        snapshot_entries: 1 << 40,
-        snapshot_bytes: 1 << 40,
-        tick: Duration::from_millis(100),
-        election_ticks: 10,
-        heartbeat_ticks: 2,
-        stalled_sync: Duration::from_secs(10),
-        max_waiting_proposals: 100,
-    }
+    Limits { snapshot_entries: 1 << 40, heartbeat_ticks: 2, ..applier_limits() }
 }
 
 /// The data that survives a crash.
@@ -198,13 +189,6 @@ impl Rig {
         });
         ended.collect()
     }
-}
-
-/// Adds a key, with a name that is longer by `padding` bytes.
-pub(super) fn proposal(id: u64, padding: usize) -> Proposal {
-    let key_id = format!("key-{id}{}", "x".repeat(padding));
-    let command = Command::SigningKeyAdd { key_id, public_key: vec![7; 32], create_time: 1 };
-    Proposal { id: CallId(id), session: None, command }
 }
 
 pub(super) fn applied(index: u64) -> Resolution {

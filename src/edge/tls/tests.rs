@@ -51,12 +51,15 @@ impl Ca {
     }
 
     fn leaf(&self, name: &str, serial: u64) -> Leaf {
+        self.leaf_with(name, |params| params.serial_number = Some(SerialNumber::from(serial)))
+    }
+
+    fn leaf_with(&self, name: &str, adjust: impl FnOnce(&mut CertificateParams)) -> Leaf {
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        params.serial_number = Some(SerialNumber::from(serial));
         params.not_after = date_time_ymd(2035, 6, 1);
+        adjust(&mut params);
         let key = KeyPair::generate().unwrap();
-        let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Leaf { pem, key: key.serialize_pem() }
+        Leaf { pem: params.signed_by(&key, &self.issuer).unwrap().pem(), key: key.serialize_pem() }
     }
 
     fn revoke(&self, serial: u64) -> String {

@@ -24,14 +24,6 @@ fn ca_params(name: &str, last_year: i32) -> CertificateParams {
 }
 
 impl Ca {
-    fn leaf_with(&self, name: &str, adjust: impl FnOnce(&mut CertificateParams)) -> Leaf {
-        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        params.not_after = date_time_ymd(2035, 6, 1);
-        adjust(&mut params);
-        let key = KeyPair::generate().unwrap();
-        Leaf { pem: params.signed_by(&key, &self.issuer).unwrap().pem(), key: key.serialize_pem() }
-    }
-
     /// Signs a certificate for the name and key of another CA.
     fn certify(&self, name: &str, other: &Ca, last_year: i32) -> String {
         ca_params(name, last_year).signed_by(other.issuer.key(), &self.issuer).unwrap().pem()

@@ -39,9 +39,24 @@ fn with_session(id: u64) -> Rig {
     let first = write(&mut rig);
     assert!(is_opening(&rig.server.forwarding), "a write waits for a session");
     answer(&mut rig, Ok(session(id)));
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(first).is_ok());
+    assert_completes(&mut rig, first);
     rig
+}
+
+/// Returns a follower that lost a write in session 70 and now follows `next_leader`, and the writer's connection.
+fn lost_write(next_leader: Option<u64>) -> (Rig, ConnId) {
+    let mut rig = with_session(70);
+    let conn = write(&mut rig);
+    lose(&mut rig, true);
+    follow(&mut rig, next_leader);
+    (rig, conn)
+}
+
+/// Lets the leader accept the write in flight, and asserts that the writer is told of the success.
+#[track_caller]
+fn assert_completes(rig: &mut Rig, conn: ConnId) {
+    answer(rig, Ok(b"\x80".to_vec()));
+    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
 }
 
 /// Returns the session IDs and sequence numbers of the writes in flight.
@@ -73,8 +88,7 @@ fn lost_write_is_resent_to_the_new_leader_with_the_same_stamp() {
     answer(&mut rig, Err("leadership lost while committing log"));
     follow(&mut rig, Some(2));
     assert_eq!((in_flight(&rig.server.forwarding)[0].0.as_str(), places(&rig)), (SECOND, place));
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
     assert_eq!(rig.server.metrics().counter(Id::OutcomeUnknown), 0);
     assert_eq!(rig.server.metrics().counter(Id::Stamped), 2);
 }
@@ -100,35 +114,25 @@ fn stamped_write_moves_from_a_silent_leader_to_the_next() {
     let place = places(&rig);
     follow(&mut rig, Some(3));
     assert_eq!((in_flight(&rig.server.forwarding)[0].0.as_str(), places(&rig)), (THIRD, place));
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
 }
 
 // R2.12, R2.28
 #[test]
 fn failed_retry_of_a_possibly_applied_write_has_an_unknown_outcome() {
     // Nobody leads any more.
-    let mut rig = with_session(70);
-    let conn = write(&mut rig);
-    lose(&mut rig, true);
-    follow(&mut rig, None);
+    let (mut rig, conn) = lost_write(None);
     rig.wait_in_steps(100, Duration::from_millis(100));
     let error = rig.answer::<SchedulerConfiguration>(conn).unwrap_err();
     assert!(error.starts_with("outcome unknown: ") && error.contains("(session 70, write 2)"), "{error}");
 
     // The session is over by then.
-    let mut rig = with_session(70);
-    let conn = write(&mut rig);
-    lose(&mut rig, true);
-    follow(&mut rig, Some(3));
+    let (mut rig, conn) = lost_write(Some(3));
     answer(&mut rig, Err("session expired"));
     let error = rig.answer::<SchedulerConfiguration>(conn).unwrap_err();
     assert!(error.starts_with("outcome unknown: "), "{error}");
     // A refusal is one all the same: the leader that says so knows that the first try was not applied.
-    let mut rig = with_session(70);
-    let conn = write(&mut rig);
-    lose(&mut rig, true);
-    follow(&mut rig, Some(3));
+    let (mut rig, conn) = lost_write(Some(3));
     answer(&mut rig, Err("Permission denied"));
     assert_eq!(rig.answer::<SchedulerConfiguration>(conn).unwrap_err(), "rpc error: Permission denied");
 }
@@ -143,22 +147,17 @@ fn write_in_an_expired_session_is_stamped_in_a_new_one() {
     assert!(is_opening(&rig.server.forwarding));
     answer(&mut rig, Ok(session(90)));
     assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
 }
 
 #[test]
 fn a_resent_write_that_a_session_from_before_the_conversion_refuses_gets_a_new_number() {
-    let mut rig = with_session(70);
-    let conn = write(&mut rig);
-    lose(&mut rig, true);
-    follow(&mut rig, Some(3));
+    let (mut rig, conn) = lost_write(Some(3));
     answer(&mut rig, Err(crate::wire::class::SESSION_OUTDATED));
     rig.wait(Duration::from_millis(400));
     answer(&mut rig, Ok(session(90)));
     assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
 }
 
 // R2.31: a server that has run no handler since it began is given one all the same.
@@ -189,8 +188,7 @@ fn write_waits_for_a_session_through_temporary_refusals() {
     }
     answer(&mut rig, Ok(session(70)));
     assert_eq!(places(&rig).len(), 1);
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
     // Where none is to be had at all it goes without one in the end.
     let mut rig = stamping_follower(2);
     connect(&mut rig, SECOND);
@@ -201,8 +199,7 @@ fn write_waits_for_a_session_through_temporary_refusals() {
         rig.wait(Duration::from_millis(400));
     }
     assert!(places(&rig).is_empty() && !is_opening(&rig.server.forwarding));
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
 }
 
 // A leader that is silent is not waited for when another leads.
@@ -293,8 +290,7 @@ fn a_leader_without_sessions_is_sent_plain_writes() {
     answer(&mut rig, Err("rpc: can't find service Session.Open"));
     rig.wait(Duration::from_millis(400));
     assert!(places(&rig).is_empty() && !is_opening(&rig.server.forwarding));
-    answer(&mut rig, Ok(b"\x80".to_vec()));
-    assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+    assert_completes(&mut rig, conn);
 }
 
 // R2.25: a slow write has filled the session.

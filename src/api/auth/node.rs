@@ -112,9 +112,7 @@ pub(in crate::api) fn prove(
     if token.is_empty() {
         return Proof::Nothing;
     }
-    if same_secret(token, &node.secret_id) {
-        return Proof::Proven;
-    }
+    // An identity comes first, since comparing it with the secret would hash its hundreds of bytes again.
     match shown.identity() {
         Some(identity) if identity.node_id() == &*node.id => {
             match identity.check_for(Some(node), state, ctx.signer.as_deref(), ctx.wall) {
@@ -123,6 +121,7 @@ pub(in crate::api) fn prove(
                 Verification::Forged => Proof::Wrong,
             }
         }
+        _ if same_secret(token, &node.secret_id) => Proof::Proven,
         _ => Proof::Wrong,
     }
 }

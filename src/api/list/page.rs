@@ -28,6 +28,7 @@ pub(in crate::api) fn unreadable(error: String) -> HandlerError {
 }
 
 /// Returns whether a row passes the filter. The row is encoded only if there is one.
+#[inline]
 pub(in crate::api) fn passes(filter: Option<&Filter>, encode: impl FnOnce() -> Vec<u8>) -> Result<bool, HandlerError> {
     filter.map_or(Ok(true), |filter| filter.matches_row(&encode()).map_err(unreadable))
 }

@@ -225,7 +225,9 @@ fn page_of<'a>(
         if !for_all.unwrap_or_else(|| acl.allows_variable(&var.namespace, &var.path, VarCapability::List)) {
             return Ok(false);
         }
-        if let Some(id) = visible_lock_id(var, acl, state, ctx)? {
+        if var.lock.is_some()
+            && let Some(id) = visible_lock_id(var, acl, state, ctx)?
+        {
             lock_ids.insert(sort_key(var), id);
         }
         page::passes(filter, || filtered(var, LockView::Revealed(lock_ids)))
@@ -285,7 +287,8 @@ fn push_fields(e: &mut Encoder, var: &Var, lock: LockView<'_>) {
     e.raw(b"\xa4Path");
     e.str(&var.path);
     e.raw(b"\xa4Lock");
-    match lock.of(var) {
+    // Most variables have no lock, and a list would pay for a call with each.
+    match var.lock.as_ref().and_then(|_| lock.of(var)) {
         Some((id, held)) => push_lock(e, &id, held),
         None => e.nil(),
     }

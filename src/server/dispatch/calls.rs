@@ -384,8 +384,8 @@ impl Server {
                 Effect::ProveNode(node) if node.lacks_secret() => {
                     let caller = self.conns.caller_of(conn);
                     let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());
-                    let body = self.calls.active(id).map_or(&[][..], |active| &active.query.body);
-                    Effect::ProveNode(crate::server::forwarding::with_shown_secret(node, known, body))
+                    let query = self.calls.active(id).map(|active| &active.query);
+                    Effect::ProveNode(crate::server::forwarding::with_shown_secret(node, known, query))
                 }
                 effect => effect,
             };

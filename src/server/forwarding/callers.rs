@@ -10,6 +10,7 @@ use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
 use crate::api::{Caller, Method, ProvenNode};
 use crate::base::ascii::push_decimal;
+use crate::base::uuid::is_uuid;
 use crate::forward::patch::{Patch, patched, text_at};
 use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
@@ -99,10 +100,20 @@ pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q s
 
 /// Returns a node that a reply has proven with its secret in place of the digest, if the connection or the request has
 /// shown that secret. The node's later calls need it when they are forwarded.
-pub(in crate::server) fn with_shown_secret(node: ProvenNode, known: Option<&ProvenNode>, body: &[u8]) -> ProvenNode {
-    let known = known.filter(|known| known.id == node.id).map(|known| &*known.secret_id);
-    let paths: [&[&str]; 3] = [&["SecretID"], &["AuthToken"], &["Node", "SecretID"]];
-    let mut shown = known.into_iter().chain(paths.into_iter().filter_map(|path| text_at(body, path)));
+pub(in crate::server) fn with_shown_secret(
+    node: ProvenNode,
+    known: Option<&ProvenNode>,
+    query: Option<&Query>,
+) -> ProvenNode {
+    let known = known.filter(|known| known.id == node.id && !known.lacks_secret()).map(|known| &*known.secret_id);
+    // A token that is no UUID is an identity, which would be costly to hash at each heartbeat.
+    let token =
+        query.into_iter().filter_map(|query| text_at(&query.body, &["AuthToken"])).filter(|token| is_uuid(token));
+    let argument = query.into_iter().filter_map(|query| match query.method.heartbeat {
+        true => query.method.row().registers.then(|| text_at(&query.body, &["Node", "SecretID"]))?,
+        false => text_at(&query.body, &["SecretID"]),
+    });
+    let mut shown = known.into_iter().chain(argument).chain(token);
     match shown.find(|secret| same_secret(secret, &node.secret_id)) {
         Some(secret) => ProvenNode { secret_id: secret.into(), ..node },
         None => node,

@@ -73,8 +73,7 @@ pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
     Outcome::Reply(match answer {
         Ok(outcome) => return outcome,
         Err(HandlerError::Text(kind, text)) if text.len() > ERROR_BYTES_MAX => {
-            let end = (0..=ERROR_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-            Reply::error(kind, format!("{}...", text.split_at(end).0))
+            Reply::error(kind, format!("{}...", text.split_at(text.floor_char_boundary(ERROR_BYTES_MAX)).0))
         }
         Err(HandlerError::Text(kind, text)) => Reply::error(kind, text),
         Err(HandlerError::Arguments(error)) => Reply::of(ReplyResult::BadArguments(error.to_string())),

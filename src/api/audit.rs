@@ -194,9 +194,9 @@ impl Field {
             Field::KeysOnly => *is_keys_only = d.bool()?,
             Field::Var => read_variable(d, subject)?,
             Field::Ops => each(d, |d| read_op(d, subject))?,
-            Field::Name(_) => subject.add(text(d)?.unwrap_or_default()),
-            Field::Number(_) => read_number(d, subject)?,
-            Field::Secret(_) => subject.secrets.push(text(d)?.unwrap_or_default().to_owned()),
+            Field::Name(_) => subject.add(text(d)?),
+            Field::Number(_) => subject.add(&d.u64()?.to_string()),
+            Field::Secret(_) => subject.secrets.push(text(d)?.to_owned()),
             Field::Object(_, keys) => read_names(d, keys, subject)?,
             Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
             Field::AllNames(_) => each(d, |d| d.str().map(|name| subject.add_up_to(MAX_AUTHORIZED_OBJECTS, name)))?,
@@ -352,11 +352,7 @@ impl Subject {
 }
 
 fn cut(text: &str, most: usize) -> String {
-    let mut end = most.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.get(..end).unwrap_or_default().to_owned()
+    text.split_at(text.floor_char_boundary(most)).0.to_owned()
 }
 
 fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> (String, Option<String>) {
@@ -400,22 +396,13 @@ fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Vec<(Field, D
     Ok(())
 }
 
-/// Reads a numeric ID, and skips a value of any other type.
-fn read_number(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
-    match d.kind()? {
-        Kind::Int => subject.add(&d.u64()?.to_string()),
-        _ => d.skip()?,
-    }
-    Ok(())
-}
-
 fn read_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"Var" => read_variable(d, subject)?,
-            b"Key" => subject.add(text(d)?.unwrap_or_default()),
+            b"Key" => subject.add(text(d)?),
             b"Verb" => {
-                let verb = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES);
+                let verb = cut(text(d)?, MAX_NAME_BYTES);
                 let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
                 subject.operation = if is_only_verb { verb } else { "several".to_owned() };
             }
@@ -428,10 +415,10 @@ fn read_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
 fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
-            b"Path" => subject.add(text(d)?.unwrap_or_default()),
+            b"Path" => subject.add(text(d)?),
             // The variable's namespace overrides the request's.
             b"Namespace" => {
-                let namespace = text(d)?.unwrap_or_default();
+                let namespace = text(d)?;
                 if !namespace.is_empty() {
                     subject.namespace = cut(namespace, MAX_NAME_BYTES);
                 }
@@ -439,10 +426,7 @@ fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
             b"Lock" => {
                 for _ in 0..d.map()?.unwrap_or(0) {
                     match d.bytes()? {
-                        b"ID" => {
-                            let id = text(d)?.unwrap_or_default().to_owned();
-                            subject.secrets.push(id);
-                        }
+                        b"ID" => subject.secrets.push(text(d)?.to_owned()),
                         _ => d.skip()?,
                     }
                 }
@@ -456,22 +440,19 @@ fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
 /// Reads an object's name: either a string, or a map that has the name under one of `keys`.
 fn read_names(d: &mut Decoder<'_>, keys: &[&str], subject: &mut Subject) -> Result<()> {
     if d.kind()? != Kind::Map {
-        let name = text(d)?.unwrap_or_default().to_owned();
-        subject.add(&name);
-        return Ok(());
+        return text(d).map(|name| subject.add(name));
     }
     // The first of the keys that is there names the thing.
     let mut best: Option<(usize, String)> = None;
     for _ in 0..d.map()?.unwrap_or(0) {
         let key = d.bytes()?;
         if key == b"SecretID" {
-            let secret = text(d)?.unwrap_or_default().to_owned();
-            subject.secrets.push(secret);
+            subject.secrets.push(text(d)?.to_owned());
             continue;
         }
         match keys.iter().position(|wanted| wanted.as_bytes() == key) {
             Some(rank) => {
-                let name = text(d)?.unwrap_or_default();
+                let name = text(d)?;
                 if !name.is_empty() && best.as_ref().is_none_or(|(held, _)| rank < *held) {
                     best = Some((rank, name.to_owned()));
                 }
@@ -495,11 +476,11 @@ fn each(d: &mut Decoder<'_>, mut one: impl FnMut(&mut Decoder<'_>) -> Result<()>
     Ok(())
 }
 
-/// Reads a string, and skips a value of any other type.
-fn text<'a>(d: &mut Decoder<'a>) -> Result<Option<&'a str>> {
+/// Reads a string. A value of any other type counts as an empty one.
+fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a str> {
     match d.kind()? {
-        Kind::Str => d.str().map(Some),
-        _ => d.skip().map(|()| None),
+        Kind::Str => d.str(),
+        _ => d.skip().map(|()| ""),
     }
 }
 

@@ -29,7 +29,7 @@ pub mod session;
 pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod var;
 
 pub use self::auth::certificates::{CertificatePolicy, Provenance};

@@ -139,7 +139,7 @@ pub(crate) fn resolved(id: CallId, resolution: Resolution) -> Notice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::ApplyResult;
+    use crate::consensus::applier::tests::applied;
     use std::time::Duration;
 
     fn of(id: u64, bytes: usize) -> PendingProposal {
@@ -157,10 +157,6 @@ mod tests {
         let mut notices = Vec::new();
         proposals.settle(Index(index), Term(term), applied(index), &mut notices);
         notices
-    }
-
-    fn applied(index: u64) -> Resolution {
-        Resolution::Applied { index: Index(index), result: ApplyResult::Done }
     }
 
     // R2.18

@@ -1,7 +1,7 @@
 //! The daemon's I/O layer, and its only module that calls the kernel: sockets, files, threads, clocks, signals, logging
 //! and the service manager. Each kind of effect has its own file.
 //!
-//! It makes no protocol decisions. It performs what the server state machine asks for.
+//! This layer makes no protocol decisions. It performs what the server state machine asks for.
 //!
 //! | Folder | Contents |
 //! |---|---|

@@ -5,7 +5,7 @@
 //! The simulator performs the outputs of the server and the replica in memory, as `edge` does with the kernel. It uses
 //! no real clock, socket, file or thread. (R7.1 to R7.4, R7.15; models: TigerBeetle `src/vopr.zig`, FoundationDB.)
 //!
-//! It is always compiled, so that its tests do not depend on a feature. Its connections are in plain text, because TLS
+//! The module is always compiled, so that its tests need no feature. Its connections are in plain text, because TLS
 //! uses its own randomness, which no seed reproduces.
 //!
 //! | Part | Modules |

@@ -114,8 +114,7 @@ impl WatchKey {
 
     /// Returns the key of all Consul keys with this prefix. A long prefix is watched by its beginning.
     pub(crate) fn kv_under(prefix: &str) -> WatchKey {
-        let start = (0..=prefix.len().min(PREFIX_BYTES_MAX)).rev().find_map(|end| prefix.get(..end));
-        WatchKey::vars_under(KV_NAMESPACE, start.unwrap_or_default())
+        WatchKey::vars_under(KV_NAMESPACE, prefix.split_at(prefix.floor_char_boundary(PREFIX_BYTES_MAX)).0)
     }
 
     /// Returns the key that stands for a change to more Consul keys than are worth naming.

@@ -274,7 +274,7 @@ mod tests {
                 assert_eq!(Class::of_text(&error), class, "{error}");
                 assert_eq!(Class::of("", &error), class, "{error}");
                 assert_eq!(Class::of("no-such-class", &error), class, "{error}");
-                // What a server says itself goes before any reading of texts.
+                // The class that a server names outranks the text.
                 assert_eq!(Class::of("refused", &error), Class::Refused, "{error}");
             }
         }

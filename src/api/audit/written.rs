@@ -20,7 +20,7 @@ const MAX_COUNTED_OBJECTS: usize = 100_000;
 pub(crate) struct WrittenObjects {
     /// The objects' namespace, if they have one; `*` if they have several.
     namespace: Option<String>,
-    /// What is done to the objects, if the method can do opposite things.
+    /// The operation, if the method can do opposite things.
     operation: Option<String>,
     names: Vec<String>,
     /// Number of objects omitted from `names`.

@@ -9,7 +9,7 @@ mod origin_policy;
 mod page_token;
 mod query;
 mod render;
-mod reply;
+pub(crate) mod reply;
 mod routes;
 mod session_headers;
 mod shapes;

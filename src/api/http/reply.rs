@@ -45,7 +45,7 @@ pub(super) fn refusal(status: u16, text: &str) -> Refusal {
 }
 
 /// An answer in plain text.
-pub(super) fn text_reply(status: u16, text: &str) -> HttpReply {
+pub(crate) fn text_reply(status: u16, text: &str) -> HttpReply {
     HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
 }
 

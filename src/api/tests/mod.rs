@@ -73,9 +73,9 @@ pub(super) fn proven(id: &str, secret: &str) -> ProvenNode {
     ProvenNode { id: id.into(), secret_id: secret.into(), abroad: None }
 }
 
-pub(super) struct World {
+pub(crate) struct World {
     pub(super) state: State,
-    pub(super) ctx: Ctx,
+    pub(crate) ctx: Ctx,
     pub(super) caller: Caller,
     pub(super) last_run: bool,
     /// Effects of the last call, without the writes, which are applied.
@@ -85,7 +85,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new() -> World {
+    pub(crate) fn new() -> World {
         let server = |name: &str, addr: &str| ServerEntry {
             name: name.to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),

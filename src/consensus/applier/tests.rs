@@ -39,6 +39,10 @@ fn new() -> Applier {
     Applier::new(State::new(), &limits())
 }
 
+pub(in crate::consensus) fn applied(index: u64) -> Resolution {
+    Resolution::Applied { index: Index(index), result: ApplyResult::Done }
+}
+
 /// Adds a key, with a name that is longer by `padding` bytes.
 pub(in crate::consensus) fn proposal(id: u64, padding: usize) -> Proposal {
     let key_id = format!("key-{id}{}", "x".repeat(padding));

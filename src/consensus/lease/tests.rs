@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::io::{Claim, MEMBERS};
 use super::*;
+use crate::consensus::applier::tests::applied;
 use crate::consensus::applier::tests::{limits, lock};
 use crate::consensus::raft::MemberChange;
 use crate::consensus::{Append, AppendError, LogEntry, Proposal, Resolution, SnapshotMeta};
-use crate::state::ApplyResult;
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::server::Voters;
 use crate::wire::entry::session::SessionOpen;
@@ -144,10 +144,6 @@ impl Rig {
         });
         ended.collect()
     }
-}
-
-fn applied(index: u64) -> Resolution {
-    Resolution::Applied { index: Index(index), result: ApplyResult::Done }
 }
 
 // R5.27

@@ -7,9 +7,8 @@ mod space;
 
 use super::*;
 use crate::base::id::CallId;
-use crate::consensus::applier::tests::{limits as applier_limits, proposal};
+use crate::consensus::applier::tests::{applied, limits as applier_limits, proposal};
 use crate::consensus::{Input, LogEntry, Notice, Output, Proposal, Resolution, SnapshotMeta};
-use crate::state::ApplyResult;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{LockName, VarApply, VarOp, VarOpKind};
 use crate::wire::raft::RaftMessage;
@@ -189,10 +188,6 @@ impl Rig {
         });
         ended.collect()
     }
-}
-
-pub(super) fn applied(index: u64) -> Resolution {
-    Resolution::Applied { index: Index(index), result: ApplyResult::Done }
 }
 
 /// The state that a log gives from the beginning.

@@ -1,6 +1,6 @@
 //! Renders the effective configuration for `/v1/agent/self`: the fields that Nomad's clients read, and holdfast's own.
 //!
-//! It contains no secrets; keys and certificates appear only as file names. Source: Nomad
+//! The JSON contains no secrets; keys and certificates appear only as file names. Source: Nomad
 //! `command/agent/agent_endpoint.go`.
 
 use serde_json::json;

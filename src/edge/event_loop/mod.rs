@@ -1,7 +1,7 @@
 //! The event loop: one thread that owns every socket. It turns mio's events into inputs of the server state machine,
 //! and the outputs of that into system calls.
 //!
-//! It blocks only in the poll, and only until the next deadline of the state machine or of its own timers. An idle
+//! The loop blocks only in the poll, and only until the next deadline of the state machine or of its own timers. An idle
 //! daemon is woken by its peers, by the watchdog and, if it has certificates, once an hour. All work in a turn is
 //! bounded: the remainder is done in the next turn, after every other source has been served.
 //!

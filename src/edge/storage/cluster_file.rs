@@ -1,7 +1,7 @@
 //! Reads and writes `<data_dir>/cluster.json`, a server's persistent cluster metadata. The file is small, and is
 //! written rarely and atomically.
 //!
-//! It records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
+//! The file records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
 //! therefore rejected: a guess could split one cluster into two. The checksum catches damage that is still valid JSON.
 //!
 //! Two fields of [`ClusterFile`] are marker files beside it, so that an operator can clear them by deleting a file.

@@ -22,8 +22,8 @@ use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_fo
 use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
-use crate::edge::sys::panics::panic_text;
 use crate::edge::workers::keyring;
+use crate::server::calls::run::panic_text;
 use crate::state::State;
 
 /// An open data directory.

@@ -107,40 +107,11 @@ mod tests {
     use std::sync::Mutex;
 
     use crate::api::outcome::{Outcome, Reply, ReplyResult};
-    use crate::api::{Access, Caller, Ctx, Method, Request, ServerInfo, Weight};
+    use crate::api::tests::World;
+    use crate::api::{Access, Caller, Ctx, Method, Request, Weight};
     use crate::base::id::CallId;
-    use crate::base::time::WallTime;
     use crate::edge::workers::inbox::LoopWaker;
     use crate::server::io::Work;
-
-    fn ctx() -> Ctx {
-        let server = ServerInfo {
-            name: "hf1".to_owned(),
-            id: String::new(),
-            region: "global".to_owned(),
-            datacenter: "dc1".to_owned(),
-            regions: Vec::new(),
-            rpc_addr: String::new(),
-            bootstrap_expect: 1,
-            verify_tls_names: false,
-            proxies: Arc::new([]),
-            acl_enabled: false,
-            variables_max_bytes: 65_536,
-            locks_min_ttl: Duration::from_secs(10),
-            max_token_ttl: Duration::from_secs(24 * 3600),
-            consul_namespace: "default".to_owned(),
-            shares_log: false,
-            shares: crate::api::quotas::Quotas::default(),
-            entropy: crate::api::auth::secrets::Entropy([7; 32]),
-            config_json: "{}".into(),
-        };
-        Ctx {
-            is_leader: true,
-            last_contact: Duration::ZERO,
-            known_leader: true,
-            ..Ctx::new(server, WallTime::default())
-        }
-    }
 
     fn job(id: u64, method: &'static Method) -> Job {
         job_of("127.0.0.1:1", id, method)
@@ -149,7 +120,7 @@ mod tests {
     fn job_of(peer: &str, id: u64, method: &'static Method) -> Job {
         let caller = Caller::at(peer.parse().unwrap());
         let work = Work::Call { method, body: Arc::from([]), base: 0, last_run: false };
-        Job { id: CallId(id), work, caller: Arc::new(caller), ctx: Arc::new(ctx()) }
+        Job { id: CallId(id), work, caller: Arc::new(caller), ctx: Arc::new(World::new().ctx) }
     }
 
     const fn method(name: &'static str, run: fn(&Request<'_>, &State, &Ctx) -> Outcome) -> Method {

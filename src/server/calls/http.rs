@@ -11,6 +11,7 @@ use log::Level;
 
 use crate::api::auth::access::is_valid_token;
 use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::http::reply::text_reply;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
@@ -23,7 +24,7 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 use super::run::panic_text;
-use crate::server::conns::http_cache::{CachedResponse, compress, text_reply};
+use crate::server::conns::http_cache::{CachedResponse, compress};
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::http_stream::{HttpCall, ResponseKind};
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::api::audit::Extract;
 use crate::api::auth::access::may_be_allowed;
+use crate::api::http::reply::text_reply;
 use crate::api::http::{self as paths, HttpInfo, Plan, RenderOptions};
 use crate::api::replay;
 use crate::api::{Access, Method};
@@ -21,7 +22,7 @@ use crate::wire::patch::{Patch, text_at};
 use super::handlers::{read_fields, routing};
 use super::http::patch_request;
 use crate::forward::route::RouteStatus;
-use crate::server::conns::http_cache::{compress, text_reply};
+use crate::server::conns::http_cache::compress;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::JobOutcome;
 use crate::server::io::work::{LargeRequest, ParsedRequest, Source};

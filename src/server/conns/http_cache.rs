@@ -72,10 +72,6 @@ pub(in crate::server) fn compress(compressor: &mut Compressor, mut reply: HttpRe
     reply
 }
 
-pub(in crate::server) fn text_reply(status: u16, text: &str) -> HttpReply {
-    HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
-}
-
 /// Returns a complete encoded response, for a connection that is rejected without reading its request.
 pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
     let reason = if status == 429 { "Too Many Requests" } else { "Error" };

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::api::http::reply::text_reply;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::server::conns::StreamUse;
-use crate::server::conns::http_cache::text_reply;
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::http_stream::{BLOCKED_MAX, HttpCall, HttpStream, ResponseAction};
 use crate::wire::http::HttpReply;

@@ -62,7 +62,7 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
             resets.into_iter().any(|reset| !reset.sure || reset.from < began)
         };
         // A heartbeat on its way here when an earlier leadership ended was repeated elsewhere, and may still arrive.
-        // It then replaces the failover TTL, but must not cut short a TTL that the node was given.
+        // Its TTL then replaces the failover TTL, but must not cut short a TTL that the node was given.
         let may_be_delayed = || {
             let mut ends = led.clone().filter_map(|(_, to)| *to).filter(|end| *end <= began);
             let resets = case.history.operations.iter().filter(|one| one.asked.node() == node).filter_map(reset);

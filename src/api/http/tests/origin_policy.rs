@@ -16,17 +16,7 @@ fn answer(acl_enabled: bool, is_loopback: bool, line: &str, headers: &[(&str, &s
     let mut request = request(line, r#"{"Items":{"k":"v"}}"#);
     request.headers.extend(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     let visitors = Arc::new(visitors(acl_enabled));
-    plan(
-        &request,
-        &HttpInfo {
-            region: Arc::from("west"),
-            visitors,
-            is_loopback,
-            ui: true,
-            fronts_nomad: false,
-            ..Default::default()
-        },
-    )
+    plan(&request, &HttpInfo { region: Arc::from("west"), visitors, is_loopback, ui: true, ..Default::default() })
 }
 
 /// The status of a refusal; 0 for a call.

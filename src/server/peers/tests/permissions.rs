@@ -212,14 +212,7 @@ fn methods() -> String {
 
 /// The methods that each path calls.
 fn paths() -> String {
-    let stats = http::HttpInfo {
-        region: "global".into(),
-        is_loopback: false,
-        visitors: Arc::default(),
-        ui: true,
-        fronts_nomad: false,
-        ..Default::default()
-    };
+    let info = http::HttpInfo { region: "global".into(), ui: true, ..Default::default() };
     let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
     let queries =
         ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release", "cas=7"];
@@ -244,7 +237,7 @@ fn paths() -> String {
                     body: body.as_bytes().to_vec(),
                     upload: false,
                 };
-                match http::plan(&request, &stats) {
+                match http::plan(&request, &info) {
                     http::Plan::Call { method, .. } => calls.insert((verb, method.name)),
                     http::Plan::Stream { method, .. } | http::Plan::Upload { method, .. } => {
                         calls.insert((verb, method.name))

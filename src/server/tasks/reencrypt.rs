@@ -49,6 +49,8 @@ pub(in crate::server) struct Reencryption {
     backoff: Backoff,
     /// Whether the last pass left variables that could not be decrypted.
     is_blocked: bool,
+    /// Whether keys or a state have arrived since the current job began.
+    is_job_outdated: bool,
     /// Index of the keyring when the last pass began.
     keys_index: Index,
     /// Whether that pass had only unencrypted copies of secrets before it, and so says nothing about variables.
@@ -161,6 +163,7 @@ impl Reencryption {
 
     /// Allows another pass over the variables that could not be decrypted, because the keys or the state are new.
     pub(super) fn forget_damage(&mut self) {
+        self.is_job_outdated = true;
         if self.step == Step::Blocked {
             self.step = Step::Idle;
         }
@@ -202,7 +205,7 @@ impl Reencryption {
 
     fn go_on(&mut self, actions: &mut TaskActions) {
         self.run += 1;
-        self.step = Step::Running;
+        (self.step, self.is_job_outdated) = (Step::Running, false);
         actions.push_back(TaskAction::Reencrypt { run: self.run, most: BATCH_VARS + self.damaged });
     }
 
@@ -227,8 +230,8 @@ impl Reencryption {
             self.step = Step::Proposing;
             return actions.push_back(TaskAction::Propose(command, WritePurpose::Reencrypt));
         }
-        if damaged > before && damaged < DAMAGED_MAX {
-            // Every variable in this batch is damaged, but others may follow them.
+        if (damaged > before && damaged < DAMAGED_MAX) || (damaged > 0 && self.is_job_outdated) {
+            // Every variable in this batch is damaged, but others may follow them, or their key may have arrived.
             self.step = Step::Waiting(now);
             return;
         }
@@ -329,7 +332,11 @@ mod tests {
         all.on_batch(now, 1, damaged(BATCH_VARS), &mut actions);
         all.on_due(now, &mut actions);
         assert_eq!(runs(&mut actions), [(1, BATCH_VARS), (2, 2 * BATCH_VARS)], "others may wait behind them");
+        all.forget_damage();
         all.on_batch(now, 2, damaged(BATCH_VARS), &mut actions);
+        all.on_due(now, &mut actions);
+        assert_eq!(runs(&mut actions), [(3, 2 * BATCH_VARS)], "keys have arrived while the job ran");
+        all.on_batch(now, 3, damaged(BATCH_VARS), &mut actions);
         assert!(matches!(actions.pop_front(), Some(TaskAction::Log(Level::Error, text)) if text.contains("count=128")));
         assert_eq!(all.next(), None);
     }

@@ -153,6 +153,23 @@ pub enum Effect {
     Reseal,
     /// Does nothing, and no handler returns it: every server sets a key aside when it applies the removal.
     ForgetKey(String),
+    /// Records that a node agent is alive.
+    Ping(Ping),
+}
+
+/// An authenticated ping of a node agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ping {
+    pub(crate) node_id: Arc<str>,
+    /// API index of the state at the time of the ping.
+    pub(crate) index: u64,
+    /// Time that the agent asks for beyond `heartbeat.unlist_after`.
+    pub(crate) slack: Duration,
+    /// Whether the node is ready and the stored health of its instances is current.
+    pub(crate) may_list: bool,
+    /// Whether the agent is stopping.
+    pub(crate) is_leaving: bool,
 }
 
 /// A wait for a change.

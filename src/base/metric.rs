@@ -150,6 +150,8 @@ metrics! {
         "HTTP requests that could be read.";
     HttpAnswer: Counter "holdfast.http.answer" "holdfast_http_answers_total" Some("class"),
         "Answers to HTTP requests by class of status: 2xx, 3xx, 4xx, 5xx.";
+    AgentSilences: Counter "holdfast.heartbeat.silent" "holdfast_agent_silences_total" None,
+        "Times that a node agent fell silent for longer than heartbeat.unlist_after.";
     HeartbeatInvalidate: Counter "holdfast.heartbeat.invalidate" "holdfast_heartbeats_missed_total" None,
         "Nodes marked down because no heartbeat came in time.";
     FullestNamespace: Gauge "holdfast.namespace.fullest" "holdfast_namespace_fullest_ratio" None,

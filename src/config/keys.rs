@@ -268,6 +268,18 @@ pub const KEYS: &[Key] = &[
         "The longest lifetime of a new token that expires",
     ),
     key(
+        "heartbeat.unlist_after",
+        Kind::Span(secs(2), DAY),
+        "\"4s\"",
+        "How long a node agent may be silent before its instances are unlisted",
+    ),
+    key(
+        "heartbeat.keep_for",
+        Kind::Span(Duration::ZERO, secs(720 * 3600)),
+        "\"1h\"",
+        "How long a service keeps its last instances when many node agents fall silent together",
+    ),
+    key(
         "heartbeat.min_ttl",
         Kind::Span(Duration::from_millis(100), DAY),
         "\"10s\"",

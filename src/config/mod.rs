@@ -142,6 +142,10 @@ pub struct Config {
     pub acl_enabled: bool,
     /// `acl.max_token_ttl`
     pub max_token_ttl: Duration,
+    /// `heartbeat.unlist_after`
+    pub heartbeat_unlist_after: Duration,
+    /// `heartbeat.keep_for`
+    pub heartbeat_keep_for: Duration,
     /// `heartbeat.min_ttl`
     pub heartbeat_min_ttl: Duration,
     /// `heartbeat.grace`
@@ -471,6 +475,8 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         },
         acl_enabled: values.flag("acl.enabled"),
         max_token_ttl: values.span("acl.max_token_ttl"),
+        heartbeat_unlist_after: values.span("heartbeat.unlist_after"),
+        heartbeat_keep_for: values.span("heartbeat.keep_for"),
         heartbeat_min_ttl: values.span("heartbeat.min_ttl"),
         heartbeat_grace: values.span("heartbeat.grace"),
         heartbeat_max_per_second: values.rate("heartbeat.max_per_second"),

@@ -14,6 +14,7 @@ pub mod retry;
 pub(crate) mod retry_budget;
 pub mod route;
 pub mod servers;
+mod suspects;
 
 pub use crate::wire::patch;
 

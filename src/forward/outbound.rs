@@ -21,6 +21,7 @@ use crate::wire::class::Class;
 
 use super::deadline::Deadline;
 use super::pool::{Pool, Wait};
+use super::suspects::Suspects;
 
 #[doc(hidden)]
 pub use crate::forward::compat::outbound::*;
@@ -141,6 +142,7 @@ impl<P> Call<P> {
 #[derive(Debug)]
 pub struct Outbound<P> {
     pool: Pool<Ticket>,
+    suspects: Suspects,
     calls: BTreeMap<Ticket, Call<P>>,
     by_stream: BTreeMap<(ConnId, StreamId), Ticket>,
     deadlines: Timers<Ticket>,
@@ -153,6 +155,7 @@ impl<P: Clone> Outbound<P> {
     pub fn new(idle_timeout: Duration) -> Outbound<P> {
         Outbound {
             pool: Pool::new(idle_timeout),
+            suspects: Suspects::default(),
             calls: BTreeMap::new(),
             by_stream: BTreeMap::new(),
             deadlines: Timers::default(),
@@ -168,7 +171,7 @@ impl<P: Clone> Outbound<P> {
 
     /// Returns the time at which to call [`Outbound::on_due`], and to look for overdue calls.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.pool.next().into_iter().chain(self.deadlines.next()).min()
+        self.pool.next().into_iter().chain(self.deadlines.next()).chain(self.suspects.next()).min()
     }
 
     // Sending.
@@ -311,6 +314,7 @@ impl<P: Clone> Outbound<P> {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(Call { purpose, to, .. }) = self.take(now, ticket) else { return };
         self.pool.answered(&to, conn);
+        self.suspects.on_answer(now, &to);
         self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::Answered(result) });
     }
 
@@ -334,6 +338,7 @@ impl<P: Clone> Outbound<P> {
             self.on_lost(now, conn, stream, true);
         }
         let Some(address) = address else { return };
+        self.suspects.remove(conn);
         self.pool.lost(now, address, conn);
         self.forget(now, address, conn, "closed");
         let waited = self.pool.closed(now, address, conn);
@@ -352,7 +357,12 @@ impl<P: Clone> Outbound<P> {
 
     /// Adds a dialled connection to the pool and sends the calls that waited for it.
     pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
-        for ticket in self.pool.ready(now, address, conn) {
+        let is_needless = self.pool.take_redial(address).is_some_and(|at| self.retire_silent(now, conns, address, at));
+        let waiters = self.pool.ready(now, address, conn);
+        if is_needless && waiters.is_empty() {
+            return self.discard(now, conns, address, conn, "idle");
+        }
+        for ticket in waiters {
             // The call may have been given up while it waited.
             if let Some(mut call) = self.take(now, ticket) {
                 let deadline = call.deadline.take();
@@ -378,9 +388,32 @@ impl<P: Clone> Outbound<P> {
 
     // Connections.
 
-    /// Closes idle pooled connections. `is_used` identifies those that carry something other than a call, which are
-    /// kept.
+    /// Dials a server that has not answered on its pooled connections. They stay in use until the new one is ready.
+    pub(crate) fn redial(&mut self, now: Instant, address: &Arc<str>) {
+        if self.pool.redial(now, address) {
+            self.outputs.extend([Output::Count(Id::PoolDial), Output::Dial(Arc::clone(address))]);
+        }
+    }
+
+    /// Takes the connections that have been silent since `since` out of the pool. Returns whether another is left.
+    fn retire_silent<T>(&mut self, now: Instant, conns: &mut Table<T>, address: &Arc<str>, since: Instant) -> bool {
+        for conn in self.pool.sessions_inline(address) {
+            if let Some(received_at) = conns.conn(conn).map(|c| c.received_at).filter(|at| *at <= since) {
+                self.suspects.add(conn, address, received_at);
+                self.discard(now, conns, address, conn, "suspect");
+            }
+        }
+        !self.pool.sessions_inline(address).is_empty()
+    }
+
+    /// Closes dead and idle connections. `is_used` identifies those that carry something other than a call, which are
+    /// not idle.
     pub fn on_due<T>(&mut self, now: Instant, conns: &mut Table<T>, is_used: impl Fn(&T) -> bool) {
+        while let Some((conn, received_at)) = self.suspects.pop_due(now) {
+            if conns.conn(conn).is_some_and(|c| c.received_at <= received_at) {
+                conns.work(conn, |c| c.close(now));
+            }
+        }
         for (address, conn) in self.pool.idle(now) {
             if conns.get(conn).is_some_and(|(_, own)| is_used(own)) {
                 self.pool.touch(now, &address, conn);

@@ -26,6 +26,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// A connection that ends sooner than this without an answer counts as a failed dial. A TCP proxy accepts connections
 /// for a dead server and closes them at once.
 const PROVEN_AFTER: Duration = Duration::from_secs(1);
+/// Age from which a connection that has never answered may be replaced. The kernel accepts them for a stalled server.
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The pooled connections, by address. `W` identifies a waiter for a connection.
 #[derive(Debug)]
@@ -40,6 +42,8 @@ struct Remote<W> {
     /// Connections that have left the pool but are still open. Their closing must not count as a failed dial.
     leaving: BTreeSet<ConnId>,
     dialling: bool,
+    /// Start of the dial in progress, if it is to replace silent connections.
+    redialled_at: Option<Instant>,
     waiting: Vec<W>,
     /// Counts consecutive failed dials.
     backoff: Backoff,
@@ -124,11 +128,29 @@ impl<W> Pool<W> {
         Wait::Dial
     }
 
+    /// Begins a dial that is to replace the connections to an address. Returns `false` if that is not the time for one.
+    pub(super) fn redial(&mut self, now: Instant, address: &str) -> bool {
+        let Some(place) = self.remotes.get_mut(address) else { return false };
+        let is_replaceable = |newest: &Session| newest.has_answered || now.since(newest.since) >= REPLACEABLE_AFTER;
+        let may_dial = !place.dialling && place.refused.as_ref().is_none_or(|(until, _)| *until <= now);
+        let dials = may_dial && place.sessions.first().is_some_and(is_replaceable);
+        if dials {
+            (place.dialling, place.redialled_at) = (true, Some(now));
+        }
+        dials
+    }
+
+    /// Returns the start of the dial that has just succeeded, if [`Pool::redial`] began it.
+    pub(super) fn take_redial(&mut self, address: &str) -> Option<Instant> {
+        self.remotes.get_mut(address)?.redialled_at.take()
+    }
+
     fn remote(&mut self, address: &Arc<str>) -> &mut Remote<W> {
         self.remotes.entry(Arc::clone(address)).or_insert_with(|| Remote {
             sessions: Vec::new(),
             leaving: BTreeSet::new(),
             dialling: false,
+            redialled_at: None,
             waiting: Vec::new(),
             backoff: Backoff::default(),
             refused: None,
@@ -147,7 +169,7 @@ impl<W> Pool<W> {
     /// Records a failed dial, starts the backoff and returns the waiters.
     pub fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
-        place.dialling = false;
+        (place.dialling, place.redialled_at) = (false, None);
         place.back_off(now, error);
         std::mem::take(&mut place.waiting)
     }

@@ -146,6 +146,8 @@ impl Server {
             max_per_second: settings.heartbeat_max_per_second,
             failover_ttl: settings.heartbeat_failover_ttl,
         };
+        let liveness =
+            tasks::liveness::LivenessWatch::new(settings.heartbeat_unlist_after, settings.heartbeat_keep_for);
         let agent = ConsulAgent { name: settings.name.clone(), datacenter: settings.datacenter.clone() };
         let relay = RelayRole::new(now, &settings);
         let visitors = OriginPolicy {
@@ -175,7 +177,7 @@ impl Server {
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::new(settings.shares_log),
-            tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
+            tasks: LeaderTasks::new(times, liveness, Backups::new(settings.backup_every, settings.backup_keep)),
             quotas: QuotaMonitor::default(),
             keys,
             restores: Restores::default(),

@@ -15,6 +15,7 @@ pub(crate) mod first_index;
 pub(crate) mod fnv;
 pub mod keyring;
 pub(crate) mod kv;
+pub(crate) mod liveness;
 mod namespaces;
 pub mod node;
 pub(crate) mod offsets;
@@ -45,6 +46,7 @@ use self::acl::tokens::AclTables;
 use self::events::Events;
 use self::keyring::{SigningKey, SigningKeys};
 use self::kv::Kv;
+use self::liveness::Liveness;
 use self::namespaces::Namespaces;
 use self::node::Node;
 use self::node::pools::NodePools;
@@ -87,6 +89,7 @@ pub struct State {
     kv: Kv,
     services: Services,
     secret_copies: SecretCopies,
+    liveness: Liveness,
 }
 
 /// The effects of applying an entry.
@@ -201,6 +204,7 @@ impl State {
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
         let applied = self.apply_command(at, command);
         self.drop_ended_copies(command.inner());
+        self.liveness.follow_nodes(at.index, &applied);
         let applied = self.follow_nodes(at, applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
@@ -326,6 +330,7 @@ impl State {
 
             Command::ServicesUpdate(update) => self.update_services(at, update),
             Command::ServiceDelete(name) => self.delete_instance(at, name),
+            Command::LivenessSet { updates } => self.set_liveness(at, updates),
 
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),

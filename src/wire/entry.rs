@@ -15,6 +15,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 mod codec;
 pub mod key;
 pub mod kv;
+pub mod liveness;
 pub mod object;
 pub mod restore;
 pub mod secret;
@@ -375,6 +376,11 @@ commands! {
     64 "ACLRolesUpsertRequestType" AclWriteRoles {
         /// The roles. Those with a CreateIndex are updates.
         roles: Vec<AclRole>,
+    },
+    /// Records the liveness of node agents, which unlists their instances or lists them again.
+    65 "NodeLivenessRequestType" LivenessSet {
+        /// The agents whose liveness has changed.
+        updates: Vec<liveness::LivenessUpdate>,
     },
 }
 

@@ -116,6 +116,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.NamespaceDeleteCas"),
     read("Holdfast.NodeHeard"),
     any_server("Holdfast.NodeHolder"),
+    read("Holdfast.NodePing"),
     write("Holdfast.PolicyCas"),
     write("Holdfast.PolicyDeleteCas"),
     local("Holdfast.Relay"),

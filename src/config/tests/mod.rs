@@ -115,6 +115,8 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         heartbeat_min_ttl: secs(10),
         heartbeat_grace: secs(10),
         heartbeat_max_per_second: 50.0,
+        heartbeat_unlist_after: secs(4),
+        heartbeat_keep_for: secs(3600),
         heartbeat_failover_ttl: secs(300),
         prometheus: true,
         audit_file: None,
@@ -212,6 +214,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         min_ttl = "1s"
         grace = "2s"
         max_per_second = 7
+        unlist_after = "9s"
+        keep_for = "0s"
         failover_ttl = "3s"
         [telemetry]
         prometheus = false
@@ -291,6 +295,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         heartbeat_min_ttl: secs(1),
         heartbeat_grace: secs(2),
         heartbeat_max_per_second: 7.0,
+        heartbeat_unlist_after: secs(9),
+        heartbeat_keep_for: secs(0),
         heartbeat_failover_ttl: secs(3),
         prometheus: false,
         audit_file: Some("/var/log/holdfast/audit.json".into()),

@@ -416,7 +416,11 @@ impl Server {
                 }
             }
             Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
-            Effect::ShortenHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id),
+            Effect::ShortenHeartbeat(node_id) => {
+                self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id);
+                self.tasks.liveness.on_leaving(now, &node_id);
+            }
+            Effect::Ping(ping) => self.tasks.liveness.on_ping(now, &ping),
             Effect::Propose(command) => self.writes.propose_own(command, OwnProposal::Other),
             Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.

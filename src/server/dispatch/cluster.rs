@@ -142,6 +142,7 @@ impl Server {
         self.refresh_neighbours(now);
         if news.is_another {
             self.forwarding.leader_changed();
+            self.tasks.liveness.clock.on_leader(now, self.leader.is_another());
         }
         if self.settings.shares_log {
             self.peers.link_to_leader(now, &self.leader.known);
@@ -206,7 +207,7 @@ impl Server {
         self.drive_tasks(now, tasks::Input::Begins);
         let state = self.current_state.load_full();
         let alive = state.nodes_from("").filter(|node| node.status != NodeStatus::Down);
-        self.tasks.heartbeat_expiry.heartbeats.lead(now, alive.map(|node| &node.id));
+        self.tasks.heartbeat_expiry.heartbeats.take_over(now, state.node_count(), alive.map(|node| &node.id));
         for node in state.nodes_from("").filter(|node| node.drain.is_some()) {
             let node_id = node.id.to_string();
             self.writes.propose_own(Command::NodeDrainComplete { node_id }, OwnProposal::Other);

@@ -199,7 +199,7 @@ impl Server {
                 }
                 Some(ConnOrigin::Pool(address)) => {
                     if let Some(relay) = &mut self.relay {
-                        relay.agent.on_connected(now);
+                        relay.agent.on_connected(now, &address);
                     }
                     self.with_outbound(now, |calls, conns| calls.on_ready(now, conns, id, &address))
                 }

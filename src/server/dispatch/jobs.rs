@@ -75,6 +75,7 @@ impl Server {
             "Holdfast.NodeHeard" => {
                 if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
                     let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&request.node_id);
+                    let heard = heard.max(self.tasks.liveness.heard(&request.node_id));
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }

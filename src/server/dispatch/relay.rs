@@ -91,6 +91,9 @@ impl Server {
         self.process_outbound(now);
         if let Some(relay) = &mut self.relay {
             relay.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
+            if is_new_leader && self.ctx.known_leader {
+                relay.agent.on_new_leader(now, &mut self.rng);
+            }
         }
         self.reroute_after_leader_change(now);
         if self.forwarding.fronts_nomad() && is_new_leader {

@@ -39,6 +39,11 @@ impl Server {
             is_leader: self.leader.known.is_self,
             // Nothing may expire while its renewal would be refused.
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
+            watches_agents: matches!(input, tasks::Input::Due { .. })
+                && self.leader.leads_with_lease(now)
+                && self.space.takes_renewals()
+                && !self.shutdown.is_stopping()
+                && self.peers.check_all_support(&state, CommandTag::LivenessSet as u64).is_ok(),
             has_acl: self.settings.acl_enabled,
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
             conversion: (self.leader.known.is_self && !state.stores_digests())
@@ -161,6 +166,9 @@ impl Server {
         }
         for event in events.iter().filter(|event| event.topic == TOPIC_NODE) {
             let state = self.current_state.load();
+            if state.agent(&event.key).is_none() {
+                self.tasks.liveness.forget(&event.key);
+            }
             let (Payload::Node(written), Some(node)) = (&event.payload, state.node(&event.key)) else { continue };
             if event.kind == NODE_DRAIN && written.drain.is_some() && node.drain.is_some() {
                 // There is nothing to migrate. A separate entry lets watchers see the drain begin and end, as in Nomad.

@@ -145,6 +145,10 @@ pub struct Settings {
     pub drain_timeout: Duration,
     /// Minimum TTL of a node's heartbeat.
     pub heartbeat_min_ttl: Duration,
+    /// `heartbeat.unlist_after`
+    pub heartbeat_unlist_after: Duration,
+    /// `heartbeat.keep_for`
+    pub heartbeat_keep_for: Duration,
     /// Time added to the heartbeat TTL before a node is marked down.
     pub heartbeat_grace: Duration,
     /// Target rate of heartbeats from all nodes together.
@@ -215,6 +219,8 @@ impl Settings {
             max_query_time: config.max_query_time,
             default_query_time: config.default_query_time,
             drain_timeout: config.drain_timeout,
+            heartbeat_unlist_after: config.heartbeat_unlist_after,
+            heartbeat_keep_for: config.heartbeat_keep_for,
             heartbeat_min_ttl: config.heartbeat_min_ttl,
             heartbeat_grace: config.heartbeat_grace,
             heartbeat_max_per_second: config.heartbeat_max_per_second,

@@ -64,13 +64,16 @@ impl Heartbeats {
     /// Returns a TTL to give to a node: at least the minimum, longer if there are many nodes, and randomly up to twice
     /// that, so that heartbeats are spread out.
     pub fn draw_ttl(&self, rng: &mut Rng) -> Duration {
-        const ONE_A_DAY: f64 = 1.0 / 86_400.0;
-        let mut ttl = self.times.min_ttl;
-        if self.times.max_per_second > ONE_A_DAY {
-            let spread = self.by_node.len() as f64 / self.times.max_per_second;
-            ttl = ttl.max(Duration::try_from_secs_f64(spread).unwrap_or(ttl));
-        }
+        let ttl = self.least_ttl(self.by_node.len());
         ttl + rng.jitter(ttl)
+    }
+
+    /// Returns the shortest TTL in a fleet of this size.
+    fn least_ttl(&self, fleet: usize) -> Duration {
+        const ONE_A_DAY: f64 = 1.0 / 86_400.0;
+        let rate = Some(self.times.max_per_second).filter(|rate| *rate > ONE_A_DAY);
+        let spread = rate.and_then(|rate| Duration::try_from_secs_f64(fleet as f64 / rate).ok());
+        self.times.min_ttl.max(spread.unwrap_or_default())
     }
 
     /// Records a heartbeat that was answered with `ttl`. `passed_on` is true if another server forwarded it.
@@ -109,7 +112,19 @@ impl Heartbeats {
         self.key_of(node_id, at);
     }
 
-    /// Gives each of the nodes the failover TTL, at the start of leadership.
+    /// Starts the timers of a new leader: each node gets the failover TTL, and never less than the previous leader may
+    /// have granted in a fleet of this size.
+    pub(crate) fn take_over<'a>(&mut self, now: Instant, fleet: usize, nodes: impl Iterator<Item = &'a Arc<str>>) {
+        let granted = now + 2 * self.least_ttl(fleet) + self.times.grace;
+        for node_id in nodes {
+            let key = self.key_of(node_id, granted.max(now + self.times.failover_ttl));
+            if let Some(timer) = self.slots.get_mut(key) {
+                timer.promised = timer.promised.max(granted);
+            }
+        }
+    }
+
+    /// Gives the failover TTL to each of the nodes that has no timer.
     pub fn lead<'a>(&mut self, now: Instant, nodes: impl Iterator<Item = &'a Arc<str>>) {
         for node_id in nodes {
             self.key_of(node_id, now + self.times.failover_ttl);
@@ -279,6 +294,17 @@ mod tests {
         all.reset(at(0), &b, Duration::from_secs(12), false);
         all.stood_still(at(9000), Duration::from_secs(8999));
         assert_eq!(all.next(), Some(at(9300)), "as after a change of leader");
+    }
+
+    #[test]
+    fn a_new_leader_honours_the_ttls_of_its_predecessor() {
+        let at = |s| Instant::ZERO + Duration::from_secs(s);
+        let a: Arc<str> = "a".into();
+        let mut all = heartbeats();
+        all.take_over(at(0), 10_000, [&a].into_iter());
+        assert_eq!(all.next(), Some(at(410)));
+        all.reset(at(1), &a, Duration::from_secs(200), true);
+        assert_eq!(all.next(), Some(at(410)), "the agent may have given that heartbeat up long ago");
     }
 
     #[test]

@@ -14,12 +14,13 @@ use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 
 use super::heartbeat::{HeartbeatSettings, Heartbeats, MissedHeartbeat};
+use super::liveness::LivenessWatch;
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Maximum number of node-down entries in flight. Each node gets its own entry, so that no entry grows with the fleet
 /// (R8.22).
 const IN_FLIGHT_MAX: usize = 1024;
-/// Delay before retrying a node whose entry could not be written.
+/// Delay before retrying a node whose entry could not be written, or had to wait.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The heartbeat timers, and the number of node-down entries in flight.
@@ -42,7 +43,13 @@ impl HeartbeatExpiry {
     ///
     /// While another server is silent, its agents may still be sending heartbeats to it. Nodes whose last heartbeat was
     /// forwarded therefore get the failover TTL to find another server.
-    pub(super) fn on_due(&mut self, at: &TaskContext<'_>, silent_server: Option<Instant>, actions: &mut TaskActions) {
+    pub(super) fn on_due(
+        &mut self,
+        at: &TaskContext<'_>,
+        silent_server: Option<Instant>,
+        liveness: &mut LivenessWatch,
+        actions: &mut TaskActions,
+    ) {
         let grace_end = silent_server.map(|heard| heard + self.heartbeats.failover_ttl());
         let grace_end = grace_end.filter(|until| *until > at.read_until);
         while self.in_flight < IN_FLIGHT_MAX
@@ -54,6 +61,10 @@ impl HeartbeatExpiry {
             }
             let Some(node) = at.state.node(&node_id) else { continue };
             if node.status == NodeStatus::Down {
+                continue;
+            }
+            if liveness.delays_down(at, &node_id) {
+                self.heartbeats.retry(at.now + RETRY, &node_id);
                 continue;
             }
             actions.push_back(TaskAction::Count(Id::HeartbeatInvalidate, 1));

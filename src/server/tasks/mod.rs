@@ -9,6 +9,7 @@ mod conversion;
 pub(crate) mod expiry;
 pub(crate) mod heartbeat;
 mod heartbeat_expiry;
+pub(super) mod liveness;
 mod orphans;
 pub(crate) mod reencrypt;
 pub(crate) mod restore;
@@ -34,6 +35,7 @@ use self::conversion::SecretConversion;
 use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
+use self::liveness::LivenessWatch;
 use self::orphans::OrphanedSessions;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
 use self::sessions::SessionExpiry;
@@ -49,6 +51,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) is_leader: bool,
     /// Whether the leader has applied all entries from before its term.
     pub(super) is_ready: bool,
+    /// Whether this server answers the pings of agents, and may write what follows from them.
+    pub(super) watches_agents: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
     /// Whether this server serves as the leader and encrypts with the newest key.
@@ -112,6 +116,8 @@ type TaskActions = VecDeque<TaskAction>;
 pub(super) enum WritePurpose {
     /// Marks down a node that missed its heartbeat.
     NodeDown(Arc<str>),
+    /// Records the liveness of node agents.
+    Liveness,
     /// Grants all locks their grace period.
     Grace,
     /// Expires these locks.
@@ -132,6 +138,7 @@ pub(super) enum WritePurpose {
 
 /// All leader tasks, and their pending actions.
 pub(super) struct LeaderTasks {
+    pub(super) liveness: LivenessWatch,
     pub(super) heartbeat_expiry: HeartbeatExpiry,
     pub(super) expiry: LockExpiry,
     tokens: TokenExpiry,
@@ -144,8 +151,9 @@ pub(super) struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub(super) fn new(times: HeartbeatSettings, backups: Backups) -> LeaderTasks {
+    pub(super) fn new(times: HeartbeatSettings, liveness: LivenessWatch, backups: Backups) -> LeaderTasks {
         LeaderTasks {
+            liveness,
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
@@ -164,6 +172,7 @@ impl LeaderTasks {
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
+                    self.liveness.begin(at);
                     self.expiry.begin();
                     self.reencryption.forget_damage();
                 }
@@ -175,7 +184,8 @@ impl LeaderTasks {
                 self.reencryption.check(at, actions);
             }
             Input::Due { silent_server } => {
-                self.heartbeat_expiry.on_due(at, silent_server, actions);
+                self.liveness.on_due(at, actions);
+                self.heartbeat_expiry.on_due(at, silent_server, &mut self.liveness, actions);
                 if self.expiry.next().is_some_and(|next| next <= at.now) {
                     self.expiry.check(at, actions);
                 }
@@ -192,6 +202,7 @@ impl LeaderTasks {
             }
             Input::Settled(purpose, resolution) => match purpose {
                 WritePurpose::NodeDown(node_id) => self.heartbeat_expiry.on_settled(at, &node_id, resolution),
+                WritePurpose::Liveness => self.liveness.on_settled(resolution, actions),
                 WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
                 WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
@@ -203,6 +214,7 @@ impl LeaderTasks {
             },
             Input::Stalled(time) => {
                 self.heartbeat_expiry.heartbeats.stood_still(at.now, time);
+                self.liveness.clock.on_stall(at.now, time, at.state.agents().len());
                 self.sessions.on_stall();
                 // The grace entry must precede the lock renewals that are read next, or they would come too late.
                 self.expiry.grace_again();
@@ -230,7 +242,7 @@ impl LeaderTasks {
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
     pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
         [
-            ("heartbeats", self.heartbeat_expiry.next()),
+            ("heartbeats", self.heartbeat_expiry.next().into_iter().chain(self.liveness.next()).min()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.reencryption.next()),

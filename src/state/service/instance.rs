@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceRegistration};
+use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::InstanceSpec;
 use crate::wire::msgpack::{Encoder, Fields, Msg};
 
@@ -39,12 +40,18 @@ pub(crate) struct NodeView {
     name: Arc<str>,
     datacenter: Arc<str>,
     is_ready: bool,
+    pub(crate) contact: Contact,
     /// Whether a drain has begun since the node was last eligible. The drain itself ends at once, because the node has
     /// no allocations to move.
     pub(super) is_drained: bool,
 }
 
 impl NodeView {
+    /// Returns this view with another contact.
+    pub(super) fn with(self, contact: Contact) -> NodeView {
+        NodeView { contact, ..self }
+    }
+
     /// Returns the view of a node, given whether it was drained before its last change.
     pub(super) fn of(node: &Node, was_drained: bool) -> NodeView {
         NodeView {
@@ -52,6 +59,7 @@ impl NodeView {
             name: Arc::clone(&node.name),
             datacenter: Arc::clone(&node.datacenter),
             is_ready: node.status == NodeStatus::Ready,
+            contact: Contact::Heard,
             is_drained: node.drain.is_some() || (was_drained && !node.eligible),
         }
     }
@@ -73,6 +81,8 @@ pub struct Instance {
     pub(crate) since: i64,
     /// Date at which `spec` was written, in nanoseconds since the Unix epoch.
     pub(crate) reported_at: i64,
+    /// If the instance stays listed during a mass silence: the index at which its agent was last heard.
+    pub(crate) kept_from: Option<u64>,
     pub(crate) create_index: u64,
     pub(crate) modify_index: u64,
 }
@@ -80,7 +90,7 @@ pub struct Instance {
 impl Instance {
     /// Returns the status. The node's condition takes precedence over the check.
     pub(crate) fn status(&self) -> Status {
-        if !self.node.is_ready {
+        if (!self.node.is_ready || self.node.contact != Contact::Heard) && self.kept_from.is_none() {
             Status::NodeDown
         } else if self.node.is_drained {
             Status::Draining
@@ -96,9 +106,11 @@ impl Instance {
         self.status() == Status::Passing
     }
 
-    /// Returns the reason why the instance is not listed, or an empty string.
+    /// Returns the reason why the instance is not listed or is kept, or an empty string.
     fn reason(&self) -> &str {
         match self.status() {
+            Status::Passing if self.kept_from.is_some() => "unconfirmed: kept while many node agents are silent",
+            Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",
             Status::NodeDown => "the node sends no heartbeats",
             Status::Draining => "the node was drained and has not been made eligible again",
             Status::Passing | Status::Failing => self.spec.failure.as_deref().unwrap_or_default(),

@@ -1,12 +1,13 @@
 //! The instances of services, which nodes publish.
 //!
-//! An instance is *listed* while its check passes and its node is ready and not drained. Only listed instances appear
-//! in Nomad's methods and in events.
+//! An instance is *listed* while its check passes and its node is ready, heard and not drained; `kept` has the
+//! exception. Only listed instances appear in Nomad's methods and in events.
 //!
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
 
 mod instance;
+mod kept;
 pub(super) mod rows;
 mod scope;
 mod writes;
@@ -51,6 +52,8 @@ pub(crate) struct Service {
     pub(crate) namespace: Arc<str>,
     pub(crate) name: Arc<str>,
     pub(crate) counts: Counts,
+    /// Number of instances that are kept during a mass silence.
+    kept: usize,
     /// The occurrences of each tag, so that a list of services need not visit their instances.
     pub(crate) tags: OrdMap<Arc<str>, Counts>,
 }
@@ -107,6 +110,7 @@ impl Services {
             instance.spec.name.namespace = Arc::clone(&service.namespace);
             instance.spec.name.service = Arc::clone(&service.name);
             *service.counts.of(&instance) += 1;
+            service.kept += usize::from(instance.kept_from.is_some());
             for tag in &mut instance.spec.tags {
                 if let Some((shared, _)) = service.tags.get_key_value(&**tag) {
                     *tag = Arc::clone(shared);
@@ -131,6 +135,7 @@ impl Services {
         let name = &instance.spec.name;
         self.change_service(name, |service| {
             *service.counts.of(&instance) -= 1;
+            service.kept -= usize::from(instance.kept_from.is_some());
             for tag in &instance.spec.tags {
                 let Some(counts) = service.tags.get_mut(tag) else { continue };
                 *counts.of(&instance) -= 1;
@@ -193,6 +198,14 @@ impl State {
         self.services.instances.rows_from(from)
     }
 
+    /// Returns all instances of the service to which `name` belongs.
+    pub(crate) fn instances_beside<'a>(
+        &'a self,
+        name: &InstanceName,
+    ) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        self.services.siblings(name)
+    }
+
     /// Returns the instances of a node in key order.
     pub(crate) fn instances_on<'a>(&'a self, node_id: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
         let keys = self.services.publishers.row(node_id).into_iter().flat_map(|publisher| &publisher.keys);
@@ -244,7 +257,10 @@ impl State {
         let mut rebuilt = Services::default();
         for publisher in services.publishers.rows() {
             let node = self.node(&publisher.node.id).unwrap();
-            assert_eq!(*publisher.node, NodeView::of(node, publisher.node.is_drained));
+            assert_eq!(
+                *publisher.node,
+                NodeView::of(node, publisher.node.is_drained).with(self.liveness.contact(&node.id))
+            );
             assert!(!publisher.keys.is_empty() && publisher.keys.is_sorted());
             for key in &publisher.keys {
                 let instance = services.instances.row(key).unwrap();

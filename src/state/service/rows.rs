@@ -7,6 +7,7 @@ use crate::state::State;
 use crate::state::section::{Section, tag};
 use crate::state::tombstones::Tombstones;
 use crate::wire::entry::CommandTag;
+use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::InstanceSpec;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 use crate::wire_structs;
@@ -93,7 +94,8 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let node = state.node(&row.node_id).filter(|_| is_valid).ok_or(malformed)?;
     let node = Arc::new(NodeView::of(node, row.is_drained));
     for (key, InstanceRow { since, reported_at, create_index, modify_index, spec }) in keys.iter().zip(row.instances) {
-        let instance = Instance { spec, node: Arc::clone(&node), since, reported_at, create_index, modify_index };
+        let instance =
+            Instance { spec, node: Arc::clone(&node), kept_from: None, since, reported_at, create_index, modify_index };
         state.services.insert(Index(0), Arc::clone(key), instance);
     }
     let node_id = Arc::clone(&node.id);
@@ -102,10 +104,25 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
 }
 
 impl Services {
+    /// Gives a node's instances their part of a snapshot's section of liveness.
+    pub(in crate::state) fn restore_contact(&mut self, node_id: &str, contact: Contact, kept_from: &[Option<u64>]) {
+        let Some(publisher) = self.publishers.row_mut(node_id).filter(|_| contact != Contact::Heard) else { return };
+        let node = Arc::new(NodeView::clone(&publisher.node).with(contact));
+        Arc::make_mut(publisher).node = Arc::clone(&node);
+        let index = self.instances.index();
+        for (nth, key) in publisher.keys.clone().into_iter().enumerate() {
+            let Some(old) = self.remove(index, &key) else { continue };
+            let (node, kept_from) = (Arc::clone(&node), kept_from.get(nth).copied().flatten());
+            self.insert(index, key, Instance { node, kept_from, ..Instance::clone(&old) });
+        }
+    }
+
     /// Caps every instance's indexes at `most`, the index of a restore. Every scope and every node's set counts as
     /// changed at that index.
     fn lower_indexes(&mut self, most: Index) {
         self.instances.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
+        let lowered = |row: &Instance| Instance { kept_from: Some(most.0), ..row.clone() };
+        self.instances.lower(most, |row| (row.kept_from > Some(most.0)).then(|| lowered(row)));
         self.publishers.lower(most, |publisher| Some(Publisher { revision: most.0, ..publisher.clone() }));
         self.changes = Tombstones::after(most);
     }

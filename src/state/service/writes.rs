@@ -8,6 +8,7 @@ use crate::state::node::Node;
 use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::entry::service::{InstanceName, ServicesUpdate};
 
 use super::{Instance, NodeView, Publisher, Scope, Services, instance_key};
@@ -39,6 +40,9 @@ impl<'a> Change<'a> {
         let same_status = old.as_ref().filter(|old| old.status() == instance.status());
         instance.since = same_status.map_or(at.date_unix_nanos, |old| old.since);
         let new = self.services.insert(at.index, Arc::clone(key), instance);
+        for kept in self.services.superseded(old.as_deref(), &new) {
+            self.put(&instance_key(&kept.spec.name).into(), Instance { kept_from: None, ..Instance::clone(&kept) });
+        }
         self.scopes.extend(Scope::containing(&new));
         if new.is_listed() {
             self.events.push(Event::of_instance(events::SERVICE_REGISTRATION, &new));
@@ -71,19 +75,22 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Brings the instances of a node up to date with it.
-    fn follow(&mut self, node: &Node) {
-        let Some(old) = self.services.publishers.row(&node.id) else { return };
-        let view = NodeView::of(node, old.node.is_drained);
-        if view == *old.node {
+    /// Brings the instances of a node up to date with it and its agent. `kept_from` returns that field of an instance.
+    fn follow(&mut self, node: &Node, contact: Contact, kept_from: impl Fn(&str, &Instance) -> Option<u64>) {
+        let Some(mut publisher) = self.services.publishers.row(&node.id).cloned() else { return };
+        let view = NodeView::of(node, publisher.node.is_drained).with(contact);
+        if view != *publisher.node {
+            Arc::make_mut(&mut publisher).node = Arc::new(view);
+            self.services.publishers.put(self.at.index, Arc::clone(&node.id), Arc::clone(&publisher));
+        } else if contact != Contact::MassSilent {
             return;
         }
-        let publisher = Arc::new(Publisher { node: Arc::new(view), revision: old.revision, keys: old.keys.clone() });
-        self.services.publishers.put(self.at.index, Arc::clone(&node.id), Arc::clone(&publisher));
         for key in &publisher.keys {
             let Some(old) = self.services.instances.row(key) else { continue };
-            let instance = Instance { node: Arc::clone(&publisher.node), ..Instance::clone(old) };
-            self.put(key, instance);
+            let kept_from = kept_from(key, old).filter(|_| contact == Contact::MassSilent);
+            if old.node != publisher.node || old.kept_from != kept_from {
+                self.put(key, Instance { node: Arc::clone(&publisher.node), kept_from, ..Instance::clone(old) });
+            }
         }
     }
 
@@ -119,7 +126,7 @@ impl State {
         }
         let (view, mut keys): (_, BTreeSet<Arc<str>>) = match self.services.publishers.row(&node.id) {
             Some(publisher) => (Arc::clone(&publisher.node), publisher.keys.iter().cloned().collect()),
-            None => (Arc::new(NodeView::first_of(node)), BTreeSet::new()),
+            None => (Arc::new(NodeView::first_of(node).with(self.liveness.contact(&node.id))), BTreeSet::new()),
         };
         let mut change = Change::new(&mut self.services, at);
         for key in update.remove.iter().map(instance_key) {
@@ -129,7 +136,9 @@ impl State {
         for spec in &update.put {
             let key: Arc<str> = instance_key(&spec.name).into();
             let (spec, node) = (spec.clone(), Arc::clone(&view));
-            change.put(&key, Instance { spec, node, reported_at: at.date_unix_nanos, ..Instance::default() });
+            let kept_from = change.services.instances.row(&key).and_then(|old| old.kept_from);
+            change
+                .put(&key, Instance { spec, node, kept_from, reported_at: at.date_unix_nanos, ..Instance::default() });
             keys.replace(key);
         }
         change.set_keys(view, keys.into_iter().collect());
@@ -148,6 +157,20 @@ impl State {
         change.finish(Applied::default())
     }
 
+    /// Updates the instances of the nodes whose liveness has been set.
+    pub(in crate::state) fn follow_liveness(
+        &mut self,
+        at: EntryPosition,
+        updates: &[(Arc<Node>, &LivenessUpdate)],
+    ) -> Applied {
+        let kept = self.services.keepable(&updates.iter().map(|(_, update)| *update).collect::<Vec<_>>());
+        let mut change = Change::new(&mut self.services, at);
+        for (node, update) in updates {
+            change.follow(node, update.contact, |key, _| kept.contains(key).then_some(update.heard_index));
+        }
+        change.finish(Applied::default())
+    }
+
     /// Updates or removes the instances of the nodes that a command has changed. Each such change has an event.
     pub(in crate::state) fn follow_nodes(&mut self, at: EntryPosition, applied: Applied) -> Applied {
         if self.services.publishers.is_empty() {
@@ -157,7 +180,7 @@ impl State {
         for event in &applied.events {
             match &event.payload {
                 Payload::Node(node) if event.kind == events::NODE_DEREGISTRATION => change.remove_node(&node.id),
-                Payload::Node(node) => change.follow(node),
+                Payload::Node(node) => change.follow(node, self.liveness.contact(&node.id), |_, old| old.kept_from),
                 _ => {}
             }
         }

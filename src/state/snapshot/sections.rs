@@ -15,7 +15,8 @@ use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
 use crate::state::{
-    State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, secret, servers, service, session, var,
+    State, keyring, kv, liveness, namespaces, offsets, operator, restore, retired_keys, secret, servers, service,
+    session, var,
 };
 
 /// Maximum number of sections that a snapshot's header may list.
@@ -55,6 +56,7 @@ sections! {
     kv::rows::SECTION => kv,
     service::rows::SECTION => services,
     secret::copies::SECTION => secret_copies,
+    liveness::SECTION => liveness,
 }
 
 // Checks the list at compile time.

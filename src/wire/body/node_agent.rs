@@ -1,6 +1,8 @@
 //! The fields and calls by which holdfast's own node agent differs from Nomad's. Servers that do not know the fields
 //! skip them.
 
+use std::time::Duration;
+
 use crate::wire_structs;
 
 use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
@@ -12,6 +14,12 @@ use super::service::ServicePublishRequest;
 pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
 /// The node attribute with the version of holdfast's agent.
 pub(crate) const AGENT_VERSION: &str = "holdfast.version";
+/// The node attribute that is present if the agent sends pings.
+pub(crate) const PINGS: &str = "holdfast.pings";
+/// Interval between an agent's pings.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The most slack that an agent gets.
+pub(crate) const SLACK_MAX: Duration = Duration::from_secs(60);
 /// Error text for an agent whose boot ID is not that of the node.
 pub(crate) const NODE_HELD: &str = "the node is held by another machine, or by an earlier boot of this one";
 
@@ -22,7 +30,7 @@ wire_structs! {
         boot_id: String = "HoldfastBootID",
         /// In a registration: the holder of the node has not answered, so this machine replaces it.
         takes_over: bool = "HoldfastTakesOver",
-        /// In a heartbeat: the agent is stopping, so the node is down unless another process follows soon.
+        /// In a heartbeat or ping: the agent is stopping, so the node is down unless another process follows soon.
         leaving: bool = "HoldfastLeaving",
     }
     /// Arguments of Node.Register.
@@ -52,6 +60,29 @@ wire_structs! {
         boot_id: String = "BootID",
         /// The machine's address towards the servers.
         address: String = "Address",
+    }
+    /// Arguments of Holdfast.NodePing. It has only the query options that it needs, because it is sent so often.
+    pub struct NodePingRequest {
+        /// ID of the node.
+        node_id: String = "NodeID",
+        /// The node's region.
+        region: String = "Region",
+        /// The node's SecretID.
+        auth_token: String = "AuthToken",
+        /// Whether the sender is a relay or a server.
+        forwarded: bool = "Forwarded",
+        /// Time for which the call may wait for a leader.
+        hold_nanos: u64 = "HoldfastHoldLeft",
+        /// Time that the leader should wait for this agent beyond `heartbeat.unlist_after`, because of its link.
+        slack_millis: u64 = "Slack",
+        /// Whether the servers have the present health of the node's instances.
+        has_published: bool = "Published",
+        ..agent: AgentFields,
+    }
+    /// Reply of Holdfast.NodePing.
+    pub struct NodePingReply {
+        /// Whether the node's status is `ready`. Only a heartbeat makes it so.
+        is_ready: bool = "Ready",
     }
     /// Arguments of Holdfast.NodeHolder, which a server passes on to the agent that holds the node.
     pub struct NodeHolderRequest {

@@ -11,7 +11,7 @@ use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 pub const PASSING: &str = "passing";
 /// Status of an instance whose check fails, or has not passed yet.
 pub const FAILING: &str = "failing";
-/// Status of an instance whose node is not ready.
+/// Status of an instance whose node is not ready, or whose agent is silent.
 pub const NODE_DOWN: &str = "node-down";
 /// Status of an instance whose node has been drained.
 pub const DRAINING: &str = "draining";
@@ -97,7 +97,7 @@ wire_structs! {
         node_name: String = "NodeName",
         /// [`PASSING`], [`FAILING`], [`NODE_DOWN`] or [`DRAINING`].
         status: String = "Status",
-        /// The reason why the instance is not listed; empty if it is.
+        /// The reason why the instance is not listed, or is listed although its agent is silent; otherwise empty.
         reason: String = "Reason",
         /// Time at which the status began, in nanoseconds since the Unix epoch.
         since: i64 = "Since",

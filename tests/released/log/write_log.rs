@@ -24,6 +24,7 @@ use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
+use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
 use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use holdfast::wire::entry::secret::{SecretCopy, WithSecrets};
@@ -141,6 +142,7 @@ pub fn entries() -> Vec<Entry> {
             decoded(AclRole { id: "written".into(), name: "written".into(), create_index, ..AclRole::default() });
         log.push(Command::AclWriteRoles { roles: vec![role] });
     }
+    liveness(&mut log);
     log.entries
 }
 
@@ -454,6 +456,48 @@ fn consul(log: &mut Log) {
     log.push(Command::KvGrace { grace: 900 * SECOND });
 }
 
+/// Agents with every kind of contact, a kept instance that stays, and one whose tag is taken.
+fn liveness(log: &mut Log) {
+    let name = |id: &str| InstanceName { namespace: "default".into(), service: "db".into(), id: id.into() };
+    let spec = |id: &str, tag: &str| InstanceSpec { tags: vec![tag.into()], name: name(id), ..Default::default() };
+    let (mut updates, mut promotion) = (Vec::new(), ServicesUpdate::default());
+    for (id, contact) in [
+        ("primary", Contact::MassSilent),
+        ("standby", Contact::MassSilent),
+        ("silent", Contact::Silent),
+        ("stopped", Contact::Stopped),
+        ("downgraded", Contact::Silent),
+        ("heard", Contact::Heard),
+    ] {
+        log.push(register_with(id, ("holdfast.pings", "true")));
+        let (node_id, node_index) = (std::sync::Arc::<str>::from(id), log.state.api_index().0);
+        log.push(Command::NodeUpdateStatus {
+            node_id: id.into(),
+            status: "ready".into(),
+            event: None,
+            updated_at: 0,
+            identity_signing_key_id: String::new(),
+            expected_modify_index: None,
+        });
+        let first =
+            ServicesUpdate { node_id: node_id.clone(), node_index, put: vec![spec(id, id)], ..Default::default() };
+        log.push(Command::ServicesUpdate(first.clone()));
+        let heard_index = log.state.api_index().0;
+        promotion = ServicesUpdate { revision: heard_index, put: vec![spec(id, "primary")], ..first };
+        updates.push(LivenessUpdate {
+            node_id,
+            node_index,
+            contact,
+            is_slow: id == "heard",
+            keep: vec![name(id)],
+            heard_index,
+        });
+    }
+    log.push(Command::LivenessSet { updates });
+    log.push(Command::ServicesUpdate(promotion));
+    log.push(register("downgraded"));
+}
+
 /// Instances of services, and the commands of nodes and namespaces that affect them.
 fn services(log: &mut Log) {
     let name = |id: &str| InstanceName { namespace: "shop".into(), service: "web".into(), id: id.into() };
@@ -549,6 +593,10 @@ fn decoded<T: Msg>(value: T) -> T {
 }
 
 fn register(id: &str) -> Command {
+    register_with(id, ("nomad.version", "2.0.5"))
+}
+
+fn register_with(id: &str, attribute: (&str, &str)) -> Command {
     let (secret, name) = (format!("secret-{id}"), format!("host-{id}"));
     let texts = [
         ("ID", id),
@@ -565,7 +613,7 @@ fn register(id: &str) -> Command {
     e.map(texts.len() + 1);
     texts.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
     e.str("Attributes");
-    pairs(&[("nomad.version", "2.0.5"), ("unique.hostname", &name)]).encode(&mut e);
+    pairs(&[attribute, ("unique.hostname", &name)]).encode(&mut e);
     Command::NodeRegister { node: Raw(e.out.into()) }
 }
 

@@ -229,6 +229,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.RelayMove",
     "Holdfast.Servers",
     "Holdfast.NodeHolder",
+    "Holdfast.NodePing",
     "Holdfast.ServicePublish",
     "Namespace.GetNamespaces",
     "Node.BatchDeregister",

@@ -11,7 +11,7 @@ use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::io::NodeSetup;
-use crate::wire::body::node_agent::{AgentHeartbeatReply, Claimant};
+use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
@@ -74,6 +74,34 @@ impl Agent {
 
     pub(super) fn is_holder(&self) -> bool {
         self.registration.is_holder()
+    }
+
+    pub(super) fn sends_pings(&self) -> bool {
+        self.registration.sends_pings()
+    }
+
+    /// Returns whether the servers have the present health of the instances.
+    pub(super) fn has_published(&self) -> bool {
+        self.is_holder() && self.publisher.delay().is_none()
+    }
+
+    /// Returns the agent's part of a ping.
+    pub(super) fn ping(&self, leaving: bool) -> NodePingRequest {
+        let Host { settings, setup, .. } = &self.host;
+        NodePingRequest {
+            node_id: setup.id.clone(),
+            region: settings.region.clone(),
+            auth_token: setup.secret.0.clone(),
+            forwarded: true,
+            has_published: self.has_published() && !leaving,
+            agent: AgentFields { boot_id: setup.boot_id.clone(), leaving, ..AgentFields::default() },
+            ..NodePingRequest::default()
+        }
+    }
+
+    /// Sends the next heartbeat by this time at the latest.
+    pub(super) fn hasten_heartbeat(&mut self, latest: Instant) {
+        self.registration.hasten_heartbeat(latest);
     }
 
     /// Returns the time at which to call [`Agent::on_due`]. `can_call` is true while a leader is known.

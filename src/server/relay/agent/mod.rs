@@ -2,10 +2,12 @@
 //!
 //! `machine` makes the decisions, with `checks`, `registration` and `publisher` as its parts. This module carries them
 //! out: it sends the calls over the relay's pooled connections, and keeps the node's session at a server, on which
-//! `served` answers the servers' calls.
+//! `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
 
 mod checks;
 mod machine;
+mod ping_schedule;
+mod pings;
 mod publisher;
 mod registration;
 mod requests;
@@ -17,11 +19,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::ProvenNode;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
+use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::conn::{Refusal, RpcCall};
 use crate::forward::deadline::Deadline;
@@ -29,12 +33,13 @@ use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{NodeInput, NodeOutput, Output, Settings};
-use crate::wire::body::node_agent::NodeHolderRequest;
+use crate::wire::body::node_agent::{NodeHolderRequest, NodePingRequest};
 use crate::wire::class::Class;
 use crate::wire::msgpack::Msg;
 
 use self::checks::{Checks, Health};
 use self::machine::Agent;
+use self::pings::Pings;
 use self::registration::not_registered;
 use self::requests::HostSettings;
 use self::served::{ReplyTo, STATS, StatsCalls};
@@ -42,6 +47,9 @@ use self::step::{Action, Channel, Step};
 use super::node_sessions::{NO_PATH, NodeSessions};
 
 pub(in crate::server) use self::served::unsupported;
+
+/// Time over which a fleet spreads its first heartbeats to a new leader.
+const GREETING_SPREAD: Duration = Duration::from_secs(5);
 
 /// The parts of the relay through which the agent acts.
 pub(in crate::server) struct Links<'a> {
@@ -65,11 +73,17 @@ pub(in crate::server) struct NodeAgent {
     idle_checks: Checks,
     calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
+    pings: Pings,
+    /// The ping of an agent that has stopped. It is sent until the process ends, since the next can start only then.
+    last_ping: Option<NodePingRequest>,
 }
 
-/// Returns whether there is a leader to call. Nomad's servers name none.
+/// Returns whether there is a leader to call, if only through another server. Nomad's servers name none.
 fn can_call(forwarding: &Forwarding) -> bool {
-    forwarding.servers.leader().is_some_and(|leader| forwarding.servers.is_alive(leader)) && !forwarding.fronts_nomad()
+    let servers = &forwarding.servers;
+    let is_direct = servers.leader().is_some_and(|leader| servers.is_alive(leader));
+    let is_indirect = forwarding.leaderless_since.is_none() && servers.alive().next().is_some();
+    (is_direct || is_indirect) && !forwarding.fronts_nomad()
 }
 
 impl NodeAgent {
@@ -83,7 +97,16 @@ impl NodeAgent {
     pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
         let is_stranded = self.calls.values().any(|call| !forwarding.servers.is_alive(&call.to));
-        [is_stranded.then_some(Instant::ZERO), own, self.stats.due()].into_iter().flatten().min()
+        [is_stranded.then_some(Instant::ZERO), own, self.stats.due(), self.next_ping(forwarding)]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn next_ping(&self, forwarding: &Forwarding) -> Option<Instant> {
+        let is_wanted = self.agent.as_ref().map_or(self.last_ping.is_some(), Agent::sends_pings);
+        let has_servers = !forwarding.servers.neighbours().is_empty() && !forwarding.fronts_nomad();
+        (is_wanted && has_servers).then(|| self.pings.due())
     }
 
     /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
@@ -109,9 +132,7 @@ impl NodeAgent {
     fn perform(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, action: Action) {
         match action {
             Action::Call { channel, method, body, limit } => {
-                let servers = &mut links.forwarding.servers;
-                let Some(leader) = servers.leader().cloned() else { return };
-                let to = servers.toward_leader(cx.rng).unwrap_or(leader);
+                let Some(to) = self.pings.best_server(cx, links.forwarding) else { return };
                 let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
                 self.calls.insert(channel, InFlight { ticket, to });
@@ -146,6 +167,11 @@ impl NodeAgent {
         }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
+        if self.next_ping(links.forwarding).is_some_and(|at| at <= cx.now)
+            && let Some(ping) = self.agent.as_ref().map(|agent| agent.ping(false)).or_else(|| self.last_ping.clone())
+        {
+            self.pings.on_due(cx, links.forwarding, ping);
+        }
     }
 
     fn give_up(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, channel: Channel) {
@@ -162,12 +188,18 @@ impl NodeAgent {
         ticket: Ticket,
         how: OutboundResult,
     ) {
+        if self.pings.on_result(cx.now, ticket, &how) {
+            self.step(cx, links, |agent, step| agent.hasten_heartbeat(step.now));
+        }
         let Some((channel, _)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else { return };
         let result = match how {
             OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),
         };
         self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
+        if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::has_published) {
+            self.pings.on_published(cx.now);
+        }
     }
 
     /// Handles the result of I/O that the agent has asked for.
@@ -186,9 +218,18 @@ impl NodeAgent {
     }
 
     /// Notes a new pooled connection to a server.
-    pub(in crate::server) fn on_connected(&mut self, now: Instant) {
+    pub(in crate::server) fn on_connected(&mut self, now: Instant, address: &Arc<str>) {
+        self.pings.on_connected(address);
         if let Some(agent) = &mut self.agent {
             agent.on_connected(now);
+        }
+    }
+
+    /// Greets a new leader, which does not know yet which agents are alive.
+    pub(in crate::server) fn on_new_leader(&mut self, now: Instant, rng: &mut Rng) {
+        self.pings.schedule.restart(now);
+        if let Some(agent) = &mut self.agent {
+            agent.hasten_heartbeat(now + rng.jitter(GREETING_SPREAD));
         }
     }
 
@@ -216,7 +257,11 @@ impl NodeAgent {
     /// Adopts the reloaded settings, which may also start or stop the agent.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         let setup = cx.settings.relay.as_ref().and_then(|relay| relay.node.clone());
-        let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else { return self.stop(cx, links, true) };
+        let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else {
+            self.stop(cx, links, true);
+            self.last_ping.take_if(|_| !cx.shutdown.is_stopping());
+            return;
+        };
         if let Some(agent) = self.agent.as_mut().filter(|agent| agent.setup().id == setup.id) {
             return agent.configure(cx.now, setup);
         }
@@ -230,6 +275,7 @@ impl NodeAgent {
     /// are asked to mark the node down unless another process sends a heartbeat soon.
     pub(in crate::server) fn stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, leaves: bool) {
         let Some(agent) = self.agent.take() else { return };
+        self.last_ping = agent.is_holder().then(|| agent.ping(leaves));
         self.give_up(cx, links, Channel::Node);
         self.give_up(cx, links, Channel::Services);
         links.sessions.close_own(cx);

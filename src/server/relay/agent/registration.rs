@@ -106,6 +106,18 @@ impl Registration {
         self.standing == Standing::Holder
     }
 
+    /// Whether the agent sends pings. A process that has just restarted does so before it has registered.
+    pub(super) fn sends_pings(&self) -> bool {
+        self.is_holder() || (self.standing == Standing::Unregistered && self.refusal.is_none())
+    }
+
+    /// Sends the next heartbeat by this time at the latest.
+    pub(super) fn hasten_heartbeat(&mut self, latest: Instant) {
+        if let (Standing::Holder, Some((Request::Heartbeat, at))) = (self.standing, &mut self.next_call) {
+            *at = latest.min(*at);
+        }
+    }
+
     /// Whether the call in flight is a heartbeat.
     pub(super) fn awaits_heartbeat(&self) -> bool {
         self.in_flight == Some(Request::Heartbeat)

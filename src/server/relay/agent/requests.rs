@@ -9,7 +9,7 @@ use crate::server::io::{NodeSetup, Settings};
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
     AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
-    NodeHolderRequest,
+    NodeHolderRequest, PINGS,
 };
 use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
@@ -107,6 +107,7 @@ impl HostInfo<'_> {
         let own = [
             ("nomad.version", NOMAD_VERSION.to_owned()),
             (AGENT_VERSION, settings.version.clone()),
+            (PINGS, "true".to_owned()),
             (BOOT_ID, setup.boot_id.clone()),
             ("unique.network.ip-address", address.to_string()),
         ];

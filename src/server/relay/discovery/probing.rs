@@ -59,7 +59,7 @@ impl Discovery {
         &mut self,
         cx: &mut ServerContext<'_>,
         forwarding: &mut Forwarding,
-        to: &str,
+        to: &Arc<str>,
         how: OutboundResult,
     ) -> bool {
         let leader = match &how {
@@ -71,6 +71,10 @@ impl Discovery {
             OutboundResult::TimedOut => ProbeResult::TimedOut,
             _ => ProbeResult::Failed,
         };
+        if result == ProbeResult::TimedOut && forwarding.servers.reachability.is_silent(to) {
+            // After a second probe in vain, the fault may be the connection's.
+            forwarding.outbound.redial(cx.now, to);
+        }
         let polls = forwarding.fronts_nomad();
         match forwarding.servers.reachability.on_result(cx.now, to, result, polls) {
             Some(true) => {

@@ -13,6 +13,7 @@ use crate::server::forwarding::Forwarding;
 use crate::server::io::{ProcessStats, TlsStatus};
 use crate::server::peers::Peers;
 use crate::server::relay::role::RelayRole;
+use crate::server::tasks::liveness;
 use crate::wire::archive::MAX_STATE_BYTES;
 
 use super::GRACE;
@@ -144,6 +145,7 @@ impl Observations {
         certain.extend(self.expired_certificate(cx.now, cx.ctx.wall));
         certain.extend(self.refused_certificate(cx));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
+        certain.extend(liveness::condition(&cx.current_state.load()));
         certain.extend(self.audit(cx.now));
         certain.extend(subjects.relay.iter().flat_map(|relay| relay.agent.faults(cx.now, subjects.forwarding)));
         if subjects.backups_fail {

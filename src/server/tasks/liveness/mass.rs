@@ -1,0 +1,136 @@
+//! Mass silence: when many agents fall silent together, the cause is more likely a firewall or a certificate than their
+//! machines. A service or tag that would have no instance left then keeps those that it had.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::health::Condition;
+use crate::server::tasks::TaskContext;
+use crate::state::State;
+use crate::state::service::Instance;
+use crate::wire::entry::liveness::Contact;
+use crate::wire::entry::service::InstanceName;
+
+use super::{Agent, LivenessWatch};
+
+/// Time for which an agent that has been unlisted counts towards a third of the fleet, as a rollout takes a while.
+const TOGETHER_WITHIN: Duration = Duration::from_secs(30);
+/// Time without a return after which the few agents that remain of a mass silence count as silent on their own.
+const REMNANT_WAIT: Duration = Duration::from_secs(60);
+/// The least silence that is more than the pause between two pings.
+const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
+
+/// Returns whether the silent agents are a third of all, and at least three.
+fn is_a_third(silent: usize, heard: usize) -> bool {
+    silent >= 3 && 2 * silent >= heard
+}
+
+/// Returns whether the silent agents are all, and at least two.
+fn are_all(silent: usize, heard: usize) -> bool {
+    silent >= 2 && heard == 0
+}
+
+/// Returns the health condition of a cluster with a mass silence.
+pub(in crate::server) fn condition(state: &State) -> Option<Condition> {
+    state.has_mass_silence().then(|| {
+        let silent = state.agent_count(Contact::MassSilent);
+        let all = silent + state.agent_count(Contact::Heard);
+        let cause = format!("{silent} of {all} node agents have fallen silent together, so lists may be out of date");
+        let remedy = "check the network, the firewall and the agents' certificates; purge nodes that are gone for good";
+        Condition::degraded("agents_silent", cause, remedy)
+    })
+}
+
+impl LivenessWatch {
+    /// Returns whether an agent is well on its way to being overdue. Agents that lose the servers at the same moment
+    /// have different deadlines.
+    fn is_missing(&self, at: &TaskContext<'_>, agent: &Agent) -> bool {
+        let limit = (self.unlist_after.min(super::EXPIRED_LIMIT) / 2).max(MISSING_AFTER_MIN);
+        agent.heard.is_none_or(|heard| at.read_until.since(heard) >= limit)
+    }
+
+    /// Marks the agents that are falling silent, if they are many. Returns whether they are.
+    pub(super) fn detect_mass(&mut self, at: &TaskContext<'_>) -> bool {
+        let (mut silent, mut missing, mut heard) = (Vec::new(), 0, 0);
+        for (row, agent) in self.rows(at).filter(|(_, agent)| agent.left_at.is_none()) {
+            let is_recent = match agent.heard {
+                Some(heard) => at.now.since(heard) < self.unlist_after + TOGETHER_WITHIN,
+                None => Duration::from_nanos(at.wall.unix_nanos().abs_diff(row.since)) < TOGETHER_WITHIN,
+            };
+            if !self.is_missing(at, agent) {
+                heard += 1;
+            } else if row.contact == Contact::Heard || (row.contact != Contact::Stopped && is_recent) {
+                missing += usize::from(row.contact != Contact::Silent);
+                silent.push(Arc::clone(&row.node_id));
+            }
+        }
+        let is_mass = is_a_third(silent.len(), heard) || are_all(missing, heard);
+        if is_mass {
+            self.remnant = None;
+            self.mark(&silent, true);
+        }
+        is_mass
+    }
+
+    fn mark(&mut self, nodes: &[Arc<str>], is_among_many: bool) {
+        for node_id in nodes {
+            if let Some(agent) = self.agents.get_mut(node_id) {
+                agent.is_among_many = is_among_many;
+            }
+        }
+    }
+
+    /// Returns whether a mass silence has shrunk below its threshold, and no more agents are coming back.
+    pub(super) fn is_mass_over(&mut self, at: &TaskContext<'_>) -> bool {
+        let [silent, heard] = [Contact::MassSilent, Contact::Heard].map(|contact| at.state.agent_count(contact));
+        if silent == 0 || is_a_third(silent, heard) || are_all(silent, heard) {
+            self.remnant = None;
+            return false;
+        }
+        self.remnant.take_if(|(count, _)| *count != silent);
+        let is_over = at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= REMNANT_WAIT;
+        if is_over {
+            let remnant = at.state.agents().filter(|row| row.contact == Contact::MassSilent);
+            self.mark(&remnant.map(|row| Arc::clone(&row.node_id)).collect::<Vec<_>>(), false);
+        }
+        is_over
+    }
+}
+
+/// The tags of a service's instances that outlast a mass silence; `None` if no instance does.
+type SurvivingTags<'a> = Option<BTreeSet<&'a str>>;
+
+/// The services and tags that outlast a mass silence, as far as they have been looked up.
+#[derive(Default)]
+pub(super) struct Survivors<'a> {
+    by_service: BTreeMap<(&'a str, &'a str), SurvivingTags<'a>>,
+    is_anybody_heard: Option<bool>,
+}
+
+impl<'a> Survivors<'a> {
+    /// Returns the listed instances of a node whose service, or one of whose tags, would have no instance left.
+    pub(super) fn irreplaceable(
+        &mut self,
+        watch: &LivenessWatch,
+        at: &TaskContext<'a>,
+        node_id: &str,
+    ) -> Vec<InstanceName> {
+        let is_there = |agent: &Agent| !watch.is_missing(at, agent) && agent.left_at.is_none();
+        // An agent that sends no pings probably shares the fate of all those that do.
+        let others = *self.is_anybody_heard.get_or_insert_with(|| watch.rows(at).any(|(_, agent)| is_there(agent)));
+        let survives = |one: &&Arc<Instance>| one.is_live() && watch.agents.get(&one.node.id).map_or(others, is_there);
+        let state = at.state;
+        let is_irreplaceable = |instance: &&'a Arc<Instance>| {
+            let name = &instance.spec.name;
+            let tags = self.by_service.entry((&name.namespace, &name.service)).or_insert_with(|| {
+                let mut survivors = state.instances_beside(name).filter(survives).peekable();
+                survivors.peek()?;
+                Some(survivors.flat_map(|one| &one.spec.tags).map(|tag| &**tag).collect())
+            });
+            tags.as_ref().is_none_or(|tags| instance.spec.tags.iter().any(|tag| !tags.contains(&**tag)))
+        };
+        let listed = state.instances_on(node_id).filter(|instance| instance.is_listed());
+        listed.filter(is_irreplaceable).map(|instance| instance.spec.name.clone()).collect()
+    }
+}

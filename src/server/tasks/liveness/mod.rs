@@ -1,0 +1,328 @@
+//! The leader task that unlists the instances of silent node agents, and lists them again.
+//!
+//! Pings only update a table in memory. A periodic sweep compares that table with the replicated state, and writes the
+//! differences in one entry. `clock` decides which time counts as silence, and `mass` what to do when many agents fall
+//! silent together. Nomad's agents send no pings, and are not in the table.
+
+mod clock;
+mod mass;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::api::outcome::Ping;
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::base::unordered_map::UnorderedMap;
+use crate::consensus::Resolution;
+use crate::state::liveness::AgentLiveness;
+use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX};
+use crate::wire::entry::Command;
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
+
+use self::clock::SilenceClock;
+pub(in crate::server) use self::mass::condition;
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
+
+/// Interval between sweeps.
+const SWEEP_EVERY: Duration = Duration::from_millis(250);
+/// Number of nodes and instances from which an entry takes no further node.
+const BATCH_MAX: usize = 4096;
+/// Number of nodes of one entry that the log names.
+const LOGGED_MAX: usize = 10;
+/// Gap between an agent's pings from which the second is late.
+const LATE_AFTER: Duration = Duration::from_millis(1300);
+/// Slack from which a link is recorded as slow, and the time for which that record outlasts the slack.
+const SLOW_FROM: Duration = Duration::from_secs(3);
+const SLOW_FOR: Duration = Duration::from_secs(300);
+/// The most by which one ping lowers the slack. An agent that has restarted knows nothing about its link yet.
+const SLACK_DECAY: Duration = Duration::from_secs(2);
+/// The longest silence that is tolerated, apart from the slack, once a node's heartbeat TTL has expired too.
+const EXPIRED_LIMIT: Duration = Duration::from_secs(4);
+/// Time after an agent's last ping from which this task no longer delays the status `down`.
+const DOWN_DELAY_MAX: Duration = Duration::from_secs(120);
+
+/// The leader's knowledge of one agent.
+#[derive(Debug, Default)]
+struct Agent {
+    /// Time of the last ping; `None` if there was none during this leadership.
+    heard: Option<Instant>,
+    /// API index at that time, or at the start of this leadership.
+    heard_index: u64,
+    /// Additional silence that the agent's link calls for.
+    slack: Duration,
+    slow_until: Instant,
+    /// Whether the last ping allows the instances to be listed again.
+    may_list: bool,
+    /// Time at which the agent last said that it was stopping.
+    left_at: Option<Instant>,
+    /// Whether the node's heartbeat TTL has expired since the last ping.
+    is_expired: bool,
+    /// Whether the agent's present silence began together with that of many others.
+    is_among_many: bool,
+    /// Time at which the kept instances go.
+    keep_until: Option<Instant>,
+}
+
+/// The state machine of the task.
+pub(in crate::server) struct LivenessWatch {
+    /// `heartbeat.unlist_after`
+    unlist_after: Duration,
+    /// `heartbeat.keep_for`
+    keep_for: Duration,
+    agents: UnorderedMap<Arc<str>, Agent>,
+    /// The agents that have sent a ping and may have no row in the state.
+    newcomers: BTreeSet<Arc<str>>,
+    pub(in crate::server) clock: SilenceClock,
+    led_since: Instant,
+    /// The number of agents in a mass silence while it is below the threshold, and the time since which it has stood.
+    remnant: Option<(usize, Instant)>,
+    sweep_at: Option<Instant>,
+    /// The changes of contact in the entry in flight.
+    in_flight: Option<Vec<(Arc<str>, Contact)>>,
+}
+
+impl LivenessWatch {
+    pub(in crate::server) fn new(unlist_after: Duration, keep_for: Duration) -> LivenessWatch {
+        LivenessWatch {
+            unlist_after,
+            keep_for,
+            agents: UnorderedMap::default(),
+            newcomers: BTreeSet::new(),
+            clock: SilenceClock::default(),
+            led_since: Instant::ZERO,
+            remnant: None,
+            sweep_at: None,
+            in_flight: None,
+        }
+    }
+
+    /// Returns the time of the next sweep.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.sweep_at
+    }
+
+    /// Starts over from the state, at the start of leadership or after a restore.
+    pub(super) fn begin(&mut self, at: &TaskContext<'_>) {
+        self.stop();
+        for row in at.state.agents() {
+            let is_among_many = row.contact == Contact::MassSilent;
+            let mut agent = Agent { heard_index: at.state.api_index().0, is_among_many, ..Agent::default() };
+            if row.is_slow {
+                (agent.slack, agent.slow_until) = (SLACK_MAX, at.now + SLOW_FOR);
+            }
+            if is_among_many && at.state.instances_on(&row.node_id).any(|instance| instance.kept_from.is_some()) {
+                let lasted = u64::try_from(at.wall.unix_nanos().saturating_sub(row.since)).unwrap_or(0);
+                agent.keep_until = Some(at.now + self.keep_for.saturating_sub(Duration::from_nanos(lasted)));
+            }
+            self.agents.insert(Arc::clone(&row.node_id), agent);
+        }
+        self.clock.pause(at.now);
+        if self.agents.is_empty() {
+            self.clock.resume(at.now, 0);
+        }
+        (self.led_since, self.sweep_at) = (at.now, (!self.agents.is_empty()).then_some(at.now));
+    }
+
+    fn stop(&mut self) {
+        (self.agents, self.newcomers, self.remnant, self.sweep_at) = Default::default();
+    }
+
+    /// Records a ping.
+    pub(in crate::server) fn on_ping(&mut self, now: Instant, ping: &Ping) {
+        let fleet = self.agents.len();
+        let agent = self.agents.entry(Arc::clone(&ping.node_id)).or_insert_with(|| {
+            self.newcomers.insert(Arc::clone(&ping.node_id));
+            Agent { heard: Some(now), ..Agent::default() }
+        });
+        let is_late = agent.heard.replace(now).is_none_or(|heard| now.since(heard) > LATE_AFTER);
+        if is_late && agent.slack < SLOW_FROM && agent.left_at.is_none() {
+            self.clock.on_late_ping(now, fleet);
+        }
+        agent.slack = ping.slack.min(SLACK_MAX).max(agent.slack.saturating_sub(SLACK_DECAY));
+        if ping.slack >= SLOW_FROM {
+            agent.slow_until = now + SLOW_FOR;
+        }
+        // A ping that was sent before the stop may arrive after it, through another server.
+        agent.left_at = if ping.is_leaving { Some(now) } else { agent.left_at.filter(|at| now < *at + PING_INTERVAL) };
+        (agent.heard_index, agent.may_list) = (ping.index, ping.may_list);
+        (agent.is_expired, agent.is_among_many) = (false, false);
+        self.sweep_at.get_or_insert(now);
+    }
+
+    /// Notes that an agent is stopping. Its successor has the usual time for its first ping.
+    pub(in crate::server) fn on_leaving(&mut self, now: Instant, node_id: &str) {
+        if let Some(agent) = self.agents.get_mut(node_id) {
+            (agent.heard, agent.left_at, agent.may_list) = (Some(now), Some(now), false);
+        }
+    }
+
+    /// Forgets an agent whose row has been removed.
+    pub(in crate::server) fn forget(&mut self, node_id: &str) {
+        if !self.newcomers.contains(node_id) {
+            self.agents.remove(node_id);
+        }
+    }
+
+    /// Returns the time of an agent's last ping during this leadership.
+    pub(in crate::server) fn heard(&self, node_id: &str) -> Option<Instant> {
+        self.agents.get(node_id)?.heard
+    }
+
+    /// Notes that a node's heartbeat TTL has expired, and returns whether marking it down must wait: its pings may
+    /// still arrive, and its instances may have to be kept.
+    pub(super) fn delays_down(&mut self, at: &TaskContext<'_>, node_id: &str) -> bool {
+        let Some(agent) = self.agents.get_mut(node_id) else { return false };
+        agent.is_expired = true;
+        let silence = at.now.since(agent.heard.unwrap_or(self.led_since));
+        let is_listed = at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard);
+        (is_listed && silence < DOWN_DELAY_MAX) || (agent.may_list && silence < EXPIRED_LIMIT)
+    }
+
+    /// Returns the silence that is tolerated on a good link.
+    fn limit(&self, agent: &Agent) -> Duration {
+        if agent.is_expired { self.unlist_after.min(EXPIRED_LIMIT) } else { self.unlist_after }
+    }
+
+    fn is_overdue(&self, at: &TaskContext<'_>, agent: &Agent) -> bool {
+        self.clock.has_passed(at.read_until, agent.heard, self.limit(agent) + agent.slack)
+    }
+
+    /// Returns the rows of the state, each with the leader's knowledge of its agent.
+    fn rows<'a>(&'a self, at: &'a TaskContext<'_>) -> impl Iterator<Item = (&'a AgentLiveness, &'a Agent)> {
+        at.state.agents().filter_map(|row| Some((row, self.agents.get(&row.node_id)?)))
+    }
+
+    /// Proposes the changes since the last sweep, if another is due.
+    pub(super) fn on_due(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        if self.sweep_at.is_none_or(|due| due > at.now) {
+            return;
+        }
+        if !at.is_leader {
+            return self.stop();
+        }
+        self.sweep_at = Some(at.now + SWEEP_EVERY);
+        if !at.watches_agents {
+            return self.clock.pause(at.now);
+        }
+        self.clock.resume(at.now, self.agents.len());
+        if self.in_flight.is_some() {
+            return;
+        }
+        let is_mass_over = self.is_mass_over(at);
+        let mut changes = self.changes(at, is_mass_over);
+        if changes.iter().any(|(_, contact)| *contact == Contact::Silent) && self.detect_mass(at) {
+            changes = self.changes(at, false);
+        }
+        changes.extend(self.arrivals(at));
+        if !changes.is_empty() {
+            self.propose(at, changes, actions);
+        } else if at.state.agent_count(Contact::Heard) == 0 && !at.state.has_mass_silence() {
+            self.sweep_at = None;
+        }
+    }
+
+    /// Returns the nodes whose row is outdated, each with its present contact.
+    fn changes(&self, at: &TaskContext<'_>, is_mass_over: bool) -> Vec<(Arc<str>, Contact)> {
+        let change = |(row, agent): (&AgentLiveness, &Agent)| {
+            let is_overdue = self.is_overdue(at, agent);
+            let contact = match row.contact {
+                Contact::Heard if !is_overdue => Contact::Heard,
+                _ if agent.may_list && is_recent(at.now, agent) => Contact::Heard,
+                _ if agent.left_at.is_some() && is_overdue => Contact::Stopped,
+                Contact::Heard | Contact::Silent if agent.is_among_many => Contact::MassSilent,
+                Contact::Heard => Contact::Silent,
+                Contact::MassSilent if is_mass_over => Contact::Silent,
+                unchanged => unchanged,
+            };
+            let is_outdated = match contact {
+                _ if contact != row.contact => true,
+                Contact::Heard => row.is_slow != (at.now < agent.slow_until),
+                Contact::MassSilent => agent.keep_until.is_some_and(|until| until <= at.now) && has_kept(at, row),
+                Contact::Silent | Contact::Stopped => false,
+            };
+            is_outdated.then(|| (Arc::clone(&row.node_id), contact))
+        };
+        self.rows(at).filter_map(change).collect()
+    }
+
+    /// Returns the agents that need a row. One whose pings have paused, as they do at an older server, gets none.
+    fn arrivals(&mut self, at: &TaskContext<'_>) -> Vec<(Arc<str>, Contact)> {
+        self.newcomers.retain(|node_id| {
+            if at.state.agent(node_id).is_some() {
+                return false;
+            }
+            let is_pinging = self.agents.get(node_id).is_some_and(|agent| is_recent(at.now, agent))
+                && at.state.node(node_id).is_some_and(|node| node.sends_pings());
+            if !is_pinging {
+                self.agents.remove(node_id);
+            }
+            is_pinging
+        });
+        self.newcomers.iter().map(|node_id| (Arc::clone(node_id), Contact::Heard)).collect()
+    }
+
+    fn propose(&mut self, at: &TaskContext<'_>, changes: Vec<(Arc<str>, Contact)>, actions: &mut TaskActions) {
+        let (mut updates, mut news, mut size) = (Vec::new(), Vec::new(), 0);
+        let mut survivors = mass::Survivors::default();
+        for (node_id, contact) in changes {
+            let before = at.state.agent(&node_id).map_or(Contact::Heard, |row| row.contact);
+            let keeps = (before, contact) == (Contact::Heard, Contact::MassSilent) && !self.keep_for.is_zero();
+            let keep = if keeps { survivors.irreplaceable(self, at, &node_id) } else { Vec::new() };
+            let (Some(node), Some(agent)) = (at.state.node(&node_id), self.agents.get_mut(&node_id)) else { continue };
+            if keeps {
+                agent.keep_until = Some(at.now + self.keep_for);
+            }
+            if (before == Contact::Heard) != (contact == Contact::Heard) {
+                news.push((Arc::clone(&node_id), contact));
+            }
+            size += 1 + at.state.instances_on(&node_id).count();
+            let (node_index, is_slow, heard_index) = (node.create_index, at.now < agent.slow_until, agent.heard_index);
+            updates.push(LivenessUpdate { node_id, node_index, contact, is_slow, keep, heard_index });
+            if size >= BATCH_MAX {
+                break;
+            }
+        }
+        self.in_flight = Some(news);
+        actions.push_back(TaskAction::Propose(Command::LivenessSet { updates }, WritePurpose::Liveness));
+    }
+
+    /// Handles the resolution of an entry. The next sweep repeats whatever was not written.
+    pub(super) fn on_settled(&mut self, resolution: &Resolution, actions: &mut TaskActions) {
+        let Some(news) = self.in_flight.take().filter(|_| matches!(resolution, Resolution::Applied { .. })) else {
+            return;
+        };
+        for contact in Contact::ALL {
+            let (level, text) = match contact {
+                Contact::Heard => (Level::Info, "node agent is heard again"),
+                Contact::Silent => (Level::Warn, "node agent is silent, its instances are unlisted"),
+                Contact::Stopped => (Level::Info, "node agent has stopped, its instances are unlisted"),
+                Contact::MassSilent => (Level::Warn, "node agent is silent together with many others"),
+            };
+            let nodes: Vec<_> = news.iter().filter(|(_, its)| *its == contact).collect();
+            for (node_id, _) in nodes.iter().take(LOGGED_MAX) {
+                actions.push_back(TaskAction::Log(level, format!("{text}: node_id={node_id}")));
+            }
+            if nodes.len() > LOGGED_MAX {
+                actions.push_back(TaskAction::Log(level, format!("{text}: more_nodes={}", nodes.len() - LOGGED_MAX)));
+            }
+            if matches!(contact, Contact::Silent | Contact::MassSilent) {
+                actions.push_back(TaskAction::Count(Id::AgentSilences, nodes.len() as u64));
+            }
+        }
+    }
+}
+
+/// Returns whether an agent's last ping is recent enough to show that it is there now.
+fn is_recent(now: Instant, agent: &Agent) -> bool {
+    agent.heard.is_some_and(|heard| now.since(heard) < 2 * PING_INTERVAL)
+}
+
+fn has_kept(at: &TaskContext<'_>, row: &AgentLiveness) -> bool {
+    at.state.instances_on(&row.node_id).any(|instance| instance.kept_from.is_some())
+}

@@ -1,0 +1,312 @@
+//! Tests of the leader's verdicts on silent agents, together with the state that they change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{LivenessWatch, condition};
+use crate::api::outcome::Ping;
+use crate::base::id::{Index, Term};
+use crate::base::time::{Instant, WallTime};
+use crate::consensus::Resolution;
+use crate::server::tasks::{TaskAction, TaskActions, TaskContext};
+use crate::state::events::SERVICE_DEREGISTRATION;
+use crate::state::node::NodeStatus;
+use crate::state::{ApplyResult, State, snapshot};
+use crate::wire::body::node_agent::PINGS;
+use crate::wire::body::node_call::NodeHead;
+use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
+use crate::wire::entry::{Command, Entry};
+use crate::wire::msgpack::{Msg, Raw};
+
+const KEEP_FOR: Duration = Duration::from_secs(200);
+
+/// A leader with agents that are named by letters. Each has one instance, and pings at its own tenth of a second.
+struct Fleet {
+    watch: LivenessWatch,
+    state: State,
+    tenths: u64,
+    /// The agents whose pings arrive.
+    heard: BTreeSet<char>,
+    /// The fields that all pings share.
+    ping: Ping,
+    serves: bool,
+    /// The agents whose instance has left the list, in order.
+    unlisted: String,
+}
+
+impl Fleet {
+    /// Starts an agent for each instance, which is written as its service and tags.
+    fn of(instances: &[&str]) -> Fleet {
+        let mut fleet = Fleet {
+            watch: LivenessWatch::new(Duration::from_secs(4), KEEP_FOR),
+            state: State::new(),
+            tenths: 0,
+            heard: BTreeSet::new(),
+            ping: Ping { may_list: true, ..Ping::default() },
+            serves: true,
+            unlisted: String::new(),
+        };
+        fleet.with_watch(LivenessWatch::begin);
+        for (agent, instance) in ('a'..).zip(instances) {
+            fleet.register(agent, PINGS);
+            fleet.publish(agent, instance, None);
+        }
+        fleet.run(5.0);
+        fleet
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + Duration::from_millis(100 * self.tenths)
+    }
+
+    fn date(&self) -> i64 {
+        self.tenths as i64 * 100_000_000
+    }
+
+    fn with_watch<R>(&mut self, work: impl FnOnce(&mut LivenessWatch, &TaskContext<'_>) -> R) -> R {
+        let at = TaskContext {
+            now: self.now(),
+            wall: WallTime::from_unix_nanos(self.date()),
+            read_until: self.now(),
+            state: &self.state,
+            is_leader: true,
+            is_ready: true,
+            watches_agents: self.serves,
+            has_acl: false,
+            may_reencrypt: false,
+            conversion: None,
+        };
+        work(&mut self.watch, &at)
+    }
+
+    /// Applies a command, and checks that a server which has just read a snapshot does the same.
+    fn apply(&mut self, command: Command) {
+        let entry = Entry { time_unix_nanos: self.date(), session: None, command };
+        let index = Index(self.state.index().0 + 1);
+        let mut restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
+        let applied = self.state.apply(index, Term(1), &entry);
+        assert_eq!(applied.result, ApplyResult::Done);
+        assert_eq!(restarted.apply(index, Term(1), &entry), applied);
+        assert_eq!(restarted, self.state);
+        self.state.check_service_invariants();
+        let ends = applied.events.iter().filter(|event| event.kind == SERVICE_DEREGISTRATION);
+        self.unlisted.extend(ends.map(|event| &*event.key));
+    }
+
+    fn register(&mut self, agent: char, attribute: &str) {
+        let (id, attributes) = (agent.to_string(), BTreeMap::from([(attribute.to_owned(), "true".to_owned())]));
+        let node = NodeHead { secret_id: id.clone(), id, attributes, status: "ready".into(), ..NodeHead::default() };
+        self.apply(Command::NodeRegister { node: Raw(node.to_shared()) });
+        self.heard.insert(agent);
+    }
+
+    fn publish(&mut self, agent: char, instance: &str, failure: Option<&str>) {
+        let node = self.state.node(&agent.to_string()).unwrap();
+        let mut words = instance.split(' ').map(Into::into);
+        let name = InstanceName { namespace: "default".into(), service: words.next().unwrap(), id: node.id.clone() };
+        self.apply(Command::ServicesUpdate(ServicesUpdate {
+            node_id: node.id.clone(),
+            node_index: node.create_index,
+            revision: self.state.services_revision(&node.id),
+            put: vec![InstanceSpec {
+                name,
+                tags: words.collect(),
+                failure: failure.map(Into::into),
+                ..Default::default()
+            }],
+            remove: Vec::new(),
+        }));
+    }
+
+    fn set_status(&mut self, agent: char, status: NodeStatus) {
+        self.apply(Command::NodeUpdateStatus {
+            node_id: agent.to_string(),
+            status: status.as_str().to_owned(),
+            event: None,
+            updated_at: 0,
+            identity_signing_key_id: String::new(),
+            expected_modify_index: None,
+        });
+    }
+
+    /// Lets time pass, and returns the agents whose instance is listed then.
+    fn run(&mut self, seconds: f64) -> String {
+        for _ in 0..(seconds * 10.0).round() as u64 {
+            self.tenths += 1;
+            let (now, index, phase) = (self.now(), self.state.api_index().0, self.tenths % 10);
+            for agent in self.heard.iter().filter(|agent| self.serves && u64::from(**agent) * 3 % 10 == phase) {
+                self.watch.on_ping(now, &Ping { node_id: agent.to_string().into(), index, ..self.ping.clone() });
+            }
+            let mut actions = TaskActions::new();
+            self.with_watch(|watch, at| watch.on_due(at, &mut actions));
+            if let Some(TaskAction::Propose(command, _)) = actions.pop_front() {
+                self.apply(command);
+                let resolution = Resolution::Applied { index: self.state.index(), result: ApplyResult::Done };
+                self.watch.on_settled(&resolution, &mut actions);
+            }
+        }
+        let listed = self.state.instances_from("").filter(|instance| instance.is_listed());
+        listed.map(|instance| &*instance.node.id).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Like [`Fleet::run`], while only these agents are heard.
+    fn hear(&mut self, agents: &str, seconds: f64) -> String {
+        self.heard = agents.chars().collect();
+        self.run(seconds)
+    }
+
+    /// Replaces the leader with a follower, or with a process that has just started.
+    fn elect(&mut self, was_follower: bool) {
+        self.watch = LivenessWatch::new(Duration::from_secs(4), KEEP_FOR);
+        self.with_watch(|watch, at| {
+            watch.clock.on_leader(at.now, was_follower);
+            watch.begin(at);
+        });
+    }
+
+    fn is_degraded(&self) -> bool {
+        condition(&self.state).is_some()
+    }
+}
+
+#[test]
+fn a_silent_agent_is_unlisted_within_five_seconds_and_an_idle_fleet_writes_nothing() {
+    let mut fleet = Fleet::of(&["web", "web", "db"]);
+    let index = fleet.state.index();
+    assert_eq!((fleet.run(600.0), fleet.state.index()), ("abc".into(), index));
+    assert_eq!(fleet.hear("ab", 3.0), "abc");
+    assert_eq!((fleet.run(1.4), fleet.is_degraded()), ("ab".into(), false));
+    assert_eq!(fleet.state.node("c").unwrap().status, NodeStatus::Ready);
+    fleet.ping.may_list = false;
+    assert_eq!(fleet.hear("abc", 10.0), "ab", "its stored health may be out of date");
+    fleet.ping.may_list = true;
+    assert_eq!(fleet.run(1.4), "abc");
+}
+
+#[test]
+fn silence_counts_only_while_a_leader_serves() {
+    let mut fleet = Fleet::of(&["web"; 4]);
+    fleet.hear("abc", 2.0);
+    fleet.elect(true);
+    assert_eq!([fleet.run(3.9), fleet.run(0.6)], ["abcd", "abc"]);
+    fleet.serves = false;
+    assert_eq!(fleet.hear("ab", 40.0), "abc");
+    fleet.serves = true;
+    assert_eq!([fleet.run(23.0), fleet.run(2.0)], ["abc", "ab"], "agents need time to connect again");
+    fleet.elect(false);
+    assert_eq!([fleet.hear("a", 23.0), fleet.run(2.0)], ["ab", "a"]);
+}
+
+#[test]
+fn nobody_is_unlisted_while_late_pings_keep_arriving() {
+    let mut fleet = Fleet::of(&["web"; 8]);
+    for (agents, seconds) in [("", 2.0), ("abc", 1.5), ("abcdef", 1.5), ("abcdefg", 1.0)] {
+        fleet.hear(agents, seconds);
+    }
+    fleet.run(3.0);
+    assert_eq!(fleet.unlisted, "h");
+}
+
+#[test]
+fn a_slow_link_gets_its_slack_from_the_next_leader_too() {
+    let mut fleet = Fleet::of(&["web"]);
+    fleet.ping.slack = Duration::from_secs(20);
+    fleet.run(2.0);
+    assert_eq!(fleet.hear("", 20.0), "a");
+    fleet.elect(true);
+    assert_eq!([fleet.run(60.0), fleet.run(5.0)], ["a", ""]);
+    fleet.ping.slack = Duration::ZERO;
+    fleet.hear("a", 302.0);
+    fleet.elect(true);
+    assert_eq!(fleet.hear("", 4.5), "");
+}
+
+#[test]
+fn lists_neither_empty_nor_dip_when_all_agents_are_cut_off_and_come_back() {
+    let mut fleet = Fleet::of(&["web v1"; 6]);
+    assert_eq!((fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef".into(), true));
+    fleet.set_status('b', NodeStatus::Down);
+    fleet.elect(true);
+    fleet.hear("a", 80.0);
+    fleet.set_status('b', NodeStatus::Ready);
+    fleet.hear("abcde", 40.0);
+    fleet.hear("abcdef", 2.0);
+    assert_eq!((fleet.unlisted.as_str(), fleet.is_degraded()), ("", false));
+}
+
+#[test]
+fn a_dead_rack_keeps_only_the_services_and_tags_that_run_nowhere_else() {
+    let mut fleet = Fleet::of(&["web", "db replica", "web", "db primary", "mail", "db replica"]);
+    assert_eq!((fleet.hear("ab", 4.5), fleet.is_degraded()), ("abde".into(), true));
+    fleet.run(100.0);
+    fleet.elect(true);
+    assert_eq!([fleet.run(95.0), fleet.run(6.0)], ["abde", "ab"]);
+    let index = fleet.state.index();
+    fleet.run(10.0);
+    assert_eq!((fleet.state.index(), fleet.is_degraded()), (index, true));
+}
+
+#[test]
+fn the_few_agents_that_do_not_return_from_a_mass_silence_are_unlisted() {
+    let mut fleet = Fleet::of(&["web", "web", "db"]);
+    fleet.hear("", 10.0);
+    assert_eq!([fleet.hear("ab", 59.0), fleet.run(4.0)], ["abc", "ab"]);
+    assert!(!fleet.is_degraded());
+}
+
+#[test]
+fn stops_failed_checks_and_separate_deaths_always_count() {
+    let mut fleet = Fleet::of(&["web"; 4]);
+    fleet.publish('a', "web", Some("refused"));
+    fleet.with_watch(|watch, at| watch.on_leaving(at.now, "b"));
+    assert_eq!(fleet.hear("", 4.5), "cd");
+    fleet.publish('c', "web", Some("refused"));
+    assert_eq!(fleet.run(0.0), "d");
+
+    let mut fleet = Fleet::of(&["web"; 2]);
+    assert_eq!([fleet.hear("a", 5.0), fleet.hear("", 5.0)], ["a", ""]);
+    assert!(!fleet.is_degraded());
+}
+
+#[test]
+fn a_kept_instance_goes_in_the_entry_in_which_another_takes_its_tag() {
+    let mut fleet = Fleet::of(&["db prod primary", "db prod replica", "db prod replica"]);
+    fleet.hear("", 10.0);
+    fleet.publish('b', "db prod replica", Some("refused"));
+    fleet.hear("b", 2.0);
+    fleet.publish('b', "db prod replica", None);
+    assert_eq!(fleet.run(0.0), "abc", "an instance that recovers takes nothing");
+    fleet.publish('b', "db prod primary", None);
+    assert_eq!(fleet.run(0.0), "bc");
+    fleet.register('d', PINGS);
+    fleet.publish('d', "db prod replica", Some("no result yet"));
+    assert_eq!(fleet.run(2.0), "bc");
+    fleet.publish('d', "db prod replica", None);
+    assert_eq!([fleet.run(0.0), fleet.run(20.0)], ["bd", "bd"]);
+}
+
+#[test]
+fn an_instance_is_not_kept_if_its_tag_was_taken_before_the_verdict() {
+    let mut fleet = Fleet::of(&["db primary rack-1", "web", "web", "db replica"]);
+    fleet.hear("d", 1.0);
+    fleet.publish('d', "db primary", None);
+    assert_eq!(fleet.run(4.0), "bcd");
+}
+
+#[test]
+fn a_node_is_marked_down_only_after_the_verdict_on_its_pings() {
+    let mut fleet = Fleet::of(&["web"]);
+    fleet.watch.unlist_after = Duration::from_secs(90);
+    fleet.hear("", 30.0);
+    assert!(fleet.with_watch(|watch, at| watch.delays_down(at, "a") && !watch.delays_down(at, "of Nomad")));
+    assert_eq!(fleet.run(0.5), "");
+    assert!(!fleet.with_watch(|watch, at| watch.delays_down(at, "a")));
+}
+
+#[test]
+fn a_downgraded_agent_is_listed_without_pings() {
+    let mut fleet = Fleet::of(&["web"]);
+    assert_eq!(fleet.hear("", 5.0), "");
+    fleet.register('a', "another attribute");
+    assert_eq!((fleet.hear("", 60.0), fleet.state.agents().len()), ("a".into(), 0));
+}

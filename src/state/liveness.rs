@@ -1,0 +1,156 @@
+//! The liveness of the node agents that send pings. The instances of an agent that is not heard are unlisted.
+//!
+//! **Invariant:** a row's node exists and has the attribute [`PINGS`].
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::events::{self, Payload};
+use crate::state::node::Node;
+use crate::state::section::{Section, tag};
+use crate::state::table::{EntryPosition, Table};
+use crate::state::{Applied, State};
+use crate::wire::body::node_agent::PINGS;
+use crate::wire::entry::CommandTag;
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
+use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
+use crate::wire::patch::text_at;
+use crate::wire_structs;
+
+wire_structs! {
+    /// The liveness of one agent.
+    pub struct AgentLiveness {
+        /// ID of the node.
+        node_id: Arc<str> = "n",
+        /// The contact with the agent.
+        contact: Contact = "t",
+        /// Whether the agent's link is slow or lossy.
+        is_slow: bool = "s",
+        /// Date at which `contact` last changed, in nanoseconds since the Unix epoch.
+        since: i64 = "b",
+    }
+
+    /// A row of the snapshot section.
+    pub struct LivenessRow {
+        /// [`Instance::kept_from`](crate::state::service::Instance) of the node's instances in key order; empty if none
+        /// is kept.
+        kept_from: Vec<Option<u64>> = "k",
+        ..agent: AgentLiveness,
+    }
+}
+
+/// The agents by node ID, and their number by contact.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Liveness {
+    agents: Table<AgentLiveness>,
+    by_contact: [usize; Contact::ALL.len()],
+}
+
+impl Liveness {
+    /// Returns the contact with a node's agent. One that sends no pings counts as heard.
+    pub(super) fn contact(&self, node_id: &str) -> Contact {
+        self.agents.row(node_id).map_or(Contact::Heard, |agent| agent.contact)
+    }
+
+    fn put(&mut self, index: Index, agent: AgentLiveness) {
+        self.remove(index, &agent.node_id);
+        self.by_contact[agent.contact as usize] += 1;
+        self.agents.put(index, Arc::clone(&agent.node_id), Arc::new(agent));
+    }
+
+    fn remove(&mut self, index: Index, node_id: &str) {
+        if let Some(old) = self.agents.remove(index, node_id) {
+            self.by_contact[old.contact as usize] -= 1;
+        }
+    }
+
+    /// Removes the rows of the nodes that a command has removed, or registered for an agent that sends no pings.
+    pub(super) fn follow_nodes(&mut self, index: Index, applied: &Applied) {
+        for event in &applied.events {
+            if let Payload::Node(node) = &event.payload
+                && self.agents.row(&node.id).is_some()
+                && (event.kind == events::NODE_DEREGISTRATION || !node.sends_pings())
+            {
+                self.remove(index, &node.id);
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Returns whether the node's agent has promised to send pings.
+    pub(crate) fn sends_pings(&self) -> bool {
+        self.field("Attributes").and_then(|attributes| text_at(attributes, &[PINGS])).is_some()
+    }
+}
+
+impl State {
+    /// Applies `LivenessSet`. Skips the nodes that have been removed or replaced.
+    pub(super) fn set_liveness(&mut self, at: EntryPosition, updates: &[LivenessUpdate]) -> Applied {
+        let mut accepted = Vec::new();
+        for update in updates {
+            let node = self.node(&update.node_id).filter(|node| node.create_index == update.node_index);
+            let Some(node) = node.filter(|node| node.sends_pings()).cloned() else { continue };
+            let LivenessUpdate { contact, is_slow, .. } = *update;
+            let unchanged = self.agent(&node.id).filter(|old| old.contact == contact);
+            let since = unchanged.map_or(at.date_unix_nanos, |old| old.since);
+            self.liveness.put(at.index, AgentLiveness { node_id: Arc::clone(&node.id), contact, is_slow, since });
+            accepted.push((node, update));
+        }
+        self.follow_liveness(at, &accepted)
+    }
+
+    /// Returns the liveness of a node's agent, if it sends pings.
+    pub(crate) fn agent(&self, node_id: &str) -> Option<&AgentLiveness> {
+        self.liveness.agents.row(node_id).map(Arc::as_ref)
+    }
+
+    /// Returns the agents that send pings, in order of node ID.
+    pub(crate) fn agents(&self) -> impl ExactSizeIterator<Item = &AgentLiveness> {
+        self.liveness.agents.rows().map(Arc::as_ref)
+    }
+
+    /// Returns the number of agents with this contact.
+    pub(crate) fn agent_count(&self, contact: Contact) -> usize {
+        self.liveness.by_contact[contact as usize]
+    }
+
+    /// Returns whether many agents have fallen silent together, and have not come back.
+    pub(crate) fn has_mass_silence(&self) -> bool {
+        self.agent_count(Contact::MassSilent) > 0
+    }
+}
+
+pub(super) const SECTION: Section = Section {
+    tag: tag::LIVENESS,
+    name: "liveness",
+    introduced_with: Some(CommandTag::LivenessSet),
+    index: |state| state.liveness.agents.index(),
+    rows: |state| Box::new(state.agents().map(|agent| row_of(state, agent).to_bytes())),
+    restore_row,
+    restore_index: |state, index| state.liveness.agents.touch(index),
+    reconcile: |_, _, _| {},
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.liveness.agents.lower(most, |_| None),
+    listed_rows: |_| 0,
+    nomad_rows: None,
+};
+
+fn row_of(state: &State, agent: &AgentLiveness) -> LivenessRow {
+    let mut kept_from: Vec<_> = state.instances_on(&agent.node_id).map(|instance| instance.kept_from).collect();
+    if kept_from.iter().all(Option::is_none) {
+        kept_from.clear();
+    }
+    LivenessRow { kept_from, agent: agent.clone() }
+}
+
+/// Reads a row. The sections of the nodes and the services have been read before.
+fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
+    let malformed = d.error("a row of the agents' liveness is out of order, or of an unknown node");
+    let LivenessRow { kept_from, agent } = LivenessRow::decode(d)?;
+    let is_in_order = state.liveness.agents.last().is_none_or(|(last, _)| *last < agent.node_id);
+    let node_id = Arc::clone(&state.node(&agent.node_id).filter(|_| is_in_order).ok_or(malformed)?.id);
+    state.services.restore_contact(&node_id, agent.contact, &kept_from);
+    state.liveness.put(Index(0), AgentLiveness { node_id, ..agent });
+    Ok(())
+}

@@ -234,6 +234,8 @@ metrics! {
         "Jobs that wait for a handler thread.";
     LongestTurn: Gauge "holdfast.loop.longest_turn" "holdfast_loop_longest_turn_seconds" None,
         "Processor time of the longest turn of the event loop since the metrics were last requested, seconds.";
+    AgentsHeard: Gauge "holdfast.heartbeat.agents" "holdfast_agents_heard" None,
+        "Node agents whose pings reach the leader.";
     HeartbeatActive: Gauge "holdfast.heartbeat.active" "holdfast_heartbeat_timers" None,
         "Nodes whose heartbeat is awaited by this leader.";
     Nodes: Gauge "holdfast.nodes" "holdfast_nodes" None,

@@ -57,6 +57,10 @@ pub trait Machine {
     fn note_turn(&mut self, _took: Duration) {}
     /// Moves a relay's traffic off the server at this address, as `holdfast operator relay move` does.
     fn leave_server(&mut self, _now: Instant, _address: &str) {}
+    /// Returns the time at which a relay's node agent sent the last ping that a leader has accepted.
+    fn accepted_ping(&self) -> Option<Instant> {
+        None
+    }
 }
 
 impl Machine for Server {
@@ -100,5 +104,9 @@ impl Machine for Server {
 
     fn leave_server(&mut self, now: Instant, address: &str) {
         self.leave(now, address);
+    }
+
+    fn accepted_ping(&self) -> Option<Instant> {
+        self.relay.as_ref()?.agent.accepted_ping()
     }
 }

@@ -351,7 +351,9 @@ impl World {
         if let Some(life) = self.ground.history.lives.get_mut(process.life) {
             life.ended = Some(now);
         }
-        let wait = Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
+        // The relay's unit starts an agent again after a second.
+        let longest = Duration::from_secs(if self.ground.history.machines.on_host(host).is_some() { 1 } else { 3 });
+        let wait = Duration::from_millis(20) + self.ground.rng.jitter(longest);
         self.ground.record_fault(wait);
         self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
     }

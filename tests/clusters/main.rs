@@ -34,3 +34,4 @@ mod sessions;
 mod slow_disks;
 mod space;
 mod stored_secrets;
+mod unlisting;

@@ -58,8 +58,13 @@ fn writes_without_a_change_are_caught() {
 }
 
 #[test]
-fn a_new_leader_that_empties_the_lists_is_caught() {
-    catch(Mutant::ServiceNoFailoverTtl, &[&["the loss of servers changed a list"]]);
+fn a_leader_that_unlists_healthy_machines_is_caught() {
+    catch(Mutant::ServiceNoFailoverTtl, &[&["the loss of servers changed a list"], &["an agent that was heard"]]);
+}
+
+#[test]
+fn a_dead_machine_that_stays_listed_is_caught() {
+    catch(Mutant::ServiceLateUnlisting, &[&["a dead machine is still listed"]]);
 }
 
 #[test]

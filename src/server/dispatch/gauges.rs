@@ -9,6 +9,7 @@ use crate::server::io::ProcessStats;
 use crate::server::report::stats;
 use crate::state::State;
 use crate::state::service::Status;
+use crate::wire::entry::liveness::Contact;
 
 /// Maximum number of services that have series of their own.
 const SERVICE_SERIES_MAX: usize = 200;
@@ -55,6 +56,7 @@ impl Server {
             (Id::Subscribers, self.streams.subscribers()),
             (Id::EventsBuffered, self.streams.events.len()),
             (Id::EventsBufferedBytes, self.streams.events.bytes()),
+            (Id::AgentsHeard, state.agent_count(Contact::Heard)),
             (Id::HeartbeatActive, self.tasks.heartbeat_expiry.heartbeats.len()),
             (Id::Nodes, state.node_count()),
             (Id::NodesReady, state.ready_node_count()),

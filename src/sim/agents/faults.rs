@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::server::io::{Input, NodeInput};
 use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
-use crate::sim::network::Party;
+use crate::sim::network::{Party, Side};
+use crate::sim::partitions::HeldSegment;
 use crate::sim::world::World;
 
 use super::Condition;
@@ -14,6 +15,8 @@ use super::Condition;
 const FIRST_FAULT: Duration = Duration::from_secs(6);
 /// Maximum time for which a machine is off or cut off, or all servers are off.
 const LONGEST: Duration = Duration::from_secs(40);
+/// Time within which an agent has found a working connection for all its calls.
+const DETOUR: Duration = Duration::from_secs(10);
 
 /// A fault or a change of a machine. Programs are numbered within their machine.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +34,10 @@ pub enum MachineFault {
     CutOff(bool),
     /// All servers are powered on or off.
     PowerServers(bool),
+    /// The machine's path to this one server is cut, or healed.
+    CutFrom(usize, bool),
+    /// The machine's connections fall silent, while new ones work.
+    MuteConnections,
 }
 
 /// Schedules the faults of the machines, and powers them off once they have been checked.
@@ -55,6 +62,15 @@ pub(in crate::sim) fn plan(cx: &mut SimContext) {
         if let Some(end) = end {
             cx.queue.push(until, Event::Machine(machine, end));
         }
+    }
+    // One such fault must not unlist even the first machine.
+    let at = first + cx.rng.jitter(quiet - first);
+    if cx.options.servers >= 3 && cx.rng.chance(1, 2) {
+        let server = cx.rng.below(cx.options.servers as u64) as usize;
+        cx.queue.push(at, Event::Machine(0, MachineFault::CutFrom(server, true)));
+        cx.queue.push((at + LONGEST).min(quiet), Event::Machine(0, MachineFault::CutFrom(server, false)));
+    } else {
+        cx.queue.push(at, Event::Machine(0, MachineFault::MuteConnections));
     }
     if cx.options.only_loses_servers() && cx.options.spares == 0 && cx.rng.chance(1, 2) {
         let at = first + cx.rng.jitter((quiet - first) / 3);
@@ -105,6 +121,34 @@ impl World {
                 match is_cut_off {
                     true => self.ground.part("partitions", &[host]),
                     false => self.ground.mend(|from, to| [from, to].contains(&Party::Site(host))),
+                }
+            }
+            MachineFault::CutFrom(server, is_cut) => {
+                self.ground.inject("machines cut from one server or back");
+                self.ground.record_fault(DETOUR);
+                let (one, other) = (Party::Site(host), Party::Site(server));
+                for path in [(one, other), (other, one)] {
+                    match is_cut {
+                        true => self.ground.network.cut(path.0, path.1),
+                        false => self.ground.mend(|from, to| (from, to) == path),
+                    }
+                }
+            }
+            MachineFault::MuteConnections => {
+                self.ground.inject("machines whose connections fall silent");
+                self.ground.record_fault(DETOUR);
+                for id in self.ground.network.ids() {
+                    if self
+                        .ground
+                        .network
+                        .links
+                        .get(&id)
+                        .is_some_and(|link| link.place(Side::Client) == Party::Site(host))
+                    {
+                        // Later segments queue up behind one that is held.
+                        self.ground.hold(id, Side::Client, HeldSegment::Reset);
+                        self.ground.hold(id, Side::Server, HeldSegment::Reset);
+                    }
                 }
             }
             MachineFault::PowerServers(is_on) => {

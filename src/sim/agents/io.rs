@@ -13,10 +13,14 @@ use crate::sim::mutants::fault::Mutant;
 impl SimContext {
     /// Adds the configuration of a host's agent, if it has one, to its settings.
     pub(in crate::sim) fn with_agent(&mut self, host: HostNumber, mut settings: Settings) -> Settings {
+        settings.heartbeat_keep_for = super::KEEP_FOR;
         if let Some(relay) = &mut settings.relay {
             relay.node = self.node_setup(host).map(Arc::new);
         } else if self.options.agents > 0 && self.fault(Mutant::ServiceNoFailoverTtl, 100) {
-            settings.heartbeat_failover_ttl = Duration::from_millis(100);
+            (settings.heartbeat_unlist_after, settings.heartbeat_keep_for) =
+                (Duration::from_millis(900), Duration::ZERO);
+        } else if self.options.agents > 0 && self.fault(Mutant::ServiceLateUnlisting, 100) {
+            settings.heartbeat_unlist_after = Duration::from_secs(3600);
         }
         settings
     }

@@ -5,6 +5,7 @@
 
 pub(super) mod faults;
 mod io;
+mod pings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +30,10 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of failed probes after which a check fails.
 pub(super) const FAILURES: u32 = 2;
+/// The default of `heartbeat.unlist_after`.
+pub(super) const UNLIST_AFTER: Duration = Duration::from_secs(4);
+/// `heartbeat.keep_for`, which ends before the simulation does.
+const KEEP_FOR: Duration = Duration::from_secs(60);
 /// Time within which an agent has recovered from a fault.
 const RECOVERY: Duration = Duration::from_secs(90);
 
@@ -75,6 +80,8 @@ pub(super) struct Machine {
     pub(super) now: Condition,
     /// The earlier conditions, oldest first. A restart of the relay also begins a new one.
     pub(super) before: Vec<Condition>,
+    /// Time at which the agent sent the last ping that a leader has accepted.
+    heard_at: Option<Instant>,
 }
 
 impl Machine {
@@ -94,6 +101,7 @@ impl Machine {
             node: options.nodes + options.silent_nodes + nth,
             now: Condition { is_on: true, programs: (0..3).map(program).collect(), ..Condition::default() },
             before: Vec::new(),
+            heard_at: None,
         }
     }
 
@@ -181,7 +189,7 @@ impl Machines {
         self.all.iter().any(|machine| machine.node == node)
     }
 
-    fn on_host(&self, host: HostNumber) -> Option<&Machine> {
+    pub(super) fn on_host(&self, host: HostNumber) -> Option<&Machine> {
         self.all.iter().find(|machine| machine.host == host)
     }
 }

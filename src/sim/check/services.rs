@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::sim::agents::{FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, STEADY_PORT};
+use crate::sim::agents::{FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, STEADY_PORT, UNLIST_AFTER};
 use crate::sim::clients::services::{Listed, ServiceReply, ServiceRequest};
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::sim::oracle::{Oracle, Step, listed};
@@ -14,11 +14,14 @@ use crate::state::State;
 use crate::state::events::{Payload, SERVICE_REGISTRATION};
 use crate::state::node::NodeStatus;
 use crate::wire::entry::Command;
+use crate::wire::entry::liveness::Contact;
 
 use super::{Case, SLACK};
 
 /// Time for which a machine must have been on and connected before its agent is expected to report at once.
 const SETTLED: Duration = Duration::from_secs(20);
+/// The most time that agents get to connect again after an outage, with that for writing the verdict.
+const RECONNECTION: Duration = Duration::from_secs(25);
 
 /// The registry after one entry.
 struct Version<'a> {
@@ -44,7 +47,8 @@ pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<Strin
     if case.history.machines.all.is_empty() {
         return;
     }
-    let checks: [Check; 8] = [nodes, events, replies, streams, steady_instances, deaths, convergence, silence];
+    let checks: [Check; 9] =
+        [nodes, events, replies, streams, steady_instances, deaths, dead_machines, convergence, silence];
     let versions = versions(case, oracle);
     violations.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
 }
@@ -86,14 +90,16 @@ fn machines<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a Machine, &'a str)>
     history.machines.all.iter().filter_map(|machine| Some((machine, history.nodes.get(machine.node)?.as_str())))
 }
 
-/// Checks that no instance outlives its node, and that none is listed while its node is down or drained.
+/// Checks that no instance outlives its node, and that none is listed while its node is drained, or down
+/// outside a mass silence.
 fn nodes(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     for Version { step, state, drained, .. } in versions {
         for instance in state.instances_from("") {
             let why = match state.node(&instance.node.id) {
                 None => "is missing",
                 Some(_) if !instance.is_listed() => continue,
-                Some(node) if node.status != NodeStatus::Ready => "is not ready",
+                Some(_) if instance.kept_from.is_some() && !state.has_mass_silence() => "is kept without a reason",
+                Some(node) if node.status != NodeStatus::Ready && instance.is_live() => "is not ready",
                 Some(node) if node.drain.is_some() || drained.contains(&*node.id) => "is drained",
                 Some(_) => continue,
             };
@@ -227,6 +233,29 @@ fn deaths(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that a machine which is off leaves the lists once a leader serves, unless it is kept in a mass silence.
+fn dead_machines(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    let history = case.history;
+    // The last machines die long after the faults. Other deaths may follow an outage, or slow answers.
+    let last = (history.machines.off_at, UNLIST_AFTER + Duration::from_secs(2));
+    let deaths = history.machines.all.iter().flat_map(Machine::conditions).map(|condition| condition.since);
+    let starts =
+        deaths.chain(history.reigns.iter().map(|reign| reign.from)).filter(|_| history.machines.only_loses_servers);
+    for (from, limit) in starts.map(|from| (from, UNLIST_AFTER + RECONNECTION)).chain([last]) {
+        let due = from + limit;
+        let Some(version) = at_time(versions, due).filter(|_| history.is_one_reign(from, due)) else { continue };
+        for (machine, id) in machines(case) {
+            let was_off = machine.conditions().filter(|one| one.since <= from).last().is_some_and(|one| !one.is_on);
+            let returns = machine.conditions().any(|one| one.is_on && (from..due).contains(&one.since));
+            let is_watched = version.state.agent(id).is_some() || from == last.0;
+            if was_off && !returns && is_watched && version.state.instances_on(id).any(|one| one.is_live()) {
+                return Err(format!("a dead machine is still listed at t={due}: node {}", machine.node));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Checks that exactly the healthy instances are listed after the faults, and none once all machines are off.
 fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     for time in [case.history.machines.converged_at, case.end] {
@@ -256,6 +285,7 @@ fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let writes = |version: &&Version<'_>| {
         let Step { command, touched, .. } = version.step;
         matches!(command, Command::ServicesUpdate(_))
+            || matches!(command, Command::LivenessSet { updates } if updates.iter().any(|one| one.contact == Contact::MassSilent))
             || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
     };
     match versions.iter().filter(|version| period.contains(&version.at)).find(writes) {

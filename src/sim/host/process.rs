@@ -204,6 +204,7 @@ impl Process {
         trace_input(cx, &input);
         let (now, wall) = (self.loop_now(cx), cx.wall(self.site));
         self.server.handle_input(now, wall, input);
+        self.note_ping(cx);
         self.drain_outputs(cx);
     }
 
@@ -283,6 +284,7 @@ impl Process {
             cx.trace.step("propose", &[proposal.id.0]);
             self.note_own(cx, proposal);
             self.check_expiry(cx, proposal);
+            self.check_unlisting(cx, &proposal.command);
         }
         let now = cx.clock(self.site);
         let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(cx, self.life));

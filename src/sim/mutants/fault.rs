@@ -185,8 +185,10 @@ pub enum Mutant {
     ServiceBlindProbes,
     /// Some probes of a running program fail.
     ServiceFlakyProbes,
-    /// A new leader gives the nodes no time to find it.
+    /// A leader gives the agents too little time to reach it.
     ServiceNoFailoverTtl,
+    /// A leader unlists a dead machine only once its heartbeat TTL has expired.
+    ServiceLateUnlisting,
 }
 
 impl Mutant {

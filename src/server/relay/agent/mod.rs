@@ -109,6 +109,11 @@ impl NodeAgent {
         (is_wanted && has_servers).then(|| self.pings.due())
     }
 
+    /// Returns the time at which the last ping was sent that a leader has accepted.
+    pub(in crate::server) fn accepted_ping(&self) -> Option<Instant> {
+        self.pings.accepted_at
+    }
+
     /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
     pub(in crate::server) fn is_leaving(&self) -> bool {
         self.agent.is_none() && !self.calls.is_empty()

@@ -37,6 +37,8 @@ pub(super) struct Pings {
     fresh: Option<Arc<str>>,
     /// Whether the last ping said that the instances are published.
     has_published: bool,
+    /// Time at which the last ping was sent that a leader has accepted.
+    pub(super) accepted_at: Option<Instant>,
 }
 
 impl Pings {
@@ -133,6 +135,7 @@ impl Pings {
             },
             _ => return false,
         };
+        self.accepted_at = self.accepted_at.max(is_ready.then_some(sent_at));
         let is_news = self.schedule.on_answered(now, sent_at);
         if is_news {
             self.via = Some(to);

@@ -19,6 +19,9 @@ use crate::edge::net::socket::connected_peer;
 
 /// Maximum number of a name's addresses that are tried.
 const ADDRESSES_MAX: usize = 8;
+/// Lateness beyond which this process counts as having stalled, and the most time that a probe then gets anew.
+const STALL_MIN: Duration = Duration::from_millis(250);
+const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
 enum Stage {
     /// Waits for the addresses of this name.
@@ -44,6 +47,7 @@ pub(super) struct Attempt {
     /// `None` for a TCP probe.
     exchange: Option<Box<Exchange>>,
     is_reported: bool,
+    is_extended: bool,
 }
 
 impl Attempt {
@@ -79,6 +83,7 @@ impl Attempt {
             stage,
             exchange,
             is_reported: false,
+            is_extended: false,
         })
     }
 
@@ -103,6 +108,10 @@ impl Attempt {
     pub(super) fn advance(&mut self, registry: &Registry, token: Token) -> (Option<Result<(), String>>, bool) {
         // The socket is looked at after the clock, so that a pause of this process does not fail a healthy service.
         let now = Instant::now();
+        if now > self.deadline + STALL_MIN && !self.is_extended {
+            // The request may not even have been sent.
+            (self.deadline, self.is_extended) = (now + self.timeout.min(EXTENSION_MAX), true);
+        }
         let end = self.step(registry, token, now).or_else(|| (now >= self.deadline).then(|| Err(self.late())));
         let is_over = end.is_some();
         let status = self.exchange.as_ref().and_then(|exchange| exchange.result());

@@ -1,5 +1,9 @@
 //! Schedules the probes of the services' checks, and derives each instance's health from their results.
 
+mod schedule;
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use log::Level;
@@ -8,10 +12,13 @@ use crate::base::service::{Check, REASON_BYTES_MAX, Service};
 use crate::base::time::Instant;
 use crate::server::io::NodeOutput;
 
+use self::schedule::Schedule;
 use super::step::{Action, Step};
 
 /// Time beyond its timeout after which a probe that the I/O layer has not answered counts as failed.
 const ANSWER_MARGIN: Duration = Duration::from_secs(10);
+/// Lateness of a timer beyond which the process counts as having stalled.
+const STALL_MIN: Duration = Duration::from_millis(100);
 
 /// The health of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,18 +39,19 @@ pub(super) struct Instance {
     failures: u32,
     /// Ticket and deadline of the probe in progress.
     probing: Option<(u64, Instant)>,
-    /// Earliest start of the next probe.
-    next_at: Instant,
+    /// Unused without a check.
+    schedule: Schedule,
 }
 
 impl Instance {
-    fn new(now: Instant, service: Service) -> Instance {
+    fn new(service: Service) -> Instance {
         let health = if service.check.is_some() { Health::Unknown } else { Health::Passing };
-        Instance { service, health, failures: 0, probing: None, next_at: now }
+        let schedule = Schedule::new(service.check.as_ref().map_or(Duration::ZERO, |check| check.interval));
+        Instance { service, health, failures: 0, probing: None, schedule }
     }
 
     fn due(&self) -> Option<Instant> {
-        self.service.check.as_ref().map(|_| self.probing.map_or(self.next_at, |(_, deadline)| deadline))
+        self.service.check.as_ref().map(|_| self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline))
     }
 
     /// Whether `other` is this instance with the same check, so that the results so far apply to it.
@@ -56,6 +64,7 @@ impl Instance {
     /// Records the result of the probe in progress. Returns whether the health has changed.
     fn on_result(&mut self, step: &mut Step<'_>, result: Result<(), &str>) -> bool {
         self.probing = None;
+        self.schedule.on_ended(step.now);
         step.actions.push(Action::CountProbe { passed: result.is_ok() });
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
         let threshold = self.service.check.as_ref().map_or(0, |check| check.failures);
@@ -111,29 +120,45 @@ impl Checks {
         self.due = self.instances.iter().filter_map(Instance::due).min();
     }
 
+    /// Makes up for a stall of the process, so that the missed probes do not start together, and those in progress get
+    /// time to report.
+    fn absorb_stall(&mut self, now: Instant) {
+        let Some(stall) = self.due.map(|due| now - due).filter(|late| *late > STALL_MIN) else { return };
+        for instance in &mut self.instances {
+            instance.schedule.postpone(now, stall);
+            if let Some((_, deadline)) = &mut instance.probing {
+                *deadline = (*deadline).max(now + ANSWER_MARGIN);
+            }
+        }
+    }
+
     /// Replaces the services. An instance whose check is unchanged keeps its health and its schedule.
     pub(super) fn configure(&mut self, now: Instant, services: &[Service]) {
+        self.absorb_stall(now);
         let mut before = std::mem::take(&mut self.instances);
         for service in services.iter().cloned() {
             self.instances.push(match before.iter().position(|old| old.continues_as(&service)) {
                 Some(at) => Instance { service, ..before.swap_remove(at) },
-                None => Instance::new(now, service),
+                None => Instance::new(service),
             });
         }
+        let checked = self.instances.iter_mut().filter(|instance| instance.service.check.is_some());
+        schedule::place(now, checked.map(|instance| &mut instance.schedule));
         self.update_due();
     }
 
     /// Starts the probes that are due, and fails those that are overdue. Returns whether any health has changed.
     pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
         let now = step.now;
+        self.absorb_stall(now);
         let mut has_changed = false;
         for instance in self.instances.iter_mut().filter(|instance| instance.due().is_some_and(|at| at <= now)) {
             if instance.probing.is_some() {
                 has_changed |= instance.on_result(step, Err("the probe did not end in time"));
-            } else if let Some(Check { probe, interval, timeout, .. }) = instance.service.check.clone() {
+            } else if let Some(Check { probe, timeout, .. }) = instance.service.check.clone() {
                 self.last_ticket += 1;
                 instance.probing = Some((self.last_ticket, now + timeout + ANSWER_MARGIN));
-                instance.next_at = now + interval;
+                instance.schedule.on_started(now);
                 step.actions.push(Action::Io(NodeOutput::Probe { ticket: self.last_ticket, probe, timeout }));
             }
         }

@@ -1,0 +1,101 @@
+//! Tests of the checks, against sites that share one worker.
+
+use std::collections::VecDeque;
+
+use super::*;
+use crate::base::rng::Rng;
+use crate::base::service::Probe;
+use crate::base::time::WallTime;
+
+/// Time that the worker needs for a request.
+const WORK: Duration = Duration::from_millis(100);
+
+fn sites(count: u16, interval_seconds: u64) -> Vec<Service> {
+    let (interval, timeout) = (Duration::from_secs(interval_seconds), Duration::from_secs(1));
+    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 1 };
+    let site = |port| Service {
+        namespace: "a".into(),
+        name: "a".into(),
+        address: None,
+        port,
+        tags: Vec::new(),
+        check: Some(check.clone()),
+    };
+    (1..=count).map(site).collect()
+}
+
+#[derive(Default)]
+struct Rig {
+    checks: Checks,
+    now: Instant,
+    /// The end and the ticket of each request that the worker has.
+    queue: VecDeque<(Instant, u64)>,
+    /// The results, which repeat. An empty text passes.
+    results: Vec<&'static str>,
+    longest_queue: usize,
+    changes: usize,
+}
+
+impl Rig {
+    fn new(services: &[Service]) -> Rig {
+        let mut rig = Rig { results: vec![""], ..Rig::default() };
+        rig.checks.configure(rig.now, services);
+        rig
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let (end, mut rng) = (self.now + Duration::from_secs(seconds), Rng::from_seed(1));
+        while let Some(at) = self.queue.iter().map(|(at, _)| *at).chain(self.checks.due()).min().filter(|at| *at < end)
+        {
+            self.now = self.now.max(at);
+            let mut step = Step { now: self.now, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+            self.changes += usize::from(self.checks.on_due(&mut step));
+            if let Some((_, ticket)) = self.queue.pop_front_if(|(at, _)| *at <= self.now) {
+                let reason = self.results[ticket as usize % self.results.len()];
+                let result = if reason.is_empty() { Ok(()) } else { Err(reason) };
+                self.changes += usize::from(self.checks.on_probed(&mut step, ticket, result));
+            }
+            for action in step.actions {
+                if let Action::Io(NodeOutput::Probe { ticket, .. }) = action {
+                    self.queue.push_back((self.queue.back().map_or(self.now, |(at, _)| *at) + WORK, ticket));
+                }
+            }
+            self.longest_queue = self.longest_queue.max(self.queue.len());
+        }
+        self.now = end;
+    }
+
+    fn passing(&self) -> usize {
+        self.checks.instances().iter().filter(|one| one.health == Health::Passing).count()
+    }
+}
+
+#[test]
+fn many_checks_stay_spread_across_reloads_and_stalls() {
+    for before in [0, 1, 40, 79] {
+        let mut rig = Rig::new(&sites(before, 10));
+        rig.run(13);
+        rig.checks.configure(rig.now, &sites(80, 10));
+        rig.run(11);
+        assert_eq!(rig.passing(), 80);
+        for stall in [3, 47] {
+            rig.now += Duration::from_secs(stall);
+            let earlier = rig.checks.last_ticket;
+            rig.run(30);
+            assert!((239..=241).contains(&(rig.checks.last_ticket - earlier)), "{before} {stall}");
+        }
+        assert!(rig.longest_queue <= 3 && rig.changes == 80, "{before}: {} {}", rig.longest_queue, rig.changes);
+    }
+}
+
+#[test]
+fn first_results_do_not_wait_for_a_long_interval() {
+    for (count, seconds) in [(5, 1), (20, 10)] {
+        let mut rig = Rig::new(&sites(count, 3600));
+        rig.run(seconds);
+        assert_eq!(rig.passing(), usize::from(count));
+        rig.longest_queue = 0;
+        rig.run(8000);
+        assert_eq!(rig.longest_queue, 1);
+    }
+}

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use mio::net::TcpStream;
 use rustls::{ClientConfig, ClientConnection};
 
+use super::response::Head;
 use super::tls;
 use crate::base::host::Host;
 use crate::config::node::url::CheckUrl;
@@ -25,9 +26,9 @@ pub(super) struct Exchange {
     wanted_tls: Option<(Host, Option<Arc<ClientConfig>>)>,
     tls: Option<ClientConnection>,
     received_bytes: usize,
-    /// The response so far, until its status is known.
-    head: Vec<u8>,
-    status: Option<u16>,
+    /// The response so far.
+    response: Vec<u8>,
+    head: Option<Head>,
 }
 
 impl Exchange {
@@ -40,22 +41,36 @@ impl Exchange {
             basic.unwrap_or_default()
         );
         let wanted_tls = url.is_https.then(|| (url.host.clone(), tls));
-        Exchange { request: request.into(), wanted_tls, tls: None, received_bytes: 0, head: Vec::new(), status: None }
+        Exchange { request: request.into(), wanted_tls, tls: None, received_bytes: 0, response: Vec::new(), head: None }
     }
 
-    /// Returns the result of the probe once the status is known.
+    /// Returns the result of the probe once the head of the response is complete.
     pub(super) fn result(&self) -> Option<Result<(), String>> {
-        self.status.map(|status| if (200..300).contains(&status) { Ok(()) } else { Err(format!("status {status}")) })
+        self.head.map(
+            |Head { status, .. }| if (200..300).contains(&status) { Ok(()) } else { Err(format!("status {status}")) },
+        )
     }
 
     /// Writes and reads until that fails, and returns the error: `WouldBlock` to be called again, `UnexpectedEof` at
     /// the end of the response.
     pub(super) fn run(&mut self, socket: &mut TcpStream) -> io::Error {
-        loop {
-            if let Err(error) = self.step(socket) {
-                return error;
+        let error = loop {
+            match self.step(socket) {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return error,
+                Err(error) => break error,
             }
+        };
+        if let Some(connection) = &mut self.tls {
+            // RFC 9112 section 9.8 requires the alert. The result does not depend on its delivery.
+            connection.send_close_notify();
+            let _ = connection.write_tls(socket);
         }
+        let is_closed = matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
+        if is_closed && self.head.is_none() && !self.response.is_empty() {
+            return io::Error::other("the answer is incomplete");
+        }
+        error
     }
 
     fn step(&mut self, socket: &mut TcpStream) -> io::Result<()> {
@@ -77,35 +92,18 @@ impl Exchange {
         if received == 0 && plain == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        if self.status.is_none() {
-            self.head.extend_from_slice(&chunk[..plain]);
-            self.status = final_status(&self.head)?;
+        self.response.extend_from_slice(&chunk[..plain]);
+        if self.head.is_none() {
+            self.head = Head::parse(&self.response).map_err(io::Error::other)?;
+        }
+        // A server that ignores `Connection: close` may serve nobody else until this side closes.
+        if self.head.is_some_and(|head| head.has_body_in(&self.response)) {
+            return Err(ErrorKind::UnexpectedEof.into());
         }
         self.received_bytes += received;
         if self.received_bytes > RECEIVED_BYTES_MAX {
             return Err(io::Error::other("the answer is too long"));
         }
         Ok(())
-    }
-}
-
-/// Returns the status of a response, after any interim responses (RFC 9110 section 15.2), or `None` if more bytes are
-/// needed.
-fn final_status(mut bytes: &[u8]) -> io::Result<Option<u16>> {
-    const START: &[u8] = b"HTTP/1.";
-    let not_http = || io::Error::other("the answer is not HTTP");
-    loop {
-        if !bytes.starts_with(START) && !START.starts_with(bytes) {
-            return Err(not_http());
-        }
-        let Some(field) = bytes.get(8..13) else { return Ok(None) };
-        let [b' ', digits @ .., b' ' | b'\r' | b'\n'] = field else { return Err(not_http()) };
-        let status = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u16>().ok());
-        let status = status.ok_or_else(not_http)?;
-        if status == 101 || !(100..200).contains(&status) {
-            return Ok(Some(status));
-        }
-        let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
-        bytes = &bytes[end + 4..];
     }
 }

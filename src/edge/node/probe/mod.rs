@@ -3,6 +3,7 @@
 
 mod attempt;
 mod http;
+mod response;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -85,7 +85,12 @@ fn only_the_final_status_decides() {
         ("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "status 302"),
         ("HTTP/1.1 2000 OK\r\n\r\n", "the answer is not HTTP"),
         ("SSH-2.0\r\n", "the answer is not HTTP"),
-        ("HTTP/1.1 20", "connection closed without an answer"),
+        ("HTTP/1.1 20", "the answer is incomplete"),
+        ("HTTP/1.1 200 OK\r\nServer: a", "the answer is incomplete"),
+        ("HTTP/1.1 100 Continue\n\nHTTP/1.1 200 OK\n\n", "passes"),
+        ("HTTP/1.x 200 OK\r\n\r\n", "the answer is not HTTP"),
+        ("HTTP/1.1 +20 OK\r\n\r\n", "the answer is not HTTP"),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 1, 2\r\n\r\n", "the answer has an invalid Content-Length"),
     ] {
         let port = serve(move |mut stream| {
             read_request(&mut stream);
@@ -105,6 +110,18 @@ fn the_request_has_the_host_and_the_credentials() {
     let request = requests.recv_timeout(LONG).unwrap();
     assert!(request.starts_with(&format!("GET /health?a=b HTTP/1.1\r\nHost: two:{port}\r\n")), "{request}");
     assert!(request.ends_with("\r\nAuthorization: Basic dTpw\r\n\r\n"), "{request}");
+}
+
+#[test]
+fn the_probe_closes_a_connection_that_the_server_keeps() {
+    let (rig, (sender, closed)) = (Rig::new(), crossbeam_channel::bounded(1));
+    let port = serve(move |mut stream| {
+        read_request(&mut stream);
+        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").unwrap();
+        sender.send(read_request(&mut stream)).unwrap();
+    });
+    assert_eq!(rig.run(&format!("http://127.0.0.1:{port}"), LONG), "passes");
+    assert_eq!(closed.recv_timeout(LONG / 2).unwrap(), "");
 }
 
 #[test]

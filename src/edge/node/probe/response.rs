@@ -1,0 +1,156 @@
+//! Reads the status of a response to GET, and finds the response's end. Section numbers are those of RFC 9112.
+
+const NOT_HTTP: &str = "the answer is not HTTP";
+const BAD_LENGTH: &str = "the answer has an invalid Content-Length";
+
+/// The way in which a body ends (section 6.3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Framing {
+    Bytes(u64),
+    Chunked,
+    UntilClosed,
+}
+
+/// The head of the final response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Head {
+    pub(super) status: u16,
+    framing: Framing,
+    /// Offset of the body in the received bytes.
+    body_at: usize,
+}
+
+impl Head {
+    /// Parses the head that follows any interim responses. Returns `None` while it is incomplete (section 8).
+    pub(super) fn parse(received: &[u8]) -> Result<Option<Head>, &'static str> {
+        const START: &[u8] = b"HTTP/1.";
+        let mut rest = received;
+        loop {
+            rest = rest.trim_ascii_start();
+            if !rest.starts_with(START) && !START.starts_with(rest) {
+                return Err(NOT_HTTP);
+            }
+            let Some(line) = take_line(&mut rest) else { return Ok(None) };
+            let status = status_of(line).ok_or(NOT_HTTP)?;
+            let Some(fields) = take_fields(&mut rest) else { return Ok(None) };
+            let framing = match status {
+                101 | 204 | 304 => Framing::Bytes(0),
+                100..200 => continue,
+                _ => framing_of(fields)?,
+            };
+            return Ok(Some(Head { status, framing, body_at: received.len() - rest.len() }));
+        }
+    }
+
+    /// Whether the received bytes contain the whole body.
+    pub(super) fn has_body_in(self, received: &[u8]) -> bool {
+        let body = received.get(self.body_at..).unwrap_or_default();
+        match self.framing {
+            Framing::Bytes(length) => body.len() as u64 >= length,
+            Framing::Chunked => trailers(body).is_some(),
+            Framing::UntilClosed => false,
+        }
+    }
+}
+
+/// Takes a line, which may end with a bare LF (section 2.2).
+fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (line, after) = rest.split_at(rest.iter().position(|byte| *byte == b'\n')?);
+    *rest = &after[1..];
+    Some(line.strip_suffix(b"\r").unwrap_or(line))
+}
+
+/// Takes all lines up to and including an empty one.
+fn take_fields<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let all = *rest;
+    while !take_line(rest)?.is_empty() {}
+    all.get(..all.len() - rest.len())
+}
+
+/// Parses a status line, whose words any white space may separate (section 4).
+fn status_of(line: &[u8]) -> Option<u16> {
+    let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let [b'0'..=b'9'] = words.next()?.strip_prefix(b"HTTP/1.")? else { return None };
+    let code = words.next().filter(|code| code.len() == 3)?;
+    decimal(std::str::from_utf8(code).ok()?)?.try_into().ok()
+}
+
+fn decimal(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+fn framing_of(fields: &[u8]) -> Result<Framing, &'static str> {
+    // A line that begins with white space continues the previous one (section 5.2).
+    let fields = String::from_utf8_lossy(fields).to_ascii_lowercase().replace("\n ", " ").replace("\n\t", " ");
+    let values = |name: &str| -> Vec<&str> {
+        let lists = fields.lines().filter_map(|line| line.strip_prefix(name));
+        lists.flat_map(|list| list.split(',')).map(str::trim).collect()
+    };
+    if let Some(last) = values("transfer-encoding:").pop() {
+        return Ok(if last == "chunked" { Framing::Chunked } else { Framing::UntilClosed });
+    }
+    let mut lengths = values("content-length:").into_iter().map(decimal);
+    match lengths.next() {
+        None => Ok(Framing::UntilClosed),
+        Some(Some(first)) if lengths.all(|other| other == Some(first)) => Ok(Framing::Bytes(first)),
+        Some(_) => Err(BAD_LENGTH),
+    }
+}
+
+/// Returns the trailer section of a chunked body, if the body is complete (section 7.1).
+fn trailers(mut body: &[u8]) -> Option<&[u8]> {
+    loop {
+        let size = take_line(&mut body)?.split(|byte| *byte == b';').next()?.trim_ascii();
+        match usize::from_str_radix(std::str::from_utf8(size).ok()?, 16).ok()? {
+            0 => return take_fields(&mut body),
+            size => body = body.get(size..)?,
+        }
+        take_line(&mut body)?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const WHOLE: [&str; 5] = [
+        "HTTP/1.1 204 No Content\r\nContent-Length: 9\r\n\r\n",
+        "HTTP/1.1 100 Continue\n\n\r\nHTTP/1.2  200\tOK\ncontent-length: 2, 2\n\nok",
+        "HTTP/1.0 200\r\nContent-Length:\r\n 1\r\n\r\n\n",
+        "HTTP/1.1 200 \u{e9}\r\nA: b\r\n Content-Length: x\r\nContent-Length: 0\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nContent-Length: x\r\nTransfer-Encoding: gzip, Chunked\r\n\r\n5;a\r\n0\r\n\r\n\r\n0\r\nA: b\r\n\r\n",
+    ];
+
+    #[test]
+    fn a_response_ends_with_its_last_byte() {
+        for response in WHOLE {
+            for length in 0..=response.len() {
+                let part = &response.as_bytes()[..length];
+                let has_ended = Head::parse(part).unwrap().is_some_and(|head| head.has_body_in(part));
+                assert_eq!(has_ended, length == response.len(), "{response:?} {length}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn later_bytes_never_change_the_verdict_on_a_damaged_response(
+            nth in 0..WHOLE.len(),
+            damage in prop::collection::vec(any::<(usize, u8)>(), 1..4),
+        ) {
+            let mut bytes = WHOLE[nth].as_bytes().to_vec();
+            for (at, byte) in damage {
+                bytes[at % WHOLE[nth].len()] = byte;
+            }
+            for part in (0..=bytes.len()).map(|length| &bytes[..length]) {
+                let verdict = Head::parse(part);
+                prop_assert!(verdict == Ok(None) || verdict == Head::parse(&bytes));
+                if let Ok(Some(head)) = verdict {
+                    prop_assert!(!head.has_body_in(part) || head.has_body_in(&bytes));
+                }
+            }
+        }
+    }
+}

@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
+
+use super::host::Host;
 
 /// Maximum number of instances that one node publishes.
 pub(crate) const SERVICES_PER_NODE_MAX: usize = 256;
@@ -44,6 +47,8 @@ pub struct Check {
     pub timeout: Duration,
     /// Number of consecutive failed probes after which the check fails.
     pub failures: u32,
+    /// Number of consecutive passed probes after which the check passes.
+    pub(crate) successes: u32,
 }
 
 /// The request of a check.
@@ -54,6 +59,42 @@ pub enum Probe {
     Tcp(String),
     /// Passes if a GET of the URL has a status from 200 to 299.
     Http(String),
+    /// Like `Http`, with options that differ from the defaults.
+    HttpWith(String, Box<HttpOptions>),
+}
+
+/// The options of an HTTP probe. It has no `Debug`, because headers may be secret.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpOptions {
+    /// Names and values of headers, which replace the probe's own of the same name.
+    pub(crate) headers: Vec<(String, String)>,
+    /// The name that TLS asks for and verifies; `None` for the URL's host.
+    pub(crate) server_name: Option<Host>,
+    pub(crate) trust: Trust,
+}
+
+/// The certificates that an `https` probe accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trust {
+    /// Those of the system's CAs and of `tls.ca_file`.
+    #[default]
+    System,
+    /// Those of the CAs in this file.
+    File(PathBuf),
+    Any,
+}
+
+impl Probe {
+    /// Returns the certificates that the probe accepts, or `None` if it does not use TLS.
+    pub(crate) fn trust(&self) -> Option<&Trust> {
+        let (url, trust) = match self {
+            Probe::Tcp(_) => return None,
+            Probe::Http(url) => (url, &Trust::System),
+            Probe::HttpWith(url, options) => (url, &options.trust),
+        };
+        url.split_once(':')?.0.eq_ignore_ascii_case("https").then_some(trust)
+    }
 }
 
 impl fmt::Debug for Probe {
@@ -61,7 +102,7 @@ impl fmt::Debug for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Probe::Tcp(address) => write!(f, "Tcp({address})"),
-            Probe::Http(_) => f.write_str("Http"),
+            Probe::Http(_) | Probe::HttpWith(..) => f.write_str("Http"),
         }
     }
 }

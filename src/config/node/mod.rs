@@ -3,13 +3,13 @@
 pub(crate) mod url;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use super::path_text;
 use crate::base::secret;
-use crate::base::service::Service;
+use crate::base::service::{Service, Trust};
 
 /// `[node]`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +55,20 @@ impl NodeConfig {
     /// Returns the message for a problem with the state directory.
     pub(crate) fn state_dir_error(&self, why: &str) -> String {
         format!("{} = {:?}: {why}", self.place_of("node.state_dir"), secret::path(&self.state_dir))
+    }
+
+    /// Returns the files that the agent reads, each with its key.
+    pub(crate) fn files(&self) -> Vec<(&'static str, &Path)> {
+        let mut files = Vec::new();
+        files.extend(self.token_file.as_deref().map(|file| ("node.token_file", file)));
+        files.extend(self.intro_token_file.as_deref().map(|file| ("node.intro_token_file", file)));
+        for check in self.services.iter().filter_map(|service| service.check.as_ref()) {
+            if let Some(Trust::File(file)) = check.probe.trust() {
+                files.push(("node.service.check.tls_ca_file", file));
+            }
+        }
+        files.dedup();
+        files
     }
 
     /// Takes the keys that a reload applies from `new`.

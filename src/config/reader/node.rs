@@ -1,5 +1,7 @@
 //! Reads `[[node.service]]`, whose keys repeat and so are not in the table of keys, and checks `[node]` as a whole.
 
+mod http_options;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,11 +22,22 @@ const SERVICE: &str = "node.service";
 const CHECK: &str = "node.service.check";
 const META: &str = "node.meta.";
 const SERVICE_KEYS: &[&str] = &["name", "namespace", "address", "port", "tags", "check"];
-const CHECK_KEYS: &[&str] = &["http", "tcp", "interval", "timeout", "failures"];
+const CHECK_KEYS: &[&str] = &[
+    "http",
+    "tcp",
+    "interval",
+    "timeout",
+    "failures",
+    "successes",
+    "headers",
+    "tls_server_name",
+    "tls_ca_file",
+    "tls_skip_verify",
+];
 
 const INTERVAL: Kind = Kind::Span(Duration::from_millis(100), Duration::from_secs(3600));
 const TIMEOUT: Kind = Kind::Span(Duration::from_millis(10), Duration::from_secs(60));
-const FAILURES: Kind = Kind::Count(1, 100);
+const THRESHOLD: Kind = Kind::Count(1, 100);
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// The default timeout, unless the interval is shorter.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,9 +128,11 @@ impl Reader {
             timeout if timeout > interval => Err(format!("must be <= the interval, {}", format_duration(interval))),
             timeout => Ok(timeout),
         });
-        let failures = self.field(&table, "failures", |value| count(FAILURES, value)).unwrap_or(DEFAULT_FAILURES);
+        let failures = self.field(&table, "failures", |value| count(THRESHOLD, value)).unwrap_or(DEFAULT_FAILURES);
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT.min(interval));
-        Some(Check { probe: http.or(tcp)?, interval, timeout, failures })
+        let successes = self.field(&table, "successes", |value| count(THRESHOLD, value)).unwrap_or(1);
+        let probe = self.add_http_options(&table, http.or(tcp)?);
+        Some(Check { probe, interval, timeout, failures, successes })
     }
 
     /// Collects the known keys of the table `name`, and reports the others.

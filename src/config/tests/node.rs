@@ -16,7 +16,7 @@ fn a_node_and_its_services_are_read() {
     let text = format!(
         "{HEAD}meta = {{ rack = 'r4', 'a.b' = 'c d' }}\n{WEB}tags = ['x=1']\ncheck = {{ http = 'http://a/b' }}\n\
          {WEB}address = '::ffff:127.0.0.7'\nnamespace = 'shop'\n\
-         [node.service.check]\ntcp = 'a:1'\ninterval = '100ms'\nfailures = 3\n"
+         [node.service.check]\ntcp = 'a:1'\ninterval = '100ms'\nfailures = 3\nsuccesses = 4\n"
     );
     let node = parse(&text).unwrap().node;
     assert_eq!((node.state_dir.to_str(), node.pool.as_str()), (Some("/var/lib/holdfast-relay"), "default"));
@@ -24,10 +24,13 @@ fn a_node_and_its_services_are_read() {
     let [first, second] = node.services.as_slice() else { panic!("{node:?}") };
     assert_eq!((first.namespace.as_str(), first.address, first.port, first.tags.len()), ("default", None, 80, 1));
     let (probe, interval) = (Probe::Http("http://a/b".to_owned()), Duration::from_secs(10));
-    assert_eq!(first.check, Some(Check { probe, interval, timeout: Duration::from_secs(2), failures: 2 }));
+    assert_eq!(
+        first.check,
+        Some(Check { probe, interval, timeout: Duration::from_secs(2), failures: 2, successes: 1 })
+    );
     assert_eq!((second.namespace.as_str(), second.address), ("shop", Some([127, 0, 0, 7].into())));
     let (probe, interval) = (Probe::Tcp("a:1".to_owned()), Duration::from_millis(100));
-    assert_eq!(second.check, Some(Check { probe, interval, timeout: interval, failures: 3 }));
+    assert_eq!(second.check, Some(Check { probe, interval, timeout: interval, failures: 3, successes: 4 }));
 }
 
 #[test]
@@ -43,6 +46,7 @@ fn an_agent_leaves_the_default_ports_to_a_local_server() {
 #[test]
 fn errors_name_the_line_and_the_key() {
     let web = |line: &str| format!("{WEB}{line}");
+    let https = |keys: &str| web(&format!("check = {{ http = 'https://a', {keys} }}"));
     let many_keys: String = (10..75).map(|n| format!("meta.k{n} = ''\n")).collect();
     for (lines, start) in [
         ("[[node.service]]\nname = 'web'".to_owned(), "5: node.service.port: is needed"),
@@ -66,6 +70,12 @@ fn errors_name_the_line_and_the_key() {
         (web("check = { tcp = 'a:1', interval = '99ms' }"), "8: node.service.check.interval: must be from 100ms"),
         (web("check = { tcp = 'a:1', timeout = '11s' }"), "8: node.service.check.timeout: must be <= the interval"),
         (web("check = { tcp = 'a:1', failures = 0 }"), "8: node.service.check.failures: must be from 1"),
+        (web("check = { tcp = 'a:1', headers.A = 'b' }"), "8: node.service.check.headers: needs http"),
+        (web("check = { http = 'http://a', tls_ca_file = '/a' }"), "8: node.service.check.tls_ca_file: needs http"),
+        (https("headers = { Host = 'a', host = 'b' }"), "8: node.service.check.headers: must not have more than one"),
+        (https("headers.TE = 'a'"), "8: node.service.check.headers: \"TE\" cannot be set"),
+        (https("tls_server_name = 'a:1'"), "8: node.service.check.tls_server_name: must be a host name"),
+        (https("tls_ca_file = '/a', tls_skip_verify = true"), "8: node.service.check.tls_skip_verify: contradicts"),
         ("pool = 'all'".to_owned(), "5: node.pool: \"all\" stands"),
         ("pool = 'a.b'".to_owned(), "5: node.pool: the name must have"),
         ("meta = { rack = 4 }".to_owned(), "5: node.meta.rack: must be a string"),
@@ -90,7 +100,9 @@ fn services_of_a_disabled_node_cause_a_warning() {
 
 #[test]
 fn credentials_of_a_check_are_never_shown() {
-    let config = parse(&format!("{HEAD}{WEB}check = {{ http = 'http://u:hunter2@a/?key=hunter2' }}")).unwrap();
+    let config =
+        parse(&format!("{HEAD}{WEB}check = {{ http = 'http://u:hunter2@a/?key=hunter2', headers.A = 'hunter2' }}"))
+            .unwrap();
     assert!(!format!("{config:?} {} {:?}", config.holdfast_json(), config.warnings()).contains("hunter2"));
     for check in [
         "{ http = 'http://u:hunter2@a:0' }",
@@ -98,6 +110,9 @@ fn credentials_of_a_check_are_never_shown() {
         "{ http = 'u:hunter2@a' }",
         "{ tcp = 'http://a/?key=hunter2' }",
         "{ tcp = 'u:hunter2@a:1' }",
+        "{ http = 'http://a', headers = ['A: hunter2'] }",
+        "{ http = 'http://a', headers = { 'A: hunter2' = '' } }",
+        "{ http = 'http://a', headers.A = \"hunter2\\r\\nB: c\" }",
         "{ url = 'http://u:hunter2@a' }",
         "'http://u:hunter2@a'",
     ] {

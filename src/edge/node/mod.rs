@@ -14,12 +14,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::ClientConfig;
-
 use crate::config::Config;
 use crate::server::io::{NodeInput, NodeOutput, NodeSetup, Token};
 
 use self::host_info::HostInfo;
+pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
@@ -37,8 +36,8 @@ pub(in crate::edge) struct NodeFiles {
     host_info: HostInfo,
     service_token: Option<Token>,
     intro_token: Option<Token>,
-    /// The TLS configuration of `https` checks, if there are any.
-    pub(in crate::edge) check_tls: Option<Arc<ClientConfig>>,
+    /// The TLS configurations of `https` checks.
+    pub(in crate::edge) check_tls: Arc<CheckTls>,
 }
 
 impl NodeFiles {
@@ -55,7 +54,8 @@ impl NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
-            check_tls: probe::tls_config(&node.services, config.tls.ca_file.as_deref())
+            check_tls: CheckTls::read(&node.services, config.tls.ca_file.as_deref())
+                .map(Arc::new)
                 .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
         })
     }
@@ -110,7 +110,7 @@ impl NodeWorkers {
     pub(in crate::edge) fn perform(
         &mut self,
         output: NodeOutput,
-        tls: Option<Arc<ClientConfig>>,
+        tls: Option<&CheckTls>,
         inbox: &InboxSender,
     ) -> Option<NodeInput> {
         let reply = || {
@@ -120,6 +120,7 @@ impl NodeWorkers {
         match output {
             NodeOutput::Probe { ticket, probe, timeout } => {
                 let prober = started(&mut self.prober, || Prober::start(Box::new(reply())));
+                let tls = tls.and_then(|tls| tls.of(&probe));
                 let queued = prober.and_then(|prober| prober.probe(ticket, probe, timeout, tls));
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
             }

@@ -84,10 +84,7 @@ impl ServiceUser {
             [("cluster.secret_file", &config.secret_file), ("cluster.wrapping_key_file", &config.wrapping_key_file)];
         let files = used.chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
-        let node = &config.node;
-        let of_node = [("node.token_file", &node.token_file), ("node.intro_token_file", &node.intro_token_file)];
-        let of_node = of_node.into_iter().filter_map(|(key, file)| Some((key, file.as_deref()?)));
-        let token = token.chain(of_node.filter(|_| node.enabled));
+        let token = token.chain(config.node.files().into_iter().filter(|_| config.node.enabled));
         files.chain(token).filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()
     }
 

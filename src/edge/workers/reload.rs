@@ -238,9 +238,9 @@ impl Reloader {
         self.in_force.config.keys_needing_restart(wanted)
     }
 
-    /// Returns the TLS configuration of `https` checks, if there are any.
-    pub(in crate::edge) fn check_tls(&self) -> Option<Arc<rustls::ClientConfig>> {
-        self.in_force.node.as_ref()?.check_tls.clone()
+    /// Returns the TLS configurations of `https` checks, if there is a node.
+    pub(in crate::edge) fn check_tls(&self) -> Option<&node::CheckTls> {
+        Some(&self.in_force.node.as_ref()?.check_tls)
     }
 
     /// Adopts the keys and files of `[node]` that a reload applies, and returns the resulting setup of the agent. If

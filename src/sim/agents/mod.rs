@@ -127,6 +127,7 @@ impl Machine {
                 interval: INTERVAL,
                 timeout: PROBE_TIMEOUT,
                 failures: FAILURES,
+                successes: 1,
             }),
         };
         NodeSetup {

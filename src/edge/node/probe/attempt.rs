@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 
 use super::http::Exchange;
 use crate::base::host::Host;
-use crate::base::service::Probe;
+use crate::base::service::{HttpOptions, Probe};
 use crate::base::time::format_duration;
 use crate::config::node::url::CheckUrl;
 use crate::edge::net::socket::connected_peer;
@@ -58,16 +58,18 @@ impl Attempt {
         timeout: Duration,
         tls: Option<Arc<ClientConfig>>,
     ) -> Result<Attempt, String> {
+        let http = |url: &str, options: &HttpOptions| {
+            let url = CheckUrl::parse(url)?;
+            let exchange = Box::new(Exchange::new(&url, options, tls));
+            Ok::<_, &'static str>((url.host, url.port, Some(exchange)))
+        };
         let (host, port, exchange) = match probe {
             Probe::Tcp(address) => match Host::parse_with_port(address) {
                 Some((host, Some(port))) => (host, port, None),
                 _ => return Err("the address is not HOST:PORT".to_owned()),
             },
-            Probe::Http(url) => {
-                let url = CheckUrl::parse(url)?;
-                let exchange = Box::new(Exchange::new(&url, tls));
-                (url.host, url.port, Some(exchange))
-            }
+            Probe::Http(url) => http(url, &HttpOptions::default())?,
+            Probe::HttpWith(url, options) => http(url, options)?,
         };
         let (stage, addresses) = match host {
             Host::Name(name) => (Stage::Resolving(name), VecDeque::new()),

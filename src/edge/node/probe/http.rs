@@ -11,6 +11,7 @@ use rustls::{ClientConfig, ClientConnection};
 use super::response::Head;
 use super::tls;
 use crate::base::host::Host;
+use crate::base::service::HttpOptions;
 use crate::config::node::url::CheckUrl;
 
 /// Maximum number of bytes that are read from a socket. The response is read beyond its status, because closing a
@@ -32,15 +33,9 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    pub(super) fn new(url: &CheckUrl, tls: Option<Arc<ClientConfig>>) -> Exchange {
-        let basic = url.credentials.as_ref().map(|user| format!("Authorization: Basic {}\r\n", STANDARD.encode(user)));
-        let request = format!(
-            "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: holdfast-check\r\nAccept: */*\r\nConnection: close\r\n{}\r\n",
-            url.target,
-            url.authority,
-            basic.unwrap_or_default()
-        );
-        let wanted_tls = url.is_https.then(|| (url.host.clone(), tls));
+    pub(super) fn new(url: &CheckUrl, options: &HttpOptions, tls: Option<Arc<ClientConfig>>) -> Exchange {
+        let request = request(url, &options.headers);
+        let wanted_tls = url.is_https.then(|| (options.server_name.as_ref().unwrap_or(&url.host).clone(), tls));
         Exchange { request: request.into(), wanted_tls, tls: None, received_bytes: 0, response: Vec::new(), head: None }
     }
 
@@ -106,4 +101,22 @@ impl Exchange {
         }
         Ok(())
     }
+}
+
+/// Returns the request. The configured headers replace the default ones of the same name.
+fn request(url: &CheckUrl, configured: &[(String, String)]) -> String {
+    let basic = url.credentials.as_ref().map(|user| format!("Basic {}", STANDARD.encode(user)));
+    let mut headers = vec![
+        ("Host", url.authority.as_str()),
+        ("User-Agent", "holdfast-check"),
+        ("Accept", "*/*"),
+        ("Connection", "close"),
+    ];
+    headers.extend(basic.as_deref().map(|basic| ("Authorization", basic)));
+    headers.retain(|(name, _)| !configured.iter().any(|(other, _)| other.eq_ignore_ascii_case(name)));
+    headers.extend(configured.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    // Host comes first (RFC 9110 section 7.2).
+    headers.sort_by_key(|(name, _)| !name.eq_ignore_ascii_case("host"));
+    let lines: String = headers.into_iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]).collect();
+    format!("GET {} HTTP/1.1\r\n{lines}\r\n", url.target)
 }

@@ -7,6 +7,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use mio::{Events, Poll, Token, Waker};
 use rustls::ClientConfig;
 
 use self::attempt::Attempt;
-pub(super) use self::tls::tls_config;
+pub(in crate::edge) use self::trust::CheckTls;
 use crate::base::service::{Probe, SERVICES_PER_NODE_MAX};
 use crate::edge::workers::resolver::{Addresses, Lookup, Resolver, system_lookup};
 use crate::server::io::NodeInput;

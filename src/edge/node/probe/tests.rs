@@ -7,7 +7,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
 
 use super::*;
-use crate::base::service::{Check, Service};
+use crate::config::{Config, Overrides};
 
 /// A timeout that no test reaches.
 const LONG: Duration = Duration::from_secs(60);
@@ -15,7 +15,6 @@ const LONG: Duration = Duration::from_secs(60);
 struct Rig {
     prober: Prober,
     results: Receiver<NodeInput>,
-    tls: Option<Arc<ClientConfig>>,
 }
 
 /// Stands in for the system's resolver. Nothing listens at the first address of `two`.
@@ -34,13 +33,27 @@ impl Rig {
     fn new() -> Rig {
         let (sender, results) = crossbeam_channel::unbounded();
         let prober = Prober::with_resolver(Box::new(move |input| sender.send(input).is_ok()), resolve).unwrap();
-        Rig { prober, results, tls: None }
+        Rig { prober, results }
     }
 
     /// Runs a probe of a URL or an address, and returns `passes` or the reason. No other probe may end meanwhile.
     fn run(&self, target: &str, timeout: Duration) -> String {
         let probe = if target.contains("://") { Probe::Http(target.into()) } else { Probe::Tcp(target.into()) };
-        self.prober.probe(0, probe, timeout, self.tls.clone()).unwrap();
+        self.prober.probe(0, probe, timeout, None).unwrap();
+        self.result()
+    }
+
+    /// Runs the probe of a check with these keys.
+    fn check(&self, keys: &str) -> String {
+        let text = format!("data_dir = '/d'\n[[node.service]]\nname = 'a'\nport = 1\n[node.service.check]\n{keys}");
+        let services = Config::parse("f", &text, &Overrides::default(), "h").unwrap().node.services;
+        let probe = services[0].check.clone().unwrap().probe;
+        let tls = CheckTls::read(&services, None).unwrap().of(&probe);
+        self.prober.probe(0, probe, LONG, tls).unwrap();
+        self.result()
+    }
+
+    fn result(&self) -> String {
         match self.results.recv_timeout(LONG / 2).unwrap() {
             NodeInput::Probed { ticket: 0, result } => result.err().unwrap_or_else(|| "passes".to_owned()),
             other => panic!("{other:?}"),
@@ -161,29 +174,58 @@ fn stalled_probes_delay_no_other() {
 }
 
 #[test]
+fn configured_headers_replace_the_default_ones() {
+    let (sender, requests) = crossbeam_channel::bounded(1);
+    let port = serve(move |mut stream| sender.send(read_request(&mut stream)).unwrap());
+    Rig::new().check(&format!("http = 'http://127.0.0.1:{port}'\nheaders = {{ Accept = ['a', 'b'], host = 'shop' }}"));
+    let headers = "host: shop\r\nUser-Agent: holdfast-check\r\nConnection: close\r\nAccept: a\r\nAccept: b";
+    assert_eq!(requests.recv_timeout(LONG).unwrap(), format!("GET / HTTP/1.1\r\n{headers}\r\n\r\n"));
+}
+
+#[test]
 fn an_https_probe_verifies_the_certificate() {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let server = Arc::new(builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap());
-    let run = |host: &str, ca: String| {
-        let connection = ServerConnection::new(server.clone()).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let params = |common_name: &str, name: Option<&str>, until: i32| {
+        let mut params = rcgen::CertificateParams::new(Vec::from_iter(name.map(str::to_owned))).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        params
+    };
+    let [own, bare, expired] = [(Some("127.0.0.1"), 4000), (None, 4000), (Some("127.0.0.1"), 2000)]
+        .map(|(name, until)| params("shop", name, until).self_signed(&key).unwrap());
+    let ca = params("ca", None, 4000).self_signed(&key).unwrap();
+    let issuer = rcgen::Issuer::new(params("ca", None, 4000), &key);
+    let issued = rcgen::CertificateParams::new(["shop".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+    let named = "tls_server_name = 'shop'";
+    for (shown, trusted, keys, result) in [
+        (&issued, Some(&ca), named, "passes"),
+        (&issued, Some(&ca), "", "the certificate is for another host"),
+        (&issued, Some(&own), named, "the certificate is from an unknown CA"),
+        (&own, Some(&own), "", "passes"),
+        (&own, Some(&own), named, "the certificate is for another host"),
+        (&own, Some(&ca), "", "the certificate is from an unknown CA"),
+        (&bare, Some(&bare), named, "passes"),
+        (&bare, Some(&bare), "", "the certificate is for another host"),
+        (&expired, Some(&expired), "", "the certificate has expired"),
+        (&expired, None, "tls_skip_verify = true", "passes"),
+    ] {
+        let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let server =
+            builder.with_single_cert(vec![shown.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+        let connection = ServerConnection::new(Arc::new(server.unwrap())).unwrap();
         let port = serve(move |stream| {
             let mut stream = StreamOwned::new(connection, stream);
             read_request(&mut stream);
             let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
         });
-        let (url, file) = (format!("https://{host}:{port}"), tempfile::NamedTempFile::new().unwrap());
-        std::fs::write(file.path(), ca).unwrap();
-        let check = Some(Check { probe: Probe::Http(url.clone()), interval: LONG, timeout: LONG, failures: 1 });
-        let service = Service { namespace: "a".into(), name: "a".into(), address: None, port, tags: Vec::new(), check };
-        Rig { tls: tls_config(&[service], Some(file.path())).unwrap(), ..Rig::new() }.run(&url, LONG)
-    };
-    assert_eq!(run("127.0.0.1", made.cert.pem()), "passes");
-    assert_eq!(run("two", made.cert.pem()), "the certificate is for another host");
-    let mut other = rcgen::CertificateParams::default();
-    other.distinguished_name.push(rcgen::DnType::CommonName, "other");
-    let other = other.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-    assert_eq!(run("127.0.0.1", other.pem()), "the certificate is from an unknown CA");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut keys = format!("http = 'https://127.0.0.1:{port}'\n{keys}\n");
+        if let Some(trusted) = trusted {
+            std::fs::write(file.path(), trusted.pem()).unwrap();
+            keys += &format!("tls_ca_file = {:?}", file.path());
+        }
+        assert_eq!(Rig::new().check(&keys), result, "{keys}");
+    }
 }

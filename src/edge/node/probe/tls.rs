@@ -1,54 +1,13 @@
-//! TLS for `https` probes. A service's certificate must be issued by one of the system's CAs or of `tls.ca_file`.
+//! The TLS connection of an `https` probe.
 
-use std::fs;
 use std::io::{self, ErrorKind, Read};
-use std::path::Path;
 use std::sync::Arc;
 
 use mio::net::TcpStream;
-use rustls::client::Resumption;
-use rustls::{CertificateError, ClientConfig, ClientConnection, RootCertStore};
+use rustls::{CertificateError, ClientConfig, ClientConnection};
 use rustls_pki_types::ServerName;
 
 use crate::base::host::Host;
-use crate::base::service::{Probe, Service};
-use crate::config::node::url::CheckUrl;
-use crate::wire::pem;
-
-/// The bundles of the system's CAs on Debian, Red Hat, SUSE and Alpine. The first that can be read counts.
-const SYSTEM_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-/// Returns the TLS configuration for the checks of these services, or `None` if no check needs one.
-///
-/// # Errors
-/// No CA was found.
-pub(in crate::edge::node) fn tls_config(
-    services: &[Service],
-    ca_file: Option<&Path>,
-) -> Result<Option<Arc<ClientConfig>>, String> {
-    let is_https = |probe: &Probe| matches!(probe, Probe::Http(url) if CheckUrl::parse(url).is_ok_and(|u| u.is_https));
-    if !services.iter().filter_map(|service| service.check.as_ref()).any(|check| is_https(&check.probe)) {
-        return Ok(None);
-    }
-    let read = |path: &Path| pem::certificates(&fs::read(path).ok()?).ok();
-    let system = SYSTEM_BUNDLES.iter().find_map(|path| read(Path::new(path)));
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(system.into_iter().chain(ca_file.and_then(read)).flatten());
-    if roots.is_empty() {
-        return Err("an https check needs a CA: install the package ca-certificates".to_owned());
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    // A resumed session would hide that the certificate has expired.
-    config.resumption = Resumption::disabled();
-    Ok(Some(Arc::new(config)))
-}
 
 /// Begins a handshake.
 pub(super) fn connect(host: &Host, config: Option<Arc<ClientConfig>>) -> io::Result<ClientConnection> {

@@ -23,7 +23,7 @@ const STALL_MIN: Duration = Duration::from_millis(100);
 /// The health of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    /// No probe has passed yet, and too few have failed.
+    /// Too few probes in a row have passed or failed.
     Unknown,
     Passing,
     /// The check fails, for the reason that made it reach its threshold.
@@ -37,6 +37,8 @@ pub(super) struct Instance {
     pub(super) health: Health,
     /// Consecutive failed probes.
     failures: u32,
+    /// Consecutive passed probes.
+    successes: u32,
     /// Ticket and deadline of the probe in progress.
     probing: Option<(u64, Instant)>,
     /// Unused without a check.
@@ -47,7 +49,7 @@ impl Instance {
     fn new(service: Service) -> Instance {
         let health = if service.check.is_some() { Health::Unknown } else { Health::Passing };
         let schedule = Schedule::new(service.check.as_ref().map_or(Duration::ZERO, |check| check.interval));
-        Instance { service, health, failures: 0, probing: None, schedule }
+        Instance { service, health, failures: 0, successes: 0, probing: None, schedule }
     }
 
     fn due(&self) -> Option<Instant> {
@@ -67,13 +69,14 @@ impl Instance {
         self.schedule.on_ended(step.now);
         step.actions.push(Action::CountProbe { passed: result.is_ok() });
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        let threshold = self.service.check.as_ref().map_or(0, |check| check.failures);
+        self.successes = if result.is_ok() { self.successes.saturating_add(1) } else { 0 };
+        let Some(Check { failures, successes, .. }) = self.service.check else { return false };
         match (result, &self.health) {
-            (Ok(()), Health::Unknown | Health::Failing(_)) => {
+            (Ok(()), Health::Unknown | Health::Failing(_)) if self.successes >= successes => {
                 step.log(Level::Info, format!("check passes: {}", describe(&self.service)));
                 self.health = Health::Passing;
             }
-            (Err(reason), Health::Unknown | Health::Passing) if self.failures >= threshold => {
+            (Err(reason), Health::Unknown | Health::Passing) if self.failures >= failures => {
                 let reason = bounded(reason);
                 step.log(Level::Warn, format!("check fails: {} reason={reason:?}", describe(&self.service)));
                 self.health = Health::Failing(reason);

@@ -30,8 +30,13 @@ fn seconds(count: u64) -> Duration {
 }
 
 fn setup() -> NodeSetup {
-    let check =
-        Check { probe: Probe::Tcp("127.0.0.1:80".into()), interval: seconds(5), timeout: seconds(8), failures: 2 };
+    let check = Check {
+        probe: Probe::Tcp("127.0.0.1:80".into()),
+        interval: seconds(5),
+        timeout: seconds(8),
+        failures: 2,
+        successes: 1,
+    };
     let (namespace, name) = ("default".into(), "web".into());
     NodeSetup {
         id: "node".into(),

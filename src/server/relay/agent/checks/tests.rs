@@ -12,7 +12,7 @@ const WORK: Duration = Duration::from_millis(100);
 
 fn sites(count: u16, interval_seconds: u64) -> Vec<Service> {
     let (interval, timeout) = (Duration::from_secs(interval_seconds), Duration::from_secs(1));
-    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 1 };
+    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 1, successes: 1 };
     let site = |port| Service {
         namespace: "a".into(),
         name: "a".into(),
@@ -97,5 +97,17 @@ fn first_results_do_not_wait_for_a_long_interval() {
         rig.longest_queue = 0;
         rig.run(8000);
         assert_eq!(rig.longest_queue, 1);
+    }
+}
+
+#[test]
+fn only_consecutive_successes_list() {
+    let mut services = sites(1, 1);
+    services[0].check.as_mut().unwrap().successes = 3;
+    let mut rig = Rig::new(&services);
+    for (result, probes, passing) in [("", 2, 0), ("refused", 1, 0), ("", 2, 0), ("", 1, 1)] {
+        rig.results = vec![result];
+        rig.run(probes);
+        assert_eq!(rig.passing(), passing);
     }
 }

@@ -1,0 +1,172 @@
+//! Decides which certificates the `https` probes accept.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::ring::default_provider;
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::base::secret;
+use crate::base::service::{Probe, Service, Trust};
+use crate::edge::storage::files::read_start;
+use crate::wire::chain_only::delegate_signatures;
+use crate::wire::pem;
+
+/// The bundles of the system's CAs on Debian, Red Hat, SUSE and Alpine. The first that can be read counts.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// The TLS configurations of a node's checks.
+#[derive(Debug)]
+pub(in crate::edge) struct CheckTls(BTreeMap<Trust, Arc<ClientConfig>>);
+
+impl CheckTls {
+    /// Reads the CAs that the checks of these services need. `ca_file` is `tls.ca_file`.
+    ///
+    /// # Errors
+    /// A check has no usable CA. The message names its service.
+    pub(in crate::edge::node) fn read(services: &[Service], ca_file: Option<&Path>) -> Result<CheckTls, String> {
+        let mut configs = BTreeMap::new();
+        for service in services {
+            let trust = service.check.as_ref().and_then(|check| check.probe.trust());
+            if let Some(trust) = trust.filter(|trust| !configs.contains_key(*trust)) {
+                let config = config(trust, ca_file).map_err(|why| format!("the check of {}: {why}", service.name))?;
+                configs.insert(trust.clone(), Arc::new(config));
+            }
+        }
+        Ok(CheckTls(configs))
+    }
+
+    /// Returns the configuration for a probe, if it uses TLS.
+    pub(in crate::edge::node) fn of(&self, probe: &Probe) -> Option<Arc<ClientConfig>> {
+        self.0.get(probe.trust()?).cloned()
+    }
+}
+
+fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    let read = |path: &Path| {
+        pem::certificates(&read_start(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error))?)
+    };
+    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+        Trust::System => {
+            let system = SYSTEM_BUNDLES.iter().find_map(|path| read(Path::new(path)).ok());
+            let all = system.into_iter().chain(ca_file.and_then(|path| read(path).ok())).flatten().collect();
+            Authorities::new(all).ok_or("https needs a CA: install the package ca-certificates, or set tls_ca_file")?
+        }
+        Trust::File(path) => {
+            let all = read(path).map_err(|error| format!("tls_ca_file: {}", error.in_file(path)))?;
+            Authorities::new(all)
+                .ok_or_else(|| format!("tls_ca_file: {} has no valid certificate", secret::path(path)))?
+        }
+        Trust::Any => Arc::new(Unverified),
+    };
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+    // A resumed session would hide that the certificate has expired.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+/// Accepts the trusted certificates themselves, and those that they have issued.
+///
+/// `openssl req -x509` marks a self-signed certificate as a CA, and webpki refuses such a one from a server.
+#[derive(Debug)]
+struct Authorities {
+    trusted: Vec<CertificateDer<'static>>,
+    chain: Arc<WebPkiServerVerifier>,
+}
+
+impl Authorities {
+    fn new(trusted: Vec<CertificateDer<'static>>) -> Option<Arc<Authorities>> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+        Some(Arc::new(Authorities { trusted, chain: chain.build().ok()? }))
+    }
+}
+
+impl ServerCertVerifier for Authorities {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Err(refusal) = self.chain.verify_server_cert(certificate, intermediates, name, ocsp, now) else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Err(refusal) };
+        if !self.trusted.iter().any(|trusted| **trusted == **certificate) {
+            let is_self_issued = parsed.issuer() == parsed.subject();
+            return Err(if is_self_issued { CertificateError::UnknownIssuer.into() } else { refusal });
+        }
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        if now < parsed.validity().not_before.timestamp() {
+            return Err(CertificateError::NotValidYet.into());
+        }
+        if now > parsed.validity().not_after.timestamp() {
+            return Err(CertificateError::Expired.into());
+        }
+        // As in OpenSSL, the common name counts if there are no alternative names.
+        let common_name = parsed.subject().iter_common_name().find_map(|one| one.as_str().ok());
+        let common_name = common_name.filter(|_| matches!(parsed.subject_alternative_name(), Ok(None)));
+        if !common_name.is_some_and(|common| common.eq_ignore_ascii_case(&name.to_str())) {
+            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    delegate_signatures!(chain);
+}
+
+/// Implements `tls_skip_verify`. A signature by an unknown key proves nothing, and verifying it would refuse
+/// certificates that webpki cannot parse, such as those of X.509 version 1.
+#[derive(Debug)]
+struct Unverified;
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -27,8 +27,6 @@ use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
-/// Least time between two writes of a failing instance that change only the reason, in nanoseconds.
-const REASON_INTERVAL_NANOS: u64 = 300 * 1_000_000_000;
 /// Number of bytes of the digest in an instance's ID.
 const ID_DIGEST_BYTES: usize = 12;
 /// Maximum number of characters of a namespace that an error quotes.
@@ -43,7 +41,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
-    let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);
+    let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
         if let Err(reason) = difference.add(service) {
@@ -68,7 +66,6 @@ struct Difference<'a> {
     /// The permissions of the service token.
     grant: Result<Authorization, AuthError>,
     state: &'a State,
-    now_unix_nanos: i64,
     /// IDs of the accepted instances.
     accepted: BTreeSet<Arc<str>>,
     /// The usage of each namespace that the accepted instances enlarge.
@@ -77,9 +74,9 @@ struct Difference<'a> {
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Result<Authorization, AuthError>, state: &'a State, ctx: &Ctx) -> Difference<'a> {
+    fn new(node: &'a Node, grant: Result<Authorization, AuthError>, state: &'a State) -> Difference<'a> {
         let (accepted, usage, put) = Default::default();
-        Difference { node, grant, state, now_unix_nanos: ctx.wall.unix_nanos(), accepted, usage, put }
+        Difference { node, grant, state, accepted, usage, put }
     }
 
     /// Accepts an instance, or returns the reason for refusing it.
@@ -94,11 +91,14 @@ impl<'a> Difference<'a> {
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
         if let (Some(stored), None) = (stored, service.passing) {
-            spec.failure.clone_from(&stored.spec.failure);
+            // An instance that stays failing takes the newer reason, if there is one.
+            if stored.spec.failure.is_none() || service.reason.is_empty() {
+                spec.failure.clone_from(&stored.spec.failure);
+            }
         }
         self.reserve(&spec, stored)?;
         self.accepted.insert(Arc::clone(&spec.name.id));
-        if stored.is_none_or(|stored| is_worth_writing(&spec, stored, self.now_unix_nanos)) {
+        if stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
             self.put.push(spec);
         }
         Ok(())
@@ -169,8 +169,8 @@ fn spec_of(node_id: &str, service: &PublishedService) -> Result<InstanceSpec, St
         tags: service.tags.iter().map(|tag| tag.as_str().into()).collect(),
         failure: match service.passing {
             Some(true) => None,
-            Some(false) => Some(printable_reason(&service.reason).into()),
-            None => Some(NO_RESULT.into()),
+            None if service.reason.is_empty() => Some(NO_RESULT.into()),
+            Some(false) | None => Some(printable_reason(&service.reason).into()),
         },
         name: InstanceName { namespace: namespace.into(), service: service.name.as_str().into(), id: id.into() },
     })
@@ -197,19 +197,11 @@ fn printable_reason(reason: &str) -> String {
     kept.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
 }
 
-/// Returns whether an instance differs enough from the stored one. The order of tags does not count, and a reason that
-/// changes with every probe is written only now and then.
-fn is_worth_writing(spec: &InstanceSpec, stored: &Instance, now_unix_nanos: i64) -> bool {
+/// Returns whether an instance differs from the stored one. The order of tags does not count.
+fn is_worth_writing(spec: &InstanceSpec, stored: &Instance) -> bool {
     let (old, new) = (&stored.spec.tags, &spec.tags);
-    if old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>() {
-        return true;
-    }
-    match (&stored.spec.failure, &spec.failure) {
-        (Some(old), Some(new)) => {
-            old != new && (**old == *NO_RESULT || now_unix_nanos.abs_diff(stored.reported_at) >= REASON_INTERVAL_NANOS)
-        }
-        (old, new) => old != new,
-    }
+    stored.spec.failure != spec.failure
+        || old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>()
 }
 
 /// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.

@@ -137,13 +137,15 @@ fn only_a_difference_is_written() {
     assert!(world.publish(&[failing("refused", web()), db()]), "the first result replaces the lack of one");
     let Some(Command::ServicesUpdate(update)) = world.written.last() else { panic!() };
     assert_eq!((update.put.len(), update.remove.len()), (1, 0));
-    assert!(!world.publish(&[failing("timed out", web()), db()]) && !world.publish(&[db(), unknown()]));
-    world.ctx.wall = WallTime::from_unix_nanos(NOW + 300_000_000_000);
+    assert!(world.publish(&[failing("timed out", web()), db()]) && !world.publish(&[db(), unknown()]));
+    let undecided = || PublishedService { passing: None, ..failing("refused", web()) };
+    assert!(world.publish(&[undecided(), db()]));
     assert!(!world.publish(&[failing("refused", web()), db()]));
     assert!(world.publish(&[failing(&format!("\x1b{}", "é".repeat(500)), web()), db()]));
     assert_eq!(world.instances(&[("Prefix", text("w"))])[0].reason, format!(" {}", "é".repeat(127)));
     assert!(world.publish(&[web()]) && world.instances(&[]).len() == 1);
     assert!(!world.publish(&[unknown()]) && !world.publish(&[service("web", 80, &["b", "a"])]));
+    assert!(!world.publish(&[undecided()]));
     assert!(world.publish(&[service("web", 80, &["a"])]));
     let log =
         format!("{:?}", world.written.iter().filter(|it| matches!(it, Command::ServicesUpdate(_))).collect::<Vec<_>>());

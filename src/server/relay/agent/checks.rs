@@ -20,14 +20,18 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(10);
 /// Lateness of a timer beyond which the process counts as having stalled.
 const STALL_MIN: Duration = Duration::from_millis(100);
 
+/// Bounds of the pause between two reports of a node that change only reasons. It doubles while they keep changing.
+const REASON_PAUSE_MIN: Duration = Duration::from_secs(1);
+const REASON_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// The health of an instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     /// Too few probes in a row have passed or failed.
     Unknown,
     Passing,
-    /// The check fails, for the reason that made it reach its threshold.
-    Failing(String),
+    /// The check fails, or has not yet passed often enough since.
+    Failing,
 }
 
 /// A service with the state of its check.
@@ -35,6 +39,10 @@ pub(super) enum Health {
 pub(super) struct Instance {
     pub(super) service: Service,
     pub(super) health: Health,
+    /// The reason why the check does not pass, by its last probe; empty if it passes or has had none.
+    pub(super) reason: String,
+    /// Whether the reason has changed since it was last reported.
+    has_new_reason: bool,
     /// Consecutive failed probes.
     failures: u32,
     /// Consecutive passed probes.
@@ -49,7 +57,16 @@ impl Instance {
     fn new(service: Service) -> Instance {
         let health = if service.check.is_some() { Health::Unknown } else { Health::Passing };
         let schedule = Schedule::new(service.check.as_ref().map_or(Duration::ZERO, |check| check.interval));
-        Instance { service, health, failures: 0, successes: 0, probing: None, schedule }
+        Instance {
+            service,
+            health,
+            reason: String::new(),
+            has_new_reason: false,
+            failures: 0,
+            successes: 0,
+            probing: None,
+            schedule,
+        }
     }
 
     fn due(&self) -> Option<Instant> {
@@ -71,19 +88,30 @@ impl Instance {
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
         self.successes = if result.is_ok() { self.successes.saturating_add(1) } else { 0 };
         let Some(Check { failures, successes, .. }) = self.service.check else { return false };
-        match (result, &self.health) {
-            (Ok(()), Health::Unknown | Health::Failing(_)) if self.successes >= successes => {
-                step.log(Level::Info, format!("check passes: {}", describe(&self.service)));
-                self.health = Health::Passing;
-            }
-            (Err(reason), Health::Unknown | Health::Passing) if self.failures >= failures => {
-                let reason = bounded(reason);
-                step.log(Level::Warn, format!("check fails: {} reason={reason:?}", describe(&self.service)));
-                self.health = Health::Failing(reason);
-            }
-            _ => return false,
+        let (health, reason) = match result {
+            Err(reason) if self.failures >= failures => (Health::Failing, bounded(reason)),
+            _ if self.successes >= successes || self.health == Health::Passing => (Health::Passing, String::new()),
+            Err(reason) => (self.health, bounded(reason)),
+            Ok(()) => (self.health, format!("the check has not yet passed {successes} times in a row")),
+        };
+        let has_changed = health != self.health;
+        self.has_new_reason |= reason != self.reason;
+        (self.health, self.reason) = (health, reason);
+        if has_changed {
+            self.report(step);
         }
-        true
+        has_changed
+    }
+
+    /// Logs the health and the reason, which are about to be published.
+    fn report(&mut self, step: &mut Step<'_>) {
+        self.has_new_reason = false;
+        let name = describe(&self.service);
+        match self.health {
+            Health::Passing => step.log(Level::Info, format!("check passes: {name}")),
+            Health::Failing => step.log(Level::Warn, format!("check fails: {name} reason={:?}", self.reason)),
+            Health::Unknown => {}
+        }
     }
 }
 
@@ -107,6 +135,10 @@ pub(super) struct Checks {
     last_ticket: u64,
     /// The earliest time at which an instance is due, which is asked for after every input of the relay.
     due: Option<Instant>,
+    /// The earliest time at which new reasons are reported, and the pause that ends then.
+    reasons_at: Instant,
+    reason_pause: Duration,
+    has_new_reasons: bool,
 }
 
 impl Checks {
@@ -116,11 +148,25 @@ impl Checks {
 
     /// Returns the time at which to call [`Checks::on_due`].
     pub(super) fn due(&self) -> Option<Instant> {
-        self.due
+        self.due.into_iter().chain(self.has_new_reasons.then_some(self.reasons_at)).min()
     }
 
     fn update_due(&mut self) {
         self.due = self.instances.iter().filter_map(Instance::due).min();
+        self.has_new_reasons = self.instances.iter().any(|instance| instance.has_new_reason);
+    }
+
+    /// Reports the reasons that have changed, unless the pause lasts. Returns whether it did.
+    fn report_reasons(&mut self, step: &mut Step<'_>) -> bool {
+        if !self.has_new_reasons || step.now < self.reasons_at {
+            return false;
+        }
+        let was_quiet = step.now - self.reasons_at >= REASON_PAUSE_MAX;
+        let longest = if was_quiet { REASON_PAUSE_MIN } else { REASON_PAUSE_MAX };
+        self.reason_pause = (self.reason_pause * 2).clamp(REASON_PAUSE_MIN, longest);
+        self.reasons_at = step.now + self.reason_pause;
+        self.instances.iter_mut().filter(|one| one.has_new_reason).for_each(|one| one.report(step));
+        true
     }
 
     /// Makes up for a stall of the process, so that the missed probes do not start together, and those in progress get
@@ -150,11 +196,11 @@ impl Checks {
         self.update_due();
     }
 
-    /// Starts the probes that are due, and fails those that are overdue. Returns whether any health has changed.
+    /// Starts the probes that are due, and fails those that are overdue. Returns whether to publish.
     pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
         let now = step.now;
         self.absorb_stall(now);
-        let mut has_changed = false;
+        let mut has_changed = self.report_reasons(step);
         for instance in self.instances.iter_mut().filter(|instance| instance.due().is_some_and(|at| at <= now)) {
             if instance.probing.is_some() {
                 has_changed |= instance.on_result(step, Err("the probe did not end in time"));

@@ -263,7 +263,7 @@ impl NodeAgent {
         let mut failing: BTreeMap<String, u32> = BTreeMap::new();
         for instance in self.agent.iter().flat_map(Agent::instances) {
             let label = format!("{}/{}", instance.service.namespace, instance.service.name);
-            *failing.entry(label).or_default() += u32::from(matches!(instance.health, Health::Failing(_)));
+            *failing.entry(label).or_default() += u32::from(instance.health == Health::Failing);
         }
         metrics.clear_labelled(Id::RelayChecksFailing);
         for (label, count) in failing {

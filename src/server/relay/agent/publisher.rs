@@ -85,12 +85,13 @@ impl Publisher {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
-        let published = |Instance { service, health, .. }: &Instance| {
+        let published = |Instance { service, health, reason, .. }: &Instance| {
             let (passing, reason) = match health {
                 Health::Passing => (Some(true), ""),
-                Health::Failing(reason) => (Some(false), reason.as_str()),
-                Health::Unknown if self.is_health_stale => (Some(false), "the check has not passed yet"),
-                Health::Unknown => (None, ""),
+                Health::Failing => (Some(false), reason.as_str()),
+                Health::Unknown if !self.is_health_stale => (None, reason.as_str()),
+                Health::Unknown if reason.is_empty() => (Some(false), "the check has not passed yet"),
+                Health::Unknown => (Some(false), reason.as_str()),
             };
             PublishedService {
                 namespace: service.namespace.clone(),

@@ -111,3 +111,20 @@ fn only_consecutive_successes_list() {
         assert_eq!(rig.passing(), passing);
     }
 }
+
+#[test]
+fn the_reason_follows_the_last_probe_at_a_bounded_rate() {
+    let mut rig = Rig::new(&sites(1, 1));
+    for (results, seconds, changes) in [
+        (vec!["refused"], 5, 1..=1),
+        (vec!["status 503"], 1, 1..=1),
+        (vec!["status 500", "status 502"], 3600, 60..=66),
+        (vec!["refused"], 600, 1..=2),
+        (vec!["status 503"], 1, 1..=1),
+    ] {
+        (rig.results, rig.changes) = (results, 0);
+        rig.run(seconds);
+        assert!(changes.contains(&rig.changes), "{:?}: {}", rig.results, rig.changes);
+        assert!(rig.results.contains(&rig.checks.instances()[0].reason.as_str()));
+    }
+}

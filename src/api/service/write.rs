@@ -36,15 +36,16 @@ const NO_RESULT: &str = "the check has no result yet";
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent } = arguments(request)?;
+    let AgentPublication { request: args, agent, stale } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state);
+    let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
-        if let Err(reason) = difference.add(service) {
+        if let Err(reason) = difference.add(service, stale.contains(&position)) {
             refused.push(RefusedService { position, reason });
         }
     }
@@ -80,7 +81,7 @@ impl<'a> Difference<'a> {
     }
 
     /// Accepts an instance, or returns the reason for refusing it.
-    fn add(&mut self, service: &PublishedService) -> Result<(), String> {
+    fn add(&mut self, service: &PublishedService, is_stale: bool) -> Result<(), String> {
         if self.accepted.len() >= SERVICES_PER_NODE_MAX {
             return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
         }
@@ -90,7 +91,8 @@ impl<'a> Difference<'a> {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
-        if let (Some(stored), None) = (stored, service.passing) {
+        let lacks_result = service.passing.is_none() || is_stale;
+        if let Some(stored) = stored.filter(|stored| lacks_result && keeps_health(stored, is_stale)) {
             // An instance that stays failing takes the newer reason, if there is one.
             if stored.spec.failure.is_none() || service.reason.is_empty() {
                 spec.failure.clone_from(&stored.spec.failure);
@@ -153,6 +155,12 @@ impl<'a> Difference<'a> {
             put: self.put,
         }
     }
+}
+
+/// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says
+/// that this health is from before an outage or a reboot.
+fn keeps_health(_stored: &Instance, is_stale: bool) -> bool {
+    !is_stale
 }
 
 /// Validates a published instance, and derives its ID.

@@ -43,6 +43,9 @@ wire_structs! {
     }
     /// Arguments of Holdfast.ServicePublish.
     pub struct AgentPublication {
+        /// Positions of the instances whose check has no result and whose stored health is from before an outage or a
+        /// reboot. They are sent as failing, for servers that do not know this field.
+        stale: Vec<u64> = "HoldfastStale",
         ..request: ServicePublishRequest,
         ..agent: AgentFields,
     }

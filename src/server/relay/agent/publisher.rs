@@ -38,6 +38,10 @@ pub(super) struct Publisher {
     not_before: Instant,
     /// The names of the instances in the publication in flight.
     in_flight: Option<Vec<String>>,
+    /// Whether the last publication that was sent has the present set and health.
+    is_sent: bool,
+    /// See [`Publisher::is_current`].
+    is_current: bool,
     /// Whether a check without a result is published as failing, instead of keeping the stored health.
     is_health_stale: bool,
     /// Interval after which a successful publication is repeated.
@@ -62,21 +66,30 @@ impl Publisher {
         self.due.filter(|_| self.in_flight.is_none())
     }
 
+    /// Whether the servers have answered a publication with the present set and health. Pending repeats, and retries of
+    /// refused instances, do not count.
+    #[allow(dead_code)]
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
     /// Publishes a change of health as soon as the pause or the backoff allows.
     pub(super) fn on_health_changed(&mut self) {
+        (self.is_sent, self.is_current) = (false, false);
         self.due = Some(self.not_before);
     }
 
     /// Publishes again if the stored instances have changed without this agent, as by a restore or a deletion.
     pub(super) fn on_revision(&mut self, revision: u64) {
         if std::mem::replace(&mut self.revision, revision) != revision {
-            self.due = Some(self.not_before);
+            self.on_health_changed();
         }
     }
 
     /// Publishes at once, after a registration or a change of the configuration.
     pub(super) fn publish_now(&mut self, now: Instant, is_health_stale: bool) {
-        (self.due, self.not_before) = (Some(now), now);
+        self.not_before = now;
+        self.on_health_changed();
         self.is_health_stale |= is_health_stale;
     }
 
@@ -103,8 +116,10 @@ impl Publisher {
                 reason: reason.to_owned(),
             }
         };
-        let body = info.publication(instances.iter().map(published).collect());
-        self.due = None;
+        let is_stale = |instance: &Instance| self.is_health_stale && instance.health == Health::Unknown;
+        let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
+        let body = info.publication(instances.iter().map(published).collect(), stale);
+        (self.due, self.is_sent) = (None, true);
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
             channel: Channel::Services,
@@ -139,6 +154,7 @@ impl Publisher {
             step.log(Level::Error, line.clone());
         }
         self.refused = lines;
+        self.is_current = self.is_sent;
         self.not_before = step.now + PAUSE;
         if self.due.is_some() {
             self.due = Some(self.not_before);

@@ -13,7 +13,7 @@ use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
 use crate::server::io::{NodeOutput, NodeSetup, Token};
-use crate::wire::body::node_agent::{AgentHeartbeat, AgentRegistration, Claimant, NODE_HELD};
+use crate::wire::body::node_agent::{AgentHeartbeat, AgentPublication, AgentRegistration, Claimant, NODE_HELD};
 use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::msgpack::Msg;
@@ -331,6 +331,7 @@ fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
     rig.run(seconds(5));
     assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
+    assert_eq!(rig.sent::<AgentPublication>(PUBLISH)[0].stale, [0]);
     rig.answer(Channel::Services, Ok(ServicePublishResponse::default().to_bytes()));
     rig.run(Duration::ZERO);
     assert_eq!(rig.heartbeats().len(), 1);

@@ -35,6 +35,13 @@ pub struct Service {
     pub check: Option<Check>,
 }
 
+impl Service {
+    /// Returns the values that tell the instance from the others on its node.
+    pub(crate) fn identity(&self) -> (&str, &str, Option<IpAddr>, u16) {
+        (&self.namespace, &self.name, self.address, self.port)
+    }
+}
+
 /// A periodic health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -331,6 +331,7 @@ pub const KEYS: &[Key] = &[
     unset("node.meta.*", Kind::Text, "none", "The node's metadata of that name"),
     unset("node.token_file", Kind::Path, "none", "The file with the token that may publish the node's services"),
     unset("node.intro_token_file", Kind::Path, "none", "The file with the node's introduction token"),
+    unset("node.services_dir", Kind::Path, "none", "The directory with one file for each further service"),
     unset("node.service", Kind::Services, "none", "The services that the node publishes"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
     unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),

@@ -62,9 +62,15 @@ impl Reader {
         self.errors.push(error);
     }
 
-    /// Reads the file. If it is not valid TOML, only the syntax errors are reported, since other errors may follow from
-    /// them.
+    /// Reads the file.
     pub(super) fn read_file(&mut self, text: &str) {
+        if let Some((lines, table)) = self.parse(text) {
+            self.read_table(&lines, "", &table);
+        }
+    }
+
+    /// Parses TOML. Returns `None` after reporting syntax errors, since other errors may follow from them.
+    fn parse<'a>(&mut self, text: &'a str) -> Option<(Lines, DeTable<'a>)> {
         let (table, broken) = DeTable::parse_recoverable(text);
         let lines = Lines::of(text);
         for error in &broken {
@@ -72,9 +78,7 @@ impl Reader {
             let typeset = line.checked_sub(1).and_then(|at| text.lines().nth(at)).and_then(typeset);
             self.error(line, "", typeset.unwrap_or_else(|| error.message().replace('\n', "; ")));
         }
-        if broken.is_empty() {
-            self.read_table(&lines, "", table.get_ref());
-        }
+        broken.is_empty().then(|| (lines, table.into_inner()))
     }
 
     fn read_table(&mut self, lines: &Lines, prefix: &str, table: &DeTable<'_>) {

@@ -28,7 +28,13 @@ pub(crate) struct NodeConfig {
     pub(crate) token_file: Option<PathBuf>,
     /// `node.intro_token_file`
     pub(crate) intro_token_file: Option<PathBuf>,
-    /// `[[node.service]]`
+    /// `node.services_dir`
+    pub(crate) services_dir: Option<PathBuf>,
+    /// The files of that directory that describe a service.
+    pub(super) service_files: Vec<PathBuf>,
+    /// Its files that may be meant to describe a service, but do not.
+    pub(crate) unused_files: Vec<PathBuf>,
+    /// `[[node.service]]`, followed by the service of each of `service_files`.
     pub(crate) services: Vec<Service>,
     pub(super) places: Places,
 }
@@ -67,6 +73,7 @@ impl NodeConfig {
                 files.push(("node.service.check.tls_ca_file", file));
             }
         }
+        files.extend(self.services_dir.iter().chain(&self.service_files).map(|file| ("node.services_dir", &**file)));
         files.dedup();
         files
     }
@@ -79,8 +86,17 @@ impl NodeConfig {
 
     /// Returns a warning if services are configured in vain.
     pub(crate) fn warning(&self) -> Option<String> {
-        let text = "[[node.service]] has no effect: services are published by a relay with node.enabled = true";
-        (!self.enabled && !self.services.is_empty()).then(|| text.to_owned())
+        if !self.unused_files.is_empty() {
+            let files = &self.unused_files;
+            return Some(format!("node.services_dir: ignoring files that are empty or not named *.toml: {files:?}"));
+        }
+        let key = if self.services.is_empty() {
+            self.services_dir.as_ref().and(Some("node.services_dir"))?
+        } else {
+            "[[node.service]]"
+        };
+        (!self.enabled)
+            .then(|| format!("{key} has no effect: services are published by a relay with node.enabled = true"))
     }
 
     /// Describes the node for `/v1/agent/self`. Checks are left out, because their URLs may contain credentials.
@@ -94,6 +110,7 @@ impl NodeConfig {
             "Pool": self.pool,
             "TokenFile": path_text(&self.token_file),
             "IntroTokenFile": path_text(&self.intro_token_file),
+            "ServicesDir": path_text(&self.services_dir),
             "Services": self.services.iter().map(|service| service.name.as_str()).collect::<Vec<_>>(),
         })
     }

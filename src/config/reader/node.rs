@@ -1,6 +1,7 @@
 //! Reads `[[node.service]]`, whose keys repeat and so are not in the table of keys, and checks `[node]` as a whole.
 
 mod http_options;
+mod service_file;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -227,6 +228,9 @@ impl Values {
                 Some(Checked::Services(services)) => services,
                 _ => Vec::new(),
             },
+            services_dir: self.path("node.services_dir"),
+            service_files: Vec::new(),
+            unused_files: Vec::new(),
             places: Places(of_node.map(|(name, set)| (name.clone(), place(set.line))).collect()),
         }
     }
@@ -240,7 +244,7 @@ impl Values {
 fn advice(name: &str, known: &[&str], key: &str) -> String {
     let in_node = format!("node.{key}");
     if keys::find(&in_node).is_some() || keys::is_table(&in_node) {
-        return format!("{in_node} must come before the first [[{SERVICE}]]");
+        return format!("{in_node} must come before the first [[{SERVICE}]] of the main file");
     }
     if CHECK_KEYS.contains(&key) {
         return format!("the nearest known name is {CHECK}.{key}");

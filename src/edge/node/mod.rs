@@ -6,6 +6,7 @@
 mod host_info;
 pub(in crate::edge) mod identity;
 mod probe;
+pub(in crate::edge) mod services_dir;
 pub(in crate::edge) mod state_dir;
 mod stats;
 

@@ -65,7 +65,7 @@ impl ConfigSource {
         self.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string())
     }
 
-    /// Reads and checks the file.
+    /// Reads and checks the file, and those of `node.services_dir`.
     ///
     /// # Errors
     /// Every problem found, one per line, with the file's name.
@@ -78,8 +78,10 @@ impl ConfigSource {
             }
             None => String::new(),
         };
-        Config::parse(&name, &text, &self.overrides, &self.host_name)
-            .map_err(|errors| errors.iter().map(ToString::to_string).collect())
+        let mut config = Config::parse(&name, &text, &self.overrides, &self.host_name)
+            .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        node::services_dir::read(&mut config.node)?;
+        Ok(config)
     }
 
     /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse.

@@ -75,9 +75,7 @@ impl Instance {
 
     /// Whether `other` is this instance with the same check, so that the results so far apply to it.
     fn continues_as(&self, other: &Service) -> bool {
-        let own = &self.service;
-        (&own.namespace, &own.name, own.address, own.port, &own.check)
-            == (&other.namespace, &other.name, other.address, other.port, &other.check)
+        self.service.identity() == other.identity() && self.service.check == other.check
     }
 
     /// Records the result of the probe in progress. Returns whether the health has changed.

@@ -33,6 +33,10 @@ const ID_DIGEST_BYTES: usize = 12;
 const QUOTED_CHARS_MAX: usize = 128;
 /// The reason for a new instance whose check has no result.
 const NO_RESULT: &str = "the check has no result yet";
+const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
+
+/// The permissions of a service token.
+type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -64,20 +68,21 @@ pub(in crate::api) fn finish_publish(refused: &[RefusedService], index: Index) -
 /// Compares the instances that a node publishes with the stored ones.
 struct Difference<'a> {
     node: &'a Node,
-    /// The permissions of the service token.
-    grant: Result<Authorization, AuthError>,
+    grant: Grant,
     state: &'a State,
     /// IDs of the accepted instances.
     accepted: BTreeSet<Arc<str>>,
     /// The usage of each namespace that the accepted instances enlarge.
     usage: BTreeMap<Arc<str>, ServiceUsage>,
     put: Vec<InstanceSpec>,
+    /// The services, by namespace and name, that the token may not publish, each with the reason.
+    denied: BTreeMap<(Arc<str>, Arc<str>), String>,
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Result<Authorization, AuthError>, state: &'a State) -> Difference<'a> {
-        let (accepted, usage, put) = Default::default();
-        Difference { node, grant, state, accepted, usage, put }
+    fn new(node: &'a Node, grant: Grant, state: &'a State) -> Difference<'a> {
+        let (accepted, usage, put, denied) = Default::default();
+        Difference { node, grant, state, accepted, usage, put, denied }
     }
 
     /// Accepts an instance, or returns the reason for refusing it.
@@ -86,7 +91,14 @@ impl<'a> Difference<'a> {
             return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
         }
         let mut spec = spec_of(&self.node.id, service)?;
-        self.check_namespace(&spec.name.namespace)?;
+        let InstanceName { namespace, service: name, .. } = &spec.name;
+        if let Some(reason) = denial(&self.grant, namespace) {
+            self.denied.insert((Arc::clone(namespace), Arc::clone(name)), reason.clone());
+            return Err(reason);
+        }
+        if self.state.namespace(namespace).is_none() {
+            return Err(format!("namespace {:?} does not exist; create it or name another", quoted(namespace)));
+        }
         if self.accepted.contains(&spec.name.id) {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
@@ -104,24 +116,6 @@ impl<'a> Difference<'a> {
             self.put.push(spec);
         }
         Ok(())
-    }
-
-    /// Checks that the service token may publish in a namespace, and that the namespace exists.
-    fn check_namespace(&self, namespace: &str) -> Result<(), String> {
-        let quoted = || namespace.chars().take(QUOTED_CHARS_MAX).collect::<String>();
-        let cause = match &self.grant {
-            Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => {
-                return match self.state.namespace(namespace) {
-                    Some(_) => Ok(()),
-                    None => Err(format!("namespace {:?} does not exist; create it or name another", quoted())),
-                };
-            }
-            Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
-            Ok(_) => "the node's token lacks the permission",
-            Err(AuthError::Expired) => "the node's token has expired",
-            Err(_) => "the node's token is unknown, deleted or expired",
-        };
-        Err(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted()))
     }
 
     /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
@@ -145,7 +139,22 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
-    fn into_update(self) -> ServicesUpdate {
+    /// Keeps the stored instances of the denied services, unlisted, so that operators and alerts see them. Nothing of
+    /// the request enters them.
+    fn keep_denied(&mut self) {
+        for Instance { spec, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
+            let reason = self.denied.get(&(Arc::clone(&spec.name.namespace), Arc::clone(&spec.name.service)));
+            let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) else { continue };
+            self.accepted.insert(Arc::clone(&spec.name.id));
+            let failure = Some(printable_reason(reason).into());
+            if spec.failure != failure {
+                self.put.push(InstanceSpec { failure, ..spec.clone() });
+            }
+        }
+    }
+
+    fn into_update(mut self) -> ServicesUpdate {
+        self.keep_denied();
         let stored = self.state.instances_on(&self.node.id).map(|instance| &instance.spec.name);
         ServicesUpdate {
             node_id: Arc::clone(&self.node.id),
@@ -155,6 +164,22 @@ impl<'a> Difference<'a> {
             put: self.put,
         }
     }
+}
+
+/// Returns the reason why a service token may not publish in a namespace, if any.
+fn denial(grant: &Grant, namespace: &str) -> Option<String> {
+    let cause = match grant {
+        Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => return None,
+        Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
+        Ok(_) => "the node's token lacks the permission",
+        Err(AuthError::Expired) => "the node's token has expired",
+        Err(_) => UNKNOWN_TOKEN,
+    };
+    Some(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted(namespace)))
+}
+
+fn quoted(namespace: &str) -> String {
+    namespace.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
 /// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says

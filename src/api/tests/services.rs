@@ -225,8 +225,15 @@ fn the_service_token_needs_submit_job() {
         let refused = world.publish_with(token, &services).refused;
         assert_eq!(refused.iter().map(|one| one.position).collect::<Vec<_>>(), positions);
         assert!(refused[0].reason.starts_with(cause) && refused[0].reason.ends_with("in namespace \"default\""));
-        assert_eq!(world.instances(&[("Namespace", text("*"))]).len(), 2 - positions.len());
+        let kept = world.instances(&[("Namespace", text("*"))]);
+        assert_eq!((kept.len(), &kept[0].reason), (2, &refused[0].reason));
+        assert_eq!(world.web(&[("Namespace", text("*"))]).services.len(), 2 - positions.len());
+        for changed in [service("web", 80, &["new"]), service("web", 81, &[]), failing("x", service("web", 80, &[]))] {
+            assert_eq!(world.publish_with(token, &[changed, service("db", 1, &[]), services[1].clone()]).meta.index, 0);
+        }
     }
+    world.publish_with(NOBODY, &[]);
+    assert_eq!(world.instances(&[]), [], "a node may always withdraw its own");
 }
 
 #[test]

@@ -247,7 +247,8 @@ methods! {
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
-        "own secret" (nomad "no such call"), Audit::with(&[Secret("ServiceToken"), Objects("Services", &["Name"])]);
+        "own secret" (nomad "no such call"),
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;

@@ -217,7 +217,10 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
-        Finish::ServicePublish(refused) => service::write::finish_publish(refused, index),
+        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, index),
+        Finish::ServicePublishWithToken(refused, why) => {
+            service::write::finish_publish(refused, Some(why.clone()), index)
+        }
         Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),
     })

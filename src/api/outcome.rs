@@ -262,6 +262,8 @@ pub enum Finish {
     KvSessionRenewed(Arc<str>),
     /// Holdfast.ServicePublish: the instances that were refused.
     ServicePublish(Vec<RefusedService>),
+    /// Holdfast.ServicePublish with a new token: also the reason why that was not used, which is empty if it was.
+    ServicePublishWithToken(Vec<RefusedService>, String),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }

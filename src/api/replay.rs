@@ -91,7 +91,8 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         | Finish::SessionOpen { .. }
         | Finish::SessionKept { .. }
         | Finish::KvSessionRenewed(_)
-        | Finish::ServicePublish(_) => {}
+        | Finish::ServicePublish(_)
+        | Finish::ServicePublishWithToken(..) => {}
         Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {
             let is_register = matches!(finish, Finish::NodeRegister { .. });

@@ -221,6 +221,38 @@ fn services_and_calls_to_the_node_need_their_permissions() {
 }
 
 #[test]
+fn a_refused_token_changes_nothing_at_a_reload_and_unlists_at_a_start() {
+    const MISTYPED: &str = "5ec0de00-0000-4000-8000-000000000001";
+    let server = Daemon::start(ACLS);
+    let management = bootstrap(&server);
+    let [narrow, first, second] = ["read-job", "submit-job", "submit-job"].map(|right| {
+        token_with(&server, &management, right, &format!("namespace \"default\" {{\n capabilities = [{right:?}]\n}}\n"))
+    });
+    let file = secret_file(&server, "token", &first);
+    let mut agent = start_agent(&server, &format!("relay.token_file = {file:?}\nnode.token_file = {file:?}\n{DB}"));
+    let listed = until_listed(&server, &management, "db", 1);
+    for (token, line, is_refused) in [
+        (MISTYPED, "stays in use: reason=\"the node's token is unknown", true),
+        (&narrow, "stays in use: reason=\"the node's token lacks", true),
+        (&second, "the new token of node.token_file is in use", false),
+    ] {
+        secret_file(&server, "token", token);
+        agent.reload();
+        agent.log.until(line);
+        let health = || get(&agent, "", "/v1/holdfast/health");
+        eventually("the condition", || (health().text().contains("node_token_refused") == is_refused).then_some(()));
+        assert_eq!(until_listed(&server, &management, "db", 1), listed);
+        assert_eq!(agent.log.count(token) + server.log.count(token), 0);
+    }
+    secret_file(&server, "token", MISTYPED);
+    agent.stop();
+    let agent = agent.setup.start();
+    agent.log.until("the servers refuse a service");
+    let kept = get(&server, &management, "/v1/holdfast/service-instances").json();
+    assert!(text(&kept[0]["Reason"]).starts_with("the node's token is unknown"), "{kept}");
+}
+
+#[test]
 fn an_introduction_token_must_fit_until_it_expires() {
     let server = Daemon::start(ACLS);
     let management = bootstrap(&server);

@@ -19,7 +19,7 @@ use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
 use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
-use crate::wire::body::node_agent::AgentPublication;
+use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
@@ -40,12 +40,20 @@ type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent, stale } = arguments(request)?;
+    let AgentPublication { request: args, agent, stale, new_token } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
-    let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state);
+    let old = identify(&args.service_token, state, ctx);
+    let (grant, token_refusal) = match new_token.map(|token| identify(&token, state, ctx)) {
+        Some(new) => match shortfall(&new, &old, &args.services) {
+            Some(reason) => (old, Some(reason)),
+            None => (new, Some(String::new())),
+        },
+        None => (old, None),
+    };
+    let mut difference = Difference::new(node, grant, state);
     let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
@@ -55,14 +63,23 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     }
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() {
-        return finish_publish(&refused, Index(0));
+        return finish_publish(&refused, token_refusal, Index(0));
     }
-    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish: Finish::ServicePublish(refused) })
+    let finish = match token_refusal {
+        Some(why) => Finish::ServicePublishWithToken(refused, why),
+        None => Finish::ServicePublish(refused),
+    };
+    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish })
 }
 
 /// Builds the reply of Holdfast.ServicePublish.
-pub(in crate::api) fn finish_publish(refused: &[RefusedService], index: Index) -> HandlerResult {
-    Ok(body(&ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } }))
+pub(in crate::api) fn finish_publish(
+    refused: &[RefusedService],
+    token_refusal: Option<String>,
+    index: Index,
+) -> HandlerResult {
+    let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
+    Ok(if token_refusal.is_some() { body(&AgentPublicationReply { token_refusal, reply }) } else { body(&reply) })
 }
 
 /// Compares the instances that a node publishes with the stored ones.
@@ -176,6 +193,15 @@ fn denial(grant: &Grant, namespace: &str) -> Option<String> {
         Err(_) => UNKNOWN_TOKEN,
     };
     Some(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted(namespace)))
+}
+
+/// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid
+/// while the old one is valid.
+fn shortfall(new: &Grant, old: &Grant, services: &[PublishedService]) -> Option<String> {
+    let namespaces = services.iter().map(|service| namespace_or_default(&service.namespace));
+    let lost = namespaces.filter(|namespace| denial(old, namespace).is_none()).find_map(|one| denial(new, one));
+    let is_old_valid = old.as_ref().is_ok_and(|old| !matches!(old.identity, Identity::Anonymous));
+    lost.or_else(|| (new.is_err() && is_old_valid).then(|| UNKNOWN_TOKEN.to_owned()))
 }
 
 fn quoted(namespace: &str) -> String {

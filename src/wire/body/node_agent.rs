@@ -5,7 +5,7 @@ use crate::wire_structs;
 
 use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
 use super::query::QueryOptions;
-use super::service::ServicePublishRequest;
+use super::service::{ServicePublishRequest, ServicePublishResponse};
 
 /// The node attribute with the boot ID of the machine that holds the node: that of its running kernel, extended by the
 /// identity of the agent's state directory, because containers share a kernel.
@@ -46,8 +46,16 @@ wire_structs! {
         /// Positions of the instances whose check has no result and whose stored health is from before an outage or a
         /// reboot. They are sent as failing, for servers that do not know this field.
         stale: Vec<u64> = "HoldfastStale",
+        /// The token of a reload, which the servers use instead of the service token unless it permits less.
+        new_token: Option<String> = "HoldfastNewToken",
         ..request: ServicePublishRequest,
         ..agent: AgentFields,
+    }
+    /// Reply of Holdfast.ServicePublish to a request with a new token.
+    pub struct AgentPublicationReply {
+        /// The reason why the new token was not used; empty if it was. `None` from servers that do not try it.
+        token_refusal: Option<String> = "HoldfastTokenRefusal",
+        ..reply: ServicePublishResponse,
     }
     /// A machine that has a node's ID and secret. The reply of Holdfast.NodeHolder.
     pub struct Claimant {

@@ -193,7 +193,7 @@ impl Agent {
     /// Returns the conditions that will last until an operator acts.
     pub(super) fn faults(&self, now: Instant) -> Vec<Condition> {
         let of_services = self.publisher.fault().filter(|_| self.has_services_to_publish());
-        self.registration.fault(now).into_iter().chain(of_services).collect()
+        self.registration.fault(now).into_iter().chain(of_services).chain(self.publisher.token.fault()).collect()
     }
 
     /// Returns the condition that may end by itself, if any.

@@ -13,6 +13,7 @@ mod served;
 mod step;
 #[cfg(test)]
 mod tests;
+mod token;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

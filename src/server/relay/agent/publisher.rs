@@ -12,12 +12,14 @@ use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
+use crate::wire::body::node_agent::AgentPublicationReply;
+use crate::wire::body::service::{PublishedService, RefusedService};
 use crate::wire::class::{Class, ErrorKind};
 
 use super::checks::{Health, Instance, describe};
 use super::requests::{HostInfo, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
+use super::token::ServiceToken;
 
 /// Time allowed for a publication.
 const REPLY_LIMIT: Duration = Duration::from_secs(15);
@@ -49,6 +51,7 @@ pub(super) struct Publisher {
     /// Index of the last known change to the stored instances; 0 if there are none.
     revision: u64,
     backoff: Backoff,
+    pub(super) token: ServiceToken,
     /// The error of the last publication.
     error: Option<Refusal>,
     /// The instances that the last publication was refused for, with the reasons, as they were logged.
@@ -98,6 +101,7 @@ impl Publisher {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
+        let tokens = self.token.offer(info.setup.service_token.as_ref());
         let published = |Instance { service, health, reason, .. }: &Instance| {
             let (passing, reason) = match health {
                 Health::Passing => (Some(true), ""),
@@ -118,7 +122,7 @@ impl Publisher {
         };
         let is_stale = |instance: &Instance| self.is_health_stale && instance.health == Health::Unknown;
         let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
-        let body = info.publication(instances.iter().map(published).collect(), stale);
+        let body = info.publication(instances.iter().map(published).collect(), stale, tokens);
         (self.due, self.is_sent) = (None, true);
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
@@ -132,8 +136,12 @@ impl Publisher {
     /// Handles the result of the publication in flight.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
-        match decode::<ServicePublishResponse>(result) {
-            Ok(reply) => {
+        match decode::<AgentPublicationReply>(result) {
+            Ok(answer) => {
+                if self.token.on_reply(step, &answer) {
+                    self.on_health_changed();
+                }
+                let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused);
             }
@@ -161,7 +169,7 @@ impl Publisher {
             return;
         }
         self.is_health_stale = false;
-        if self.refused.is_empty() {
+        if self.refused.is_empty() && self.token.fault().is_none() {
             self.backoff.reset();
             self.due = self.repeat_after.map(|time| step.within(time));
             self.repeat_after = self.repeat_after.map(|time| time * 4).filter(|time| *time <= REPEAT_MAX);

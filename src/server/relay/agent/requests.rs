@@ -164,13 +164,18 @@ impl HostInfo<'_> {
     }
 
     /// Returns the body of Holdfast.ServicePublish.
-    pub(super) fn publication(self, services: Vec<PublishedService>, stale: Vec<u64>) -> Arc<[u8]> {
+    pub(super) fn publication(
+        self,
+        services: Vec<PublishedService>,
+        stale: Vec<u64>,
+        (service_token, new_token): (String, Option<String>),
+    ) -> Arc<[u8]> {
         let request = ServicePublishRequest {
             node_id: self.setup.id.clone(),
-            service_token: self.setup.service_token.as_ref().map(|token| token.0.clone()).unwrap_or_default(),
+            service_token,
             services,
             write: self.write(&self.setup.secret.0),
         };
-        AgentPublication { stale, request, agent: self.agent() }.to_shared()
+        AgentPublication { stale, new_token, request, agent: self.agent() }.to_shared()
     }
 }

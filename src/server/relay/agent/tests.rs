@@ -304,6 +304,19 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
 }
 
 #[test]
+fn with_older_servers_a_new_token_waits_until_the_previous_one_is_refused() {
+    let mut rig = Rig::settled();
+    let last_token = |rig: &Rig| rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().service_token;
+    rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("new".into())), ..setup() }));
+    rig.run(seconds(600));
+    assert_eq!(last_token(&rig), SERVICE_TOKEN);
+    let refused = vec![RefusedService::default()];
+    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
+    rig.run(seconds(600));
+    assert_eq!(last_token(&rig), "new");
+}
+
+#[test]
 fn a_refused_change_does_not_stop_the_heartbeats() {
     let mut rig = Rig::settled();
     rig.fail(REGISTER, "invalid node pool");

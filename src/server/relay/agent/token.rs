@@ -1,0 +1,63 @@
+//! Replaces the service token after a reload, unless the servers refuse the new one.
+//!
+//! A publication carries both tokens and the servers choose, so that no instance is unlisted for a trial.
+
+use log::Level;
+
+use crate::base::health::Condition;
+use crate::server::io::Token;
+use crate::wire::body::node_agent::AgentPublicationReply;
+
+use super::step::Step;
+
+const KEPT: &str = "the servers refuse the new token of node.token_file, so the previous one stays in use";
+
+/// The tokens of a node's publications. An empty one stands for none.
+#[derive(Debug, Default)]
+pub(super) struct ServiceToken {
+    /// `None` before the first publication.
+    in_use: Option<Token>,
+    /// The configured token as of the last publication, if it differs.
+    new: Option<Token>,
+    /// The reason why the servers refuse the new token.
+    refusal: Option<String>,
+}
+
+impl ServiceToken {
+    /// Returns the token in use and the new one, if any, for a publication that is sent now.
+    pub(super) fn offer(&mut self, configured: Option<&Token>) -> (String, Option<String>) {
+        let configured = configured.cloned().unwrap_or_default();
+        let in_use = self.in_use.get_or_insert_with(|| configured.clone());
+        let new = (configured != *in_use).then_some(configured);
+        if new != self.new {
+            (self.new, self.refusal) = (new, None);
+        }
+        (in_use.0.clone(), self.new.as_ref().map(|new| new.0.clone()))
+    }
+
+    /// Handles the servers' verdict. Returns whether the set must be published again at once.
+    pub(super) fn on_reply(&mut self, step: &mut Step<'_>, reply: &AgentPublicationReply) -> bool {
+        match reply.token_refusal.as_deref() {
+            _ if self.new.is_none() => false,
+            // Older servers cannot try a token, so the one in use stays for as long as it works.
+            None if reply.reply.refused.is_empty() => false,
+            None | Some("") => {
+                step.log(Level::Info, "the new token of node.token_file is in use".to_owned());
+                (self.in_use, self.refusal) = (self.new.take(), None);
+                reply.token_refusal.is_none()
+            }
+            Some(reason) => {
+                if self.refusal.replace(reason.to_owned()).as_deref() != Some(reason) {
+                    step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
+                }
+                false
+            }
+        }
+    }
+
+    /// Returns the condition while the servers refuse the new token.
+    pub(super) fn fault(&self) -> Option<Condition> {
+        let remedy = "see the log for their reason; correct the file and reload before the relay restarts";
+        self.refusal.as_ref().map(|_| Condition::degraded("node_token_refused", KEPT, remedy))
+    }
+}

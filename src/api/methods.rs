@@ -246,6 +246,8 @@ methods! {
     "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
+        Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
     "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
         "own secret" (nomad "no such call"),
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);

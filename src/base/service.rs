@@ -42,6 +42,24 @@ impl Service {
     }
 }
 
+/// An operator's order to keep an instance of this machine unlisted, whatever its check says.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct Maintenance {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    /// The operator's words; may be empty.
+    pub(crate) reason: String,
+}
+
+impl Maintenance {
+    /// Whether the order applies to a service. The address does not count, because that of a machine may change.
+    pub(crate) fn covers(&self, service: &Service) -> bool {
+        (&self.namespace, &self.name, self.port) == (&service.namespace, &service.name, service.port)
+    }
+}
+
 /// A periodic health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

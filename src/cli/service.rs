@@ -1,4 +1,4 @@
-//! `holdfast service`: list, info, delete.
+//! `holdfast service`: list, info, delete, maintenance.
 //!
 //! Nomad servers know neither health nor counts, so against them the commands show what Nomad's own methods return.
 
@@ -9,8 +9,10 @@ use serde_json::{Value, json};
 
 use crate::base::time::format_rfc3339;
 use crate::cli::args::ServiceCommand;
+use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestion};
 use crate::client::{Client, Error, Scope, Services};
+use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::service::{PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary};
 use crate::wire::class::{ErrorKind, unknown_method};
@@ -25,12 +27,27 @@ const TAGS_CHARS_MAX: usize = 60;
 /// Fails if a call fails, or if the service or the instance does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceCommand) -> Result<Exit, Failure> {
     let outcome = match command {
-        ServiceCommand::Info { service, .. } | ServiceCommand::Delete { service, .. } if service.is_empty() => {
+        ServiceCommand::Info { service, .. }
+        | ServiceCommand::Delete { service, .. }
+        | ServiceCommand::Maintenance { service, .. }
+            if service.is_empty() =>
+        {
             Err(Failure::Usage("SERVICE is empty: give the name of a service".to_owned()))
         }
         ServiceCommand::List { namespace, prefix } => list(context, out, namespace, prefix),
         ServiceCommand::Info { namespace, service } => info(context, out, namespace, service),
         ServiceCommand::Delete { namespace, service, instance } => delete(context, out, namespace, service, instance),
+        ServiceCommand::Maintenance { namespace, disable, reason, port, service, node, .. } => {
+            let request = MaintenanceRequest {
+                node_id: resolve(context, out, node, Purpose::Change)?.id,
+                service_name: service.clone(),
+                port: port.unwrap_or(0),
+                enable: !disable,
+                reason: reason.clone().unwrap_or_default(),
+                query: query(context, namespace),
+            };
+            maintenance(context, out, node, &request)
+        }
     };
     outcome.map_err(|failure| match failure {
         Failure::Call(error) if is_unsupported(&error) => {
@@ -206,6 +223,32 @@ fn delete(context: &Context, out: &mut dyn Write, namespace: &str, name: &str, i
     context.done(out, "Removed instance", id, reply.meta.index)?;
     if !context.json {
         writeln!(out, "An agent that still has the service in its configuration publishes it again.")?;
+    }
+    Ok(Exit::Done)
+}
+
+fn maintenance(
+    context: &Context,
+    out: &mut dyn Write,
+    node: &str,
+    request: &MaintenanceRequest,
+) -> Result<Exit, Failure> {
+    let reply: Result<GenericResponse, Error> = context.client().call("Holdfast.ServiceMaintenance", request);
+    reply.map_err(|error| match error.kind() {
+        ErrorKind::UnknownMethod => {
+            Failure::Other("the server runs a version without maintenance: upgrade all servers".to_owned())
+        }
+        ErrorKind::NoPathToNode => {
+            Failure::Other(format!("the agent of node {node:?} is not connected: start it, or drain the node"))
+        }
+        _ => error.into(),
+    })?;
+    let MaintenanceRequest { node_id, service_name, enable, .. } = request;
+    if context.json {
+        output::json(out, &json!({ "node_id": node_id, "service": service_name, "maintenance": enable }))?;
+    } else {
+        let state = if *enable { "in maintenance, and unlisted until --disable" } else { "out of maintenance" };
+        writeln!(out, "Service {} on node {} is {state}", output::clean(service_name), output::clean(node))?;
     }
     Ok(Exit::Done)
 }

@@ -127,6 +127,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     local("Holdfast.ServerConditions"),
     local("Holdfast.Servers"),
     read("Holdfast.ServiceInstances"),
+    any_server("Holdfast.ServiceMaintenance"),
     unstamped_write("Holdfast.ServicePublish"),
     read("Holdfast.ServiceSummaries"),
     write("Holdfast.VariablesTxn"),

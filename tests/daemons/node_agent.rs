@@ -126,6 +126,45 @@ fn a_machine_registers_follows_reloads_and_unlists_a_failing_service() {
     assert_eq!((agent.log.count("check passes"), agent.log.count("check fails")), (1, 1));
 }
 
+#[test]
+fn the_maintenance_of_one_service_survives_a_reload_and_a_crash() {
+    let server = Daemon::start("");
+    let folder = tempfile::tempdir().unwrap();
+    let add = |name: &str, port: u16| {
+        fs::write(folder.path().join(format!("{name}.toml")), format!("name = '{name}'\nport = {port}")).unwrap();
+    };
+    add("db", 5433);
+    let mut agent = start_agent(&server, &format!("node.services_dir = {:?}\n{DB}", folder.path()));
+    until_listed(&server, "", "db", 2);
+    let stats = format!("/v1/client/stats?node_id={}", identity(&server, "id"));
+    let maintenance = |arguments: &[&str]| {
+        eventually("a call to the node", || (get(&server, "", &stats).status == 200).then_some(()));
+        server.holdfast(&[&["service", "maintenance"], arguments, &["n1"]].concat())
+    };
+    let listed = || get(&server, "", "/v1/service/db").json().as_array().unwrap().len();
+    assert!(maintenance(&["web"]).failed(1).contains("the node has no such service"));
+    assert!(maintenance(&["--reason", "a\nb", "db"]).failed(1).contains("must be one line"));
+    let file = server.setup.folder().join("state/maintenance.json");
+    fs::create_dir(&file).unwrap();
+    assert!(maintenance(&["db"]).failed(1).contains("cannot save the change"));
+    fs::remove_dir(&file).unwrap();
+    maintenance(&["--port", "5433", "--reason", "new disk", "db"]).ok();
+    assert_eq!(listed(), 1);
+
+    add("web", 80);
+    agent.reload();
+    until_listed(&server, "", "web", 1);
+    assert_eq!(listed(), 1);
+    add("api", 81);
+    agent.signal(Signal::KILL);
+    agent.exit();
+    let _agent = agent.setup.start();
+    until_listed(&server, "", "api", 1);
+    assert!(server.holdfast(&["service", "info", "db"]).ok().contains("in maintenance: new disk"));
+    maintenance(&["--disable", "db"]).ok();
+    assert_eq!(listed(), 2);
+}
+
 /// A process that the relay has started, which is killed when the test ends.
 struct Successor(Pid);
 

@@ -109,4 +109,30 @@ pub enum ServiceCommand {
         #[arg(value_name = "ID")]
         instance: String,
     },
+    /// Stop listing one service of a node, or list it again
+    #[command(after_help = "Example: holdfast service maintenance --reason \"new release\" web web-03")]
+    #[non_exhaustive]
+    Maintenance {
+        /// Namespace of the service
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        namespace: String,
+        /// Begin the maintenance (the default)
+        #[arg(long)]
+        enable: bool,
+        /// End the maintenance
+        #[arg(long, conflicts_with_all = ["enable", "reason"])]
+        disable: bool,
+        /// The reason that "holdfast service info" shows
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Select only the instance with this port
+        #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+        port: Option<u16>,
+        /// Name of the service
+        #[arg(value_name = "SERVICE")]
+        service: String,
+        /// Name of the node, its ID, or a unique prefix of the ID
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
 }

@@ -77,7 +77,9 @@ impl<M: Machine> EventLoop<M> {
 
     fn perform_for_node(&mut self, output: NodeOutput) {
         let tls = self.services.reloader.as_ref().and_then(Reloader::check_tls);
-        let answer = self.node_workers.perform(output, tls, &self.services.post);
+        let is_replaced = self.services.succession.as_ref().is_some_and(|succession| succession.under_way);
+        let state_dir = self.services.reloader.as_ref().filter(|_| !is_replaced).map(Reloader::state_dir);
+        let answer = self.node_workers.perform(output, tls, state_dir, &self.services.post);
         self.follow_ups.extend(answer.map(Input::Node));
     }
 

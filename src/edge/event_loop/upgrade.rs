@@ -38,7 +38,7 @@ const CONFIRMATION: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Succession {
     program: PathBuf,
-    under_way: bool,
+    pub(super) under_way: bool,
 }
 
 impl Succession {

@@ -5,6 +5,7 @@
 
 mod host_info;
 pub(in crate::edge) mod identity;
+mod maintenance;
 mod probe;
 pub(in crate::edge) mod services_dir;
 pub(in crate::edge) mod state_dir;
@@ -37,6 +38,7 @@ pub(in crate::edge) struct NodeFiles {
     host_info: HostInfo,
     service_token: Option<Token>,
     intro_token: Option<Token>,
+    maintenance: maintenance::Stored,
     /// The TLS configurations of `https` checks.
     pub(in crate::edge) check_tls: Arc<CheckTls>,
 }
@@ -55,6 +57,7 @@ impl NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
+            maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
             check_tls: CheckTls::read(&node.services, config.tls.ca_file.as_deref())
                 .map(Arc::new)
                 .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
@@ -70,8 +73,9 @@ impl NodeFiles {
 
     /// Returns the setup of the node with this identity.
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
-        let NodeFiles { host_info, service_token, intro_token, .. } = self.clone();
+        let NodeFiles { host_info, service_token, intro_token, maintenance, .. } = self.clone();
         Arc::new(NodeSetup {
+            maintenance: maintenance.of(&id),
             id,
             secret,
             name: config.name.clone(),
@@ -108,10 +112,12 @@ pub(in crate::edge) struct NodeWorkers {
 
 impl NodeWorkers {
     /// Performs an output without blocking. Returns the answer if it is known at once; otherwise it is sent to `inbox`.
+    /// `state_dir` is `None` while a successor starts, which would miss a change.
     pub(in crate::edge) fn perform(
         &mut self,
         output: NodeOutput,
         tls: Option<&CheckTls>,
+        state_dir: Option<&Path>,
         inbox: &InboxSender,
     ) -> Option<NodeInput> {
         let reply = || {
@@ -124,6 +130,11 @@ impl NodeWorkers {
                 let tls = tls.and_then(|tls| tls.of(&probe));
                 let queued = prober.and_then(|prober| prober.probe(ticket, probe, timeout, tls));
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
+            }
+            NodeOutput::SaveMaintenance(node_id, orders) => {
+                let state_dir = state_dir.ok_or_else(|| "its relay is being upgraded; try again".to_owned());
+                let started = state_dir.and_then(|state_dir| maintenance::save(state_dir, node_id, orders, reply()));
+                started.is_err().then_some(NodeInput::MaintenanceSaved(started))
             }
             NodeOutput::FindAddress { towards } => Some(NodeInput::Address(address_towards(towards))),
             NodeOutput::ReadHostStats => {

@@ -245,6 +245,11 @@ impl Reloader {
         Some(&self.in_force.node.as_ref()?.check_tls)
     }
 
+    /// Returns `node.state_dir`.
+    pub(in crate::edge) fn state_dir(&self) -> &Path {
+        &self.in_force.config.node.state_dir
+    }
+
     /// Adopts the keys and files of `[node]` that a reload applies, and returns the resulting setup of the agent. If
     /// `node.enabled` has changed, the node stays as it is until a restart.
     fn take_node(&mut self, new: &LoadedConfig) -> Option<Arc<NodeSetup>> {

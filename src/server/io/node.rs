@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::base::service::{Probe, Service};
+use crate::base::service::{Maintenance, Probe, Service};
 
 use super::Token;
 
@@ -41,6 +41,8 @@ pub struct NodeSetup {
     pub intro_token: Option<Token>,
     /// The services of `[[node.service]]`.
     pub services: Vec<Service>,
+    /// The stored orders of maintenance, with which an agent starts.
+    pub(crate) maintenance: Vec<Maintenance>,
 }
 
 /// An action that the agent asks the I/O layer to perform.
@@ -63,6 +65,8 @@ pub enum NodeOutput {
     },
     /// Samples the host's statistics. Answered with [`NodeInput::HostStats`].
     ReadHostStats,
+    /// Replaces the stored maintenance of the node with this ID. Answered with [`NodeInput::MaintenanceSaved`].
+    SaveMaintenance(String, Vec<Maintenance>),
 }
 
 /// The result of a [`NodeOutput`].
@@ -82,4 +86,6 @@ pub enum NodeInput {
     HostStats(Result<Vec<u8>, String>),
     /// A new process has taken over the node. Precedes the request to stop.
     Replaced,
+    /// The orders of maintenance are on disk, or the reason why they are not.
+    MaintenanceSaved(Result<(), String>),
 }

@@ -49,6 +49,9 @@ impl Process {
                 let (wait, result) = cx.probe(self.site, &probe, timeout);
                 (wait, NodeInput::Probed { ticket, result })
             }
+            NodeOutput::SaveMaintenance(..) => {
+                (Duration::ZERO, NodeInput::MaintenanceSaved(Err("not simulated".to_owned())))
+            }
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),
         };

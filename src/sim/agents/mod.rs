@@ -144,6 +144,7 @@ impl Machine {
             boot_id: format!("boot-{}-{}", self.host, self.now.boots),
             service_token: None,
             intro_token: None,
+            maintenance: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
         }
     }

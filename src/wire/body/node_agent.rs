@@ -57,6 +57,20 @@ wire_structs! {
         token_refusal: Option<String> = "HoldfastTokenRefusal",
         ..reply: ServicePublishResponse,
     }
+    /// Arguments of Holdfast.ServiceMaintenance, which a server passes on to the node's agent.
+    pub struct MaintenanceRequest {
+        /// ID of the node.
+        node_id: String = "NodeID",
+        /// Name of the service.
+        service_name: String = "ServiceName",
+        /// Selects the instance with this port; 0 selects all.
+        port: u16 = "Port",
+        /// Whether the maintenance begins or ends.
+        enable: bool = "Enable",
+        /// The operator's words.
+        reason: String = "Reason",
+        ..query: QueryOptions,
+    }
     /// A machine that has a node's ID and secret. The reply of Holdfast.NodeHolder.
     pub struct Claimant {
         /// The machine's boot ID.

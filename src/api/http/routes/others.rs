@@ -34,6 +34,7 @@ pub(super) static HOLDFAST: &[Route] = &[
     },
     Route { pattern: "services", plan: |ask| ask.get("Holdfast.ServiceSummaries", Rendering::List("Services")) },
     Route { pattern: "service-instances", plan: services::instances },
+    Route { pattern: "service-maintenance/:/:", plan: services::maintenance },
     Route { pattern: "session", plan: sessions::open },
     Route { pattern: "session/:", plan: sessions::one },
     Route { pattern: "session/:/outcome/:", plan: sessions::outcome },

@@ -1,5 +1,6 @@
 //! Routes for services and their instances.
 
+use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::service::{ServiceByNameRequest, ServiceDeleteRequest, ServiceInstancesRequest};
 
 use super::{PlanResult, Route, RouteRequest};
@@ -52,4 +53,19 @@ pub(super) fn instances(ask: &RouteRequest<'_>) -> PlanResult {
         query: ask.read()?,
     };
     ask.call("Holdfast.ServiceInstances", &arguments, Rendering::List("Instances"))
+}
+
+/// PUT and DELETE `/v1/holdfast/service-maintenance/:node/:name`.
+pub(super) fn maintenance(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.only(&["PUT", "POST", "DELETE"])?;
+    let port = ask.query.get("port").map_or(Some(0), |text| text.parse().ok().filter(|port| *port > 0));
+    let arguments = MaintenanceRequest {
+        node_id: ask.part(0).to_owned(),
+        service_name: ask.part(1).to_owned(),
+        port: port.ok_or_else(|| refusal(400, "the port must be from 1 to 65535"))?,
+        enable: ask.method() != "DELETE",
+        reason: ask.query.text("reason"),
+        query: ask.read()?,
+    };
+    ask.call("Holdfast.ServiceMaintenance", &arguments, Rendering::OfNodeEmpty)
 }

@@ -80,6 +80,12 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /v1/services?namespace=*", "", "ServiceRegistration.List", r#"{"Namespace":"*"}"#),
     ("GET /v1/service/web?choose=2|k", "", "ServiceRegistration.GetService", r#"{"ServiceName":"web","Choose":"2|k"}"#),
     ("DELETE /v1/service/web/a?namespace=n", "", "ServiceRegistration.DeleteByID", r#"{"ID":"a","Namespace":"n"}"#),
+    (
+        "PUT /v1/holdfast/service-maintenance/a/web?port=80&reason=r",
+        "",
+        "Holdfast.ServiceMaintenance",
+        r#"{"NodeID":"a","ServiceName":"web","Port":80,"Enable":true,"Reason":"r"}"#,
+    ),
     ("GET /v1/holdfast/services?prefix=w", "", "Holdfast.ServiceSummaries", r#"{"Prefix":"w"}"#),
     (
         "GET /v1/holdfast/service-instances?name=web&node=a",

@@ -8,6 +8,7 @@ use log::Level;
 
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
+use crate::base::service::Maintenance;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::io::NodeSetup;
@@ -54,13 +55,14 @@ impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(super) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         checks.configure(now, &setup.services);
+        let publisher = Publisher::new(setup.maintenance.clone());
         Agent {
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
             checks,
             registration: Registration::default(),
-            publisher: Publisher::new(),
+            publisher,
         }
     }
 
@@ -70,6 +72,19 @@ impl Agent {
 
     pub(super) fn instances(&self) -> &[Instance] {
         self.checks.instances()
+    }
+
+    pub(super) fn maintenance(&self) -> &[Maintenance] {
+        &self.publisher.maintenance
+    }
+
+    pub(super) fn set_maintenance(&mut self, orders: Vec<Maintenance>) {
+        self.publisher.maintenance = orders;
+        self.publisher.on_health_changed();
+    }
+
+    pub(super) fn is_published(&self) -> bool {
+        self.publisher.is_current()
     }
 
     pub(super) fn is_holder(&self) -> bool {

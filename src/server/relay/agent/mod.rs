@@ -6,6 +6,7 @@
 
 mod checks;
 mod machine;
+mod maintenance;
 mod publisher;
 mod registration;
 mod requests;
@@ -36,6 +37,7 @@ use crate::wire::msgpack::Msg;
 
 use self::checks::{Checks, Health};
 use self::machine::Agent;
+use self::maintenance::{MAINTENANCE, MaintenanceCalls};
 use self::registration::not_registered;
 use self::requests::HostSettings;
 use self::served::{ReplyTo, STATS, StatsCalls};
@@ -66,6 +68,7 @@ pub(in crate::server) struct NodeAgent {
     idle_checks: Checks,
     calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
+    maintenance: MaintenanceCalls,
 }
 
 /// Returns whether there is a leader to call. Nomad's servers name none.
@@ -84,7 +87,10 @@ impl NodeAgent {
     pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
         let is_stranded = self.calls.values().any(|call| !forwarding.servers.is_alive(&call.to));
-        [is_stranded.then_some(Instant::ZERO), own, self.stats.due()].into_iter().flatten().min()
+        [is_stranded.then_some(Instant::ZERO), own, self.stats.due(), self.maintenance.due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
@@ -104,6 +110,7 @@ impl NodeAgent {
         for action in step.actions {
             self.perform(cx, links, action);
         }
+        self.maintenance.advance(cx, self.agent.as_ref());
         Some(result)
     }
 
@@ -142,6 +149,7 @@ impl NodeAgent {
     /// Ends the calls whose server has fallen silent, and starts the work that is due.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.stats.on_due(cx);
+        self.maintenance.advance(cx, self.agent.as_ref());
         for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
             links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
         }
@@ -182,6 +190,7 @@ impl NodeAgent {
                 self.step(cx, links, |agent, step| agent.on_address(step, result));
             }
             NodeInput::HostStats(sample) => self.stats.on_sample(cx, sample),
+            NodeInput::MaintenanceSaved(result) => self.maintenance.on_saved(cx, self.agent.as_mut(), result),
             NodeInput::Replaced => self.stop(cx, links, false),
         }
     }
@@ -203,6 +212,7 @@ impl NodeAgent {
     ) {
         let to = ReplyTo::of(conn, call);
         let result = match call.method.as_str() {
+            MAINTENANCE => return self.maintenance.on_call(cx, self.agent.as_ref(), to, &call.body),
             STATS => return self.stats.on_call(cx, to),
             "Holdfast.NodeHolder" => {
                 let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;

@@ -10,6 +10,7 @@ use log::Level;
 
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
+use crate::base::service::{Maintenance, Service};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::node_agent::AgentPublicationReply;
@@ -51,6 +52,8 @@ pub(super) struct Publisher {
     /// Index of the last known change to the stored instances; 0 if there are none.
     revision: u64,
     backoff: Backoff,
+    /// The instances that are published as failing, whatever their health.
+    pub(super) maintenance: Vec<Maintenance>,
     pub(super) token: ServiceToken,
     /// The error of the last publication.
     error: Option<Refusal>,
@@ -60,8 +63,8 @@ pub(super) struct Publisher {
 
 impl Publisher {
     /// Creates a publisher that repeats its first set, because the previous process may have left one in flight.
-    pub(super) fn new() -> Publisher {
-        Publisher { repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
+    pub(super) fn new(maintenance: Vec<Maintenance>) -> Publisher {
+        Publisher { maintenance, repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
     }
 
     /// Returns the time at which to call [`Publisher::on_due`].
@@ -71,7 +74,6 @@ impl Publisher {
 
     /// Whether the servers have answered a publication with the present set and health. Pending repeats, and retries of
     /// refused instances, do not count.
-    #[allow(dead_code)]
     pub(super) fn is_current(&self) -> bool {
         self.is_current
     }
@@ -96,6 +98,12 @@ impl Publisher {
         self.is_health_stale |= is_health_stale;
     }
 
+    /// Returns the reason that is published for a service in maintenance.
+    fn maintenance_of(&self, service: &Service) -> Option<String> {
+        let Maintenance { reason, .. } = self.maintenance.iter().find(|order| order.covers(service))?;
+        Some(if reason.is_empty() { "in maintenance".to_owned() } else { format!("in maintenance: {reason}") })
+    }
+
     /// Sends the current set, if that is due.
     pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, instances: &[Instance]) {
         if self.due().is_none_or(|at| at > step.now) {
@@ -110,17 +118,22 @@ impl Publisher {
                 Health::Unknown if reason.is_empty() => (Some(false), "the check has not passed yet"),
                 Health::Unknown => (Some(false), reason.as_str()),
             };
+            let maintenance = self.maintenance_of(service);
             PublishedService {
                 namespace: service.namespace.clone(),
                 name: service.name.clone(),
                 address: service.address.unwrap_or(info.address).to_string(),
                 port: i64::from(service.port),
                 tags: service.tags.clone(),
-                passing,
-                reason: reason.to_owned(),
+                passing: if maintenance.is_some() { Some(false) } else { passing },
+                reason: maintenance.unwrap_or_else(|| reason.to_owned()),
             }
         };
-        let is_stale = |instance: &Instance| self.is_health_stale && instance.health == Health::Unknown;
+        let is_stale = |instance: &Instance| {
+            self.is_health_stale
+                && instance.health == Health::Unknown
+                && self.maintenance_of(&instance.service).is_none()
+        };
         let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
         let body = info.publication(instances.iter().map(published).collect(), stale, tokens);
         (self.due, self.is_sent) = (None, true);

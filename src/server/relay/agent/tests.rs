@@ -52,6 +52,7 @@ fn setup() -> NodeSetup {
         boot_id: "boot".into(),
         service_token: Some(Token(SERVICE_TOKEN.into())),
         intro_token: None,
+        maintenance: Vec::new(),
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }
 }

@@ -1,0 +1,82 @@
+//! The file in `node.state_dir` that keeps the services in maintenance across restarts.
+
+use std::path::Path;
+use std::thread;
+
+use serde::{Deserialize, Serialize};
+
+use super::state_dir::unwritable;
+use crate::base::service::Maintenance;
+use crate::edge::storage::files::{read_start, unusable, write_whole};
+use crate::server::io::NodeInput;
+
+const FILE: &str = "maintenance.json";
+const FORMAT: u32 = 1;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The contents of the file.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Stored {
+    format: u32,
+    node_id: String,
+    services: Vec<Maintenance>,
+}
+
+impl Stored {
+    /// Reads the file, if there is one.
+    ///
+    /// # Errors
+    /// It is unreadable, damaged or too new. Ignoring it would send traffic to services in maintenance.
+    pub(super) fn read(state_dir: &Path) -> Result<Stored, String> {
+        let path = state_dir.join(FILE);
+        if !path.exists() {
+            return Ok(Stored::default());
+        }
+        let bytes = read_start(&path, FILE_BYTES_MAX).map_err(|error| unusable("reading", &path, &error))?;
+        serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT).ok_or_else(|| {
+            format!("{} is damaged or from a newer version; delete it to end all maintenance", path.display())
+        })
+    }
+
+    /// Returns the orders for a node. A clone that has become a new node has none.
+    pub(super) fn of(self, node_id: &str) -> Vec<Maintenance> {
+        if self.node_id == node_id { self.services } else { Vec::new() }
+    }
+}
+
+/// Replaces the file on a new thread, which passes the result to `reply`.
+pub(super) fn save(
+    state_dir: &Path,
+    node_id: String,
+    services: Vec<Maintenance>,
+    reply: impl FnOnce(NodeInput) -> bool + Send + 'static,
+) -> Result<(), String> {
+    let bytes = serde_json::to_vec(&Stored { format: FORMAT, node_id, services }).map_err(|error| error.to_string())?;
+    let path = state_dir.join(FILE);
+    let write = move || write_whole(&path, &bytes).map_err(|error| unwritable("writing", &path, &error));
+    let thread = thread::Builder::new().name("maintenance".to_owned());
+    let started = thread.spawn(move || reply(NodeInput::MaintenanceSaved(write())));
+    started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMAT_1: &str =
+        r#"{"format":1,"node_id":"n","services":[{"namespace":"a","name":"b","port":1,"reason":"c"}]}"#;
+
+    #[test]
+    fn format_1_is_read_for_its_own_node_only() {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            std::fs::write(folder.path().join(FILE), text).unwrap();
+            Stored::read(folder.path())
+        };
+        let order = Maintenance { namespace: "a".into(), name: "b".into(), port: 1, reason: "c".into() };
+        assert_eq!(["n", "clone"].map(|id| read(FORMAT_1).unwrap().of(id)), [vec![order], vec![]]);
+        for text in ["", &FORMAT_1.replacen('1', "2", 1)] {
+            assert!(read(text).unwrap_err().contains("maintenance.json is damaged or from a newer version"));
+        }
+    }
+}

@@ -247,8 +247,11 @@ methods! {
     "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
+        Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
     "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
-        "own secret" (nomad "no such call"), Audit::with(&[Secret("ServiceToken"), Objects("Services", &["Name"])]);
+        "own secret" (nomad "no such call"),
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;

@@ -126,6 +126,45 @@ fn a_machine_registers_follows_reloads_and_unlists_a_failing_service() {
     assert_eq!((agent.log.count("check passes"), agent.log.count("check fails")), (1, 1));
 }
 
+#[test]
+fn the_maintenance_of_one_service_survives_a_reload_and_a_crash() {
+    let server = Daemon::start("");
+    let folder = tempfile::tempdir().unwrap();
+    let add = |name: &str, port: u16| {
+        fs::write(folder.path().join(format!("{name}.toml")), format!("name = '{name}'\nport = {port}")).unwrap();
+    };
+    add("db", 5433);
+    let mut agent = start_agent(&server, &format!("node.services_dir = {:?}\n{DB}", folder.path()));
+    until_listed(&server, "", "db", 2);
+    let stats = format!("/v1/client/stats?node_id={}", identity(&server, "id"));
+    let maintenance = |arguments: &[&str]| {
+        eventually("a call to the node", || (get(&server, "", &stats).status == 200).then_some(()));
+        server.holdfast(&[&["service", "maintenance"], arguments, &["n1"]].concat())
+    };
+    let listed = || get(&server, "", "/v1/service/db").json().as_array().unwrap().len();
+    assert!(maintenance(&["web"]).failed(1).contains("the node has no such service"));
+    assert!(maintenance(&["--reason", "a\nb", "db"]).failed(1).contains("must be one line"));
+    let file = server.setup.folder().join("state/maintenance.json");
+    fs::create_dir(&file).unwrap();
+    assert!(maintenance(&["db"]).failed(1).contains("cannot save the change"));
+    fs::remove_dir(&file).unwrap();
+    maintenance(&["--port", "5433", "--reason", "new disk", "db"]).ok();
+    assert_eq!(listed(), 1);
+
+    add("web", 80);
+    agent.reload();
+    until_listed(&server, "", "web", 1);
+    assert_eq!(listed(), 1);
+    add("api", 81);
+    agent.signal(Signal::KILL);
+    agent.exit();
+    let _agent = agent.setup.start();
+    until_listed(&server, "", "api", 1);
+    assert!(server.holdfast(&["service", "info", "db"]).ok().contains("in maintenance: new disk"));
+    maintenance(&["--disable", "db"]).ok();
+    assert_eq!(listed(), 2);
+}
+
 /// A process that the relay has started, which is killed when the test ends.
 struct Successor(Pid);
 
@@ -218,6 +257,38 @@ fn services_and_calls_to_the_node_need_their_permissions() {
     for secret in [nodes, publisher, identity(&server, "secret")] {
         assert_eq!(agent.log.count(&secret) + server.log.count(&secret), 0);
     }
+}
+
+#[test]
+fn a_refused_token_changes_nothing_at_a_reload_and_unlists_at_a_start() {
+    const MISTYPED: &str = "5ec0de00-0000-4000-8000-000000000001";
+    let server = Daemon::start(ACLS);
+    let management = bootstrap(&server);
+    let [narrow, first, second] = ["read-job", "submit-job", "submit-job"].map(|right| {
+        token_with(&server, &management, right, &format!("namespace \"default\" {{\n capabilities = [{right:?}]\n}}\n"))
+    });
+    let file = secret_file(&server, "token", &first);
+    let mut agent = start_agent(&server, &format!("relay.token_file = {file:?}\nnode.token_file = {file:?}\n{DB}"));
+    let listed = until_listed(&server, &management, "db", 1);
+    for (token, line, is_refused) in [
+        (MISTYPED, "stays in use: reason=\"the node's token is unknown", true),
+        (&narrow, "stays in use: reason=\"the node's token lacks", true),
+        (&second, "the new token of node.token_file is in use", false),
+    ] {
+        secret_file(&server, "token", token);
+        agent.reload();
+        agent.log.until(line);
+        let health = || get(&agent, "", "/v1/holdfast/health");
+        eventually("the condition", || (health().text().contains("node_token_refused") == is_refused).then_some(()));
+        assert_eq!(until_listed(&server, &management, "db", 1), listed);
+        assert_eq!(agent.log.count(token) + server.log.count(token), 0);
+    }
+    secret_file(&server, "token", MISTYPED);
+    agent.stop();
+    let agent = agent.setup.start();
+    agent.log.until("the servers refuse a service");
+    let kept = get(&server, &management, "/v1/holdfast/service-instances").json();
+    assert!(text(&kept[0]["Reason"]).starts_with("the node's token is unknown"), "{kept}");
 }
 
 #[test]

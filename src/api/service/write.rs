@@ -19,7 +19,7 @@ use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
 use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
-use crate::wire::body::node_agent::AgentPublication;
+use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
@@ -27,99 +27,112 @@ use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
-/// Least time between two writes of a failing instance that change only the reason, in nanoseconds.
-const REASON_INTERVAL_NANOS: u64 = 300 * 1_000_000_000;
 /// Number of bytes of the digest in an instance's ID.
 const ID_DIGEST_BYTES: usize = 12;
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
 /// The reason for a new instance whose check has no result.
 const NO_RESULT: &str = "the check has no result yet";
+const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
+
+/// The permissions of a service token.
+type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent } = arguments(request)?;
+    let AgentPublication { request: args, agent, stale, new_token } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
-    let mut difference = Difference::new(node, identify(&args.service_token, state, ctx), state, ctx);
+    let old = identify(&args.service_token, state, ctx);
+    let (grant, token_refusal) = match new_token.map(|token| identify(&token, state, ctx)) {
+        Some(new) => match shortfall(&new, &old, &args.services) {
+            Some(reason) => (old, Some(reason)),
+            None => (new, Some(String::new())),
+        },
+        None => (old, None),
+    };
+    let mut difference = Difference::new(node, grant, state);
+    let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
-        if let Err(reason) = difference.add(service) {
+        if let Err(reason) = difference.add(service, stale.contains(&position)) {
             refused.push(RefusedService { position, reason });
         }
     }
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() {
-        return finish_publish(&refused, Index(0));
+        return finish_publish(&refused, token_refusal, Index(0));
     }
-    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish: Finish::ServicePublish(refused) })
+    let finish = match token_refusal {
+        Some(why) => Finish::ServicePublishWithToken(refused, why),
+        None => Finish::ServicePublish(refused),
+    };
+    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish })
 }
 
 /// Builds the reply of Holdfast.ServicePublish.
-pub(in crate::api) fn finish_publish(refused: &[RefusedService], index: Index) -> HandlerResult {
-    Ok(body(&ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } }))
+pub(in crate::api) fn finish_publish(
+    refused: &[RefusedService],
+    token_refusal: Option<String>,
+    index: Index,
+) -> HandlerResult {
+    let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
+    Ok(if token_refusal.is_some() { body(&AgentPublicationReply { token_refusal, reply }) } else { body(&reply) })
 }
 
 /// Compares the instances that a node publishes with the stored ones.
 struct Difference<'a> {
     node: &'a Node,
-    /// The permissions of the service token.
-    grant: Result<Authorization, AuthError>,
+    grant: Grant,
     state: &'a State,
-    now_unix_nanos: i64,
     /// IDs of the accepted instances.
     accepted: BTreeSet<Arc<str>>,
     /// The usage of each namespace that the accepted instances enlarge.
     usage: BTreeMap<Arc<str>, ServiceUsage>,
     put: Vec<InstanceSpec>,
+    /// The services, by namespace and name, that the token may not publish, each with the reason.
+    denied: BTreeMap<(Arc<str>, Arc<str>), String>,
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Result<Authorization, AuthError>, state: &'a State, ctx: &Ctx) -> Difference<'a> {
-        let (accepted, usage, put) = Default::default();
-        Difference { node, grant, state, now_unix_nanos: ctx.wall.unix_nanos(), accepted, usage, put }
+    fn new(node: &'a Node, grant: Grant, state: &'a State) -> Difference<'a> {
+        let (accepted, usage, put, denied) = Default::default();
+        Difference { node, grant, state, accepted, usage, put, denied }
     }
 
     /// Accepts an instance, or returns the reason for refusing it.
-    fn add(&mut self, service: &PublishedService) -> Result<(), String> {
+    fn add(&mut self, service: &PublishedService, is_stale: bool) -> Result<(), String> {
         if self.accepted.len() >= SERVICES_PER_NODE_MAX {
             return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
         }
         let mut spec = spec_of(&self.node.id, service)?;
-        self.check_namespace(&spec.name.namespace)?;
+        let InstanceName { namespace, service: name, .. } = &spec.name;
+        if let Some(reason) = denial(&self.grant, namespace) {
+            self.denied.insert((Arc::clone(namespace), Arc::clone(name)), reason.clone());
+            return Err(reason);
+        }
+        if self.state.namespace(namespace).is_none() {
+            return Err(format!("namespace {:?} does not exist; create it or name another", quoted(namespace)));
+        }
         if self.accepted.contains(&spec.name.id) {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
-        if let (Some(stored), None) = (stored, service.passing) {
-            spec.failure.clone_from(&stored.spec.failure);
+        let lacks_result = service.passing.is_none() || is_stale;
+        if let Some(stored) = stored.filter(|stored| lacks_result && keeps_health(stored, is_stale)) {
+            // An instance that stays failing takes the newer reason, if there is one.
+            if stored.spec.failure.is_none() || service.reason.is_empty() {
+                spec.failure.clone_from(&stored.spec.failure);
+            }
         }
         self.reserve(&spec, stored)?;
         self.accepted.insert(Arc::clone(&spec.name.id));
-        if stored.is_none_or(|stored| is_worth_writing(&spec, stored, self.now_unix_nanos)) {
+        if stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
             self.put.push(spec);
         }
         Ok(())
-    }
-
-    /// Checks that the service token may publish in a namespace, and that the namespace exists.
-    fn check_namespace(&self, namespace: &str) -> Result<(), String> {
-        let quoted = || namespace.chars().take(QUOTED_CHARS_MAX).collect::<String>();
-        let cause = match &self.grant {
-            Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => {
-                return match self.state.namespace(namespace) {
-                    Some(_) => Ok(()),
-                    None => Err(format!("namespace {:?} does not exist; create it or name another", quoted())),
-                };
-            }
-            Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
-            Ok(_) => "the node's token lacks the permission",
-            Err(AuthError::Expired) => "the node's token has expired",
-            Err(_) => "the node's token is unknown, deleted or expired",
-        };
-        Err(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted()))
     }
 
     /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
@@ -143,7 +156,22 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
-    fn into_update(self) -> ServicesUpdate {
+    /// Keeps the stored instances of the denied services, unlisted, so that operators and alerts see them. Nothing of
+    /// the request enters them.
+    fn keep_denied(&mut self) {
+        for Instance { spec, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
+            let reason = self.denied.get(&(Arc::clone(&spec.name.namespace), Arc::clone(&spec.name.service)));
+            let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) else { continue };
+            self.accepted.insert(Arc::clone(&spec.name.id));
+            let failure = Some(printable_reason(reason).into());
+            if spec.failure != failure {
+                self.put.push(InstanceSpec { failure, ..spec.clone() });
+            }
+        }
+    }
+
+    fn into_update(mut self) -> ServicesUpdate {
+        self.keep_denied();
         let stored = self.state.instances_on(&self.node.id).map(|instance| &instance.spec.name);
         ServicesUpdate {
             node_id: Arc::clone(&self.node.id),
@@ -153,6 +181,37 @@ impl<'a> Difference<'a> {
             put: self.put,
         }
     }
+}
+
+/// Returns the reason why a service token may not publish in a namespace, if any.
+fn denial(grant: &Grant, namespace: &str) -> Option<String> {
+    let cause = match grant {
+        Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => return None,
+        Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
+        Ok(_) => "the node's token lacks the permission",
+        Err(AuthError::Expired) => "the node's token has expired",
+        Err(_) => UNKNOWN_TOKEN,
+    };
+    Some(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted(namespace)))
+}
+
+/// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid
+/// while the old one is valid.
+fn shortfall(new: &Grant, old: &Grant, services: &[PublishedService]) -> Option<String> {
+    let namespaces = services.iter().map(|service| namespace_or_default(&service.namespace));
+    let lost = namespaces.filter(|namespace| denial(old, namespace).is_none()).find_map(|one| denial(new, one));
+    let is_old_valid = old.as_ref().is_ok_and(|old| !matches!(old.identity, Identity::Anonymous));
+    lost.or_else(|| (new.is_err() && is_old_valid).then(|| UNKNOWN_TOKEN.to_owned()))
+}
+
+fn quoted(namespace: &str) -> String {
+    namespace.chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says
+/// that this health is from before an outage or a reboot.
+fn keeps_health(_stored: &Instance, is_stale: bool) -> bool {
+    !is_stale
 }
 
 /// Validates a published instance, and derives its ID.
@@ -169,8 +228,8 @@ fn spec_of(node_id: &str, service: &PublishedService) -> Result<InstanceSpec, St
         tags: service.tags.iter().map(|tag| tag.as_str().into()).collect(),
         failure: match service.passing {
             Some(true) => None,
-            Some(false) => Some(printable_reason(&service.reason).into()),
-            None => Some(NO_RESULT.into()),
+            None if service.reason.is_empty() => Some(NO_RESULT.into()),
+            Some(false) | None => Some(printable_reason(&service.reason).into()),
         },
         name: InstanceName { namespace: namespace.into(), service: service.name.as_str().into(), id: id.into() },
     })
@@ -197,19 +256,11 @@ fn printable_reason(reason: &str) -> String {
     kept.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
 }
 
-/// Returns whether an instance differs enough from the stored one. The order of tags does not count, and a reason that
-/// changes with every probe is written only now and then.
-fn is_worth_writing(spec: &InstanceSpec, stored: &Instance, now_unix_nanos: i64) -> bool {
+/// Returns whether an instance differs from the stored one. The order of tags does not count.
+fn is_worth_writing(spec: &InstanceSpec, stored: &Instance) -> bool {
     let (old, new) = (&stored.spec.tags, &spec.tags);
-    if old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>() {
-        return true;
-    }
-    match (&stored.spec.failure, &spec.failure) {
-        (Some(old), Some(new)) => {
-            old != new && (**old == *NO_RESULT || now_unix_nanos.abs_diff(stored.reported_at) >= REASON_INTERVAL_NANOS)
-        }
-        (old, new) => old != new,
-    }
+    stored.spec.failure != spec.failure
+        || old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>()
 }
 
 /// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.

@@ -5,7 +5,9 @@
 
 mod host_info;
 pub(in crate::edge) mod identity;
+mod maintenance;
 mod probe;
+pub(in crate::edge) mod services_dir;
 pub(in crate::edge) mod state_dir;
 mod stats;
 
@@ -14,12 +16,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::ClientConfig;
-
 use crate::config::Config;
 use crate::server::io::{NodeInput, NodeOutput, NodeSetup, Token};
 
 use self::host_info::HostInfo;
+pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
@@ -37,8 +38,9 @@ pub(in crate::edge) struct NodeFiles {
     host_info: HostInfo,
     service_token: Option<Token>,
     intro_token: Option<Token>,
-    /// The TLS configuration of `https` checks, if there are any.
-    pub(in crate::edge) check_tls: Option<Arc<ClientConfig>>,
+    maintenance: maintenance::Stored,
+    /// The TLS configurations of `https` checks.
+    pub(in crate::edge) check_tls: Arc<CheckTls>,
 }
 
 impl NodeFiles {
@@ -55,7 +57,9 @@ impl NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
-            check_tls: probe::tls_config(&node.services, config.tls.ca_file.as_deref())
+            maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
+            check_tls: CheckTls::read(&node.services, config.tls.ca_file.as_deref())
+                .map(Arc::new)
                 .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
         })
     }
@@ -69,8 +73,9 @@ impl NodeFiles {
 
     /// Returns the setup of the node with this identity.
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
-        let NodeFiles { host_info, service_token, intro_token, .. } = self.clone();
+        let NodeFiles { host_info, service_token, intro_token, maintenance, .. } = self.clone();
         Arc::new(NodeSetup {
+            maintenance: maintenance.of(&id),
             id,
             secret,
             name: config.name.clone(),
@@ -107,10 +112,12 @@ pub(in crate::edge) struct NodeWorkers {
 
 impl NodeWorkers {
     /// Performs an output without blocking. Returns the answer if it is known at once; otherwise it is sent to `inbox`.
+    /// `state_dir` is `None` while a successor starts, which would miss a change.
     pub(in crate::edge) fn perform(
         &mut self,
         output: NodeOutput,
-        tls: Option<Arc<ClientConfig>>,
+        tls: Option<&CheckTls>,
+        state_dir: Option<&Path>,
         inbox: &InboxSender,
     ) -> Option<NodeInput> {
         let reply = || {
@@ -120,8 +127,14 @@ impl NodeWorkers {
         match output {
             NodeOutput::Probe { ticket, probe, timeout } => {
                 let prober = started(&mut self.prober, || Prober::start(Box::new(reply())));
+                let tls = tls.and_then(|tls| tls.of(&probe));
                 let queued = prober.and_then(|prober| prober.probe(ticket, probe, timeout, tls));
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
+            }
+            NodeOutput::SaveMaintenance(node_id, orders) => {
+                let state_dir = state_dir.ok_or_else(|| "its relay is being upgraded; try again".to_owned());
+                let started = state_dir.and_then(|state_dir| maintenance::save(state_dir, node_id, orders, reply()));
+                started.is_err().then_some(NodeInput::MaintenanceSaved(started))
             }
             NodeOutput::FindAddress { towards } => Some(NodeInput::Address(address_towards(towards))),
             NodeOutput::ReadHostStats => {

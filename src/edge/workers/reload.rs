@@ -65,7 +65,7 @@ impl ConfigSource {
         self.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string())
     }
 
-    /// Reads and checks the file.
+    /// Reads and checks the file, and those of `node.services_dir`.
     ///
     /// # Errors
     /// Every problem found, one per line, with the file's name.
@@ -78,8 +78,10 @@ impl ConfigSource {
             }
             None => String::new(),
         };
-        Config::parse(&name, &text, &self.overrides, &self.host_name)
-            .map_err(|errors| errors.iter().map(ToString::to_string).collect())
+        let mut config = Config::parse(&name, &text, &self.overrides, &self.host_name)
+            .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        node::services_dir::read(&mut config.node)?;
+        Ok(config)
     }
 
     /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse.
@@ -238,9 +240,14 @@ impl Reloader {
         self.in_force.config.keys_needing_restart(wanted)
     }
 
-    /// Returns the TLS configuration of `https` checks, if there are any.
-    pub(in crate::edge) fn check_tls(&self) -> Option<Arc<rustls::ClientConfig>> {
-        self.in_force.node.as_ref()?.check_tls.clone()
+    /// Returns the TLS configurations of `https` checks, if there is a node.
+    pub(in crate::edge) fn check_tls(&self) -> Option<&node::CheckTls> {
+        Some(&self.in_force.node.as_ref()?.check_tls)
+    }
+
+    /// Returns `node.state_dir`.
+    pub(in crate::edge) fn state_dir(&self) -> &Path {
+        &self.in_force.config.node.state_dir
     }
 
     /// Adopts the keys and files of `[node]` that a reload applies, and returns the resulting setup of the agent. If

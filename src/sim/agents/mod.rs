@@ -135,6 +135,7 @@ impl Machine {
                 interval: INTERVAL,
                 timeout: PROBE_TIMEOUT,
                 failures: FAILURES,
+                successes: 1,
             }),
         };
         NodeSetup {
@@ -151,6 +152,7 @@ impl Machine {
             boot_id: format!("boot-{}-{}", self.host, self.now.boots),
             service_token: None,
             intro_token: None,
+            maintenance: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
         }
     }

@@ -12,13 +12,16 @@ use rustls::ClientConfig;
 
 use super::http::Exchange;
 use crate::base::host::Host;
-use crate::base::service::Probe;
+use crate::base::service::{HttpOptions, Probe};
 use crate::base::time::format_duration;
 use crate::config::node::url::CheckUrl;
 use crate::edge::net::socket::connected_peer;
 
 /// Maximum number of a name's addresses that are tried.
 const ADDRESSES_MAX: usize = 8;
+/// Lateness beyond which this process counts as having stalled, and the most time that a probe then gets anew.
+const STALL_MIN: Duration = Duration::from_millis(250);
+const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
 enum Stage {
     /// Waits for the addresses of this name.
@@ -44,6 +47,7 @@ pub(super) struct Attempt {
     /// `None` for a TCP probe.
     exchange: Option<Box<Exchange>>,
     is_reported: bool,
+    is_extended: bool,
 }
 
 impl Attempt {
@@ -54,16 +58,18 @@ impl Attempt {
         timeout: Duration,
         tls: Option<Arc<ClientConfig>>,
     ) -> Result<Attempt, String> {
+        let http = |url: &str, options: &HttpOptions| {
+            let url = CheckUrl::parse(url)?;
+            let exchange = Box::new(Exchange::new(&url, options, tls));
+            Ok::<_, &'static str>((url.host, url.port, Some(exchange)))
+        };
         let (host, port, exchange) = match probe {
             Probe::Tcp(address) => match Host::parse_with_port(address) {
                 Some((host, Some(port))) => (host, port, None),
                 _ => return Err("the address is not HOST:PORT".to_owned()),
             },
-            Probe::Http(url) => {
-                let url = CheckUrl::parse(url)?;
-                let exchange = Box::new(Exchange::new(&url, tls));
-                (url.host, url.port, Some(exchange))
-            }
+            Probe::Http(url) => http(url, &HttpOptions::default())?,
+            Probe::HttpWith(url, options) => http(url, options)?,
         };
         let (stage, addresses) = match host {
             Host::Name(name) => (Stage::Resolving(name), VecDeque::new()),
@@ -79,6 +85,7 @@ impl Attempt {
             stage,
             exchange,
             is_reported: false,
+            is_extended: false,
         })
     }
 
@@ -103,6 +110,10 @@ impl Attempt {
     pub(super) fn advance(&mut self, registry: &Registry, token: Token) -> (Option<Result<(), String>>, bool) {
         // The socket is looked at after the clock, so that a pause of this process does not fail a healthy service.
         let now = Instant::now();
+        if now > self.deadline + STALL_MIN && !self.is_extended {
+            // The request may not even have been sent.
+            (self.deadline, self.is_extended) = (now + self.timeout.min(EXTENSION_MAX), true);
+        }
         let end = self.step(registry, token, now).or_else(|| (now >= self.deadline).then(|| Err(self.late())));
         let is_over = end.is_some();
         let status = self.exchange.as_ref().and_then(|exchange| exchange.result());

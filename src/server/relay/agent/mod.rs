@@ -6,6 +6,7 @@
 
 mod checks;
 mod machine;
+mod maintenance;
 mod ping_schedule;
 mod pings;
 mod publisher;
@@ -15,6 +16,7 @@ mod served;
 mod step;
 #[cfg(test)]
 mod tests;
+mod token;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -39,6 +41,7 @@ use crate::wire::msgpack::Msg;
 
 use self::checks::{Checks, Health};
 use self::machine::Agent;
+use self::maintenance::{MAINTENANCE, MaintenanceCalls};
 use self::pings::Pings;
 use self::registration::not_registered;
 use self::requests::HostSettings;
@@ -76,6 +79,7 @@ pub(in crate::server) struct NodeAgent {
     pings: Pings,
     /// The ping of an agent that has stopped. It is sent until the process ends, since the next can start only then.
     last_ping: Option<NodePingRequest>,
+    maintenance: MaintenanceCalls,
 }
 
 /// Returns whether there is a leader to call, if only through another server. Nomad's servers name none.
@@ -97,10 +101,16 @@ impl NodeAgent {
     pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
         let is_stranded = self.calls.values().any(|call| !forwarding.servers.is_alive(&call.to));
-        [is_stranded.then_some(Instant::ZERO), own, self.stats.due(), self.next_ping(forwarding)]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            is_stranded.then_some(Instant::ZERO),
+            own,
+            self.stats.due(),
+            self.maintenance.due(),
+            self.next_ping(forwarding),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn next_ping(&self, forwarding: &Forwarding) -> Option<Instant> {
@@ -131,6 +141,7 @@ impl NodeAgent {
         for action in step.actions {
             self.perform(cx, links, action);
         }
+        self.maintenance.advance(cx, self.agent.as_ref());
         Some(result)
     }
 
@@ -167,6 +178,7 @@ impl NodeAgent {
     /// Ends the calls whose server has fallen silent, and starts the work that is due.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.stats.on_due(cx);
+        self.maintenance.advance(cx, self.agent.as_ref());
         for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
             links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
         }
@@ -218,6 +230,7 @@ impl NodeAgent {
                 self.step(cx, links, |agent, step| agent.on_address(step, result));
             }
             NodeInput::HostStats(sample) => self.stats.on_sample(cx, sample),
+            NodeInput::MaintenanceSaved(result) => self.maintenance.on_saved(cx, self.agent.as_mut(), result),
             NodeInput::Replaced => self.stop(cx, links, false),
         }
     }
@@ -248,6 +261,7 @@ impl NodeAgent {
     ) {
         let to = ReplyTo::of(conn, call);
         let result = match call.method.as_str() {
+            MAINTENANCE => return self.maintenance.on_call(cx, self.agent.as_ref(), to, &call.body),
             STATS => return self.stats.on_call(cx, to),
             "Holdfast.NodeHolder" => {
                 let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;
@@ -314,7 +328,7 @@ impl NodeAgent {
         let mut failing: BTreeMap<String, u32> = BTreeMap::new();
         for instance in self.agent.iter().flat_map(Agent::instances) {
             let label = format!("{}/{}", instance.service.namespace, instance.service.name);
-            *failing.entry(label).or_default() += u32::from(matches!(instance.health, Health::Failing(_)));
+            *failing.entry(label).or_default() += u32::from(instance.health == Health::Failing);
         }
         metrics.clear_labelled(Id::RelayChecksFailing);
         for (label, count) in failing {

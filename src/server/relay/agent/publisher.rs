@@ -10,14 +10,17 @@ use log::Level;
 
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
+use crate::base::service::{Maintenance, Service};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
+use crate::wire::body::node_agent::AgentPublicationReply;
+use crate::wire::body::service::{PublishedService, RefusedService};
 use crate::wire::class::{Class, ErrorKind};
 
 use super::checks::{Health, Instance, describe};
 use super::requests::{HostInfo, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
+use super::token::ServiceToken;
 
 /// Time allowed for a publication.
 const REPLY_LIMIT: Duration = Duration::from_secs(15);
@@ -38,6 +41,10 @@ pub(super) struct Publisher {
     not_before: Instant,
     /// The names of the instances in the publication in flight.
     in_flight: Option<Vec<String>>,
+    /// Whether the last publication that was sent has the present set and health.
+    is_sent: bool,
+    /// See [`Publisher::is_current`].
+    is_current: bool,
     /// Whether a check without a result is published as failing, instead of keeping the stored health.
     is_health_stale: bool,
     /// Interval after which a successful publication is repeated.
@@ -45,6 +52,9 @@ pub(super) struct Publisher {
     /// Index of the last known change to the stored instances; 0 if there are none.
     revision: u64,
     backoff: Backoff,
+    /// The instances that are published as failing, whatever their health.
+    pub(super) maintenance: Vec<Maintenance>,
+    pub(super) token: ServiceToken,
     /// The error of the last publication.
     error: Option<Refusal>,
     /// The instances that the last publication was refused for, with the reasons, as they were logged.
@@ -53,8 +63,8 @@ pub(super) struct Publisher {
 
 impl Publisher {
     /// Creates a publisher that repeats its first set, because the previous process may have left one in flight.
-    pub(super) fn new() -> Publisher {
-        Publisher { repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
+    pub(super) fn new(maintenance: Vec<Maintenance>) -> Publisher {
+        Publisher { maintenance, repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
     }
 
     /// Returns the time at which to call [`Publisher::on_due`].
@@ -62,22 +72,36 @@ impl Publisher {
         self.due.filter(|_| self.in_flight.is_none())
     }
 
+    /// Whether the servers have answered a publication with the present set and health. Pending repeats, and retries of
+    /// refused instances, do not count.
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
     /// Publishes a change of health as soon as the pause or the backoff allows.
     pub(super) fn on_health_changed(&mut self) {
+        (self.is_sent, self.is_current) = (false, false);
         self.due = Some(self.not_before);
     }
 
     /// Publishes again if the stored instances have changed without this agent, as by a restore or a deletion.
     pub(super) fn on_revision(&mut self, revision: u64) {
         if std::mem::replace(&mut self.revision, revision) != revision {
-            self.due = Some(self.not_before);
+            self.on_health_changed();
         }
     }
 
     /// Publishes at once, after a registration or a change of the configuration.
     pub(super) fn publish_now(&mut self, now: Instant, is_health_stale: bool) {
-        (self.due, self.not_before) = (Some(now), now);
+        self.not_before = now;
+        self.on_health_changed();
         self.is_health_stale |= is_health_stale;
+    }
+
+    /// Returns the reason that is published for a service in maintenance.
+    fn maintenance_of(&self, service: &Service) -> Option<String> {
+        let Maintenance { reason, .. } = self.maintenance.iter().find(|order| order.covers(service))?;
+        Some(if reason.is_empty() { "in maintenance".to_owned() } else { format!("in maintenance: {reason}") })
     }
 
     /// Sends the current set, if that is due.
@@ -85,25 +109,34 @@ impl Publisher {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
-        let published = |Instance { service, health, .. }: &Instance| {
+        let tokens = self.token.offer(info.setup.service_token.as_ref());
+        let published = |Instance { service, health, reason, .. }: &Instance| {
             let (passing, reason) = match health {
                 Health::Passing => (Some(true), ""),
-                Health::Failing(reason) => (Some(false), reason.as_str()),
-                Health::Unknown if self.is_health_stale => (Some(false), "the check has not passed yet"),
-                Health::Unknown => (None, ""),
+                Health::Failing => (Some(false), reason.as_str()),
+                Health::Unknown if !self.is_health_stale => (None, reason.as_str()),
+                Health::Unknown if reason.is_empty() => (Some(false), "the check has not passed yet"),
+                Health::Unknown => (Some(false), reason.as_str()),
             };
+            let maintenance = self.maintenance_of(service);
             PublishedService {
                 namespace: service.namespace.clone(),
                 name: service.name.clone(),
                 address: service.address.unwrap_or(info.address).to_string(),
                 port: i64::from(service.port),
                 tags: service.tags.clone(),
-                passing,
-                reason: reason.to_owned(),
+                passing: if maintenance.is_some() { Some(false) } else { passing },
+                reason: maintenance.unwrap_or_else(|| reason.to_owned()),
             }
         };
-        let body = info.publication(instances.iter().map(published).collect());
-        self.due = None;
+        let is_stale = |instance: &Instance| {
+            self.is_health_stale
+                && instance.health == Health::Unknown
+                && self.maintenance_of(&instance.service).is_none()
+        };
+        let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
+        let body = info.publication(instances.iter().map(published).collect(), stale, tokens);
+        (self.due, self.is_sent) = (None, true);
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
             channel: Channel::Services,
@@ -116,8 +149,12 @@ impl Publisher {
     /// Handles the result of the publication in flight.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
-        match decode::<ServicePublishResponse>(result) {
-            Ok(reply) => {
+        match decode::<AgentPublicationReply>(result) {
+            Ok(answer) => {
+                if self.token.on_reply(step, &answer) {
+                    self.on_health_changed();
+                }
+                let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused);
             }
@@ -138,13 +175,14 @@ impl Publisher {
             step.log(Level::Error, line.clone());
         }
         self.refused = lines;
+        self.is_current = self.is_sent;
         self.not_before = step.now + PAUSE;
         if self.due.is_some() {
             self.due = Some(self.not_before);
             return;
         }
         self.is_health_stale = false;
-        if self.refused.is_empty() {
+        if self.refused.is_empty() && self.token.fault().is_none() {
             self.backoff.reset();
             self.due = self.repeat_after.map(|time| step.within(time));
             self.repeat_after = self.repeat_after.map(|time| time * 4).filter(|time| *time <= REPEAT_MAX);

@@ -13,7 +13,7 @@ use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
 use crate::server::io::{NodeOutput, NodeSetup, Token};
-use crate::wire::body::node_agent::{AgentHeartbeat, AgentRegistration, Claimant, NODE_HELD};
+use crate::wire::body::node_agent::{AgentHeartbeat, AgentPublication, AgentRegistration, Claimant, NODE_HELD};
 use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::msgpack::Msg;
@@ -30,8 +30,13 @@ fn seconds(count: u64) -> Duration {
 }
 
 fn setup() -> NodeSetup {
-    let check =
-        Check { probe: Probe::Tcp("127.0.0.1:80".into()), interval: seconds(5), timeout: seconds(8), failures: 2 };
+    let check = Check {
+        probe: Probe::Tcp("127.0.0.1:80".into()),
+        interval: seconds(5),
+        timeout: seconds(8),
+        failures: 2,
+        successes: 1,
+    };
     let (namespace, name) = ("default".into(), "web".into());
     NodeSetup {
         id: "node".into(),
@@ -47,6 +52,7 @@ fn setup() -> NodeSetup {
         boot_id: "boot".into(),
         service_token: Some(Token(SERVICE_TOKEN.into())),
         intro_token: None,
+        maintenance: Vec::new(),
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }
 }
@@ -299,6 +305,19 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
 }
 
 #[test]
+fn with_older_servers_a_new_token_waits_until_the_previous_one_is_refused() {
+    let mut rig = Rig::settled();
+    let last_token = |rig: &Rig| rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().service_token;
+    rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("new".into())), ..setup() }));
+    rig.run(seconds(600));
+    assert_eq!(last_token(&rig), SERVICE_TOKEN);
+    let refused = vec![RefusedService::default()];
+    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
+    rig.run(seconds(600));
+    assert_eq!(last_token(&rig), "new");
+}
+
+#[test]
 fn a_refused_change_does_not_stop_the_heartbeats() {
     let mut rig = Rig::settled();
     rig.fail(REGISTER, "invalid node pool");
@@ -326,6 +345,7 @@ fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
     rig.run(seconds(5));
     assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
+    assert_eq!(rig.sent::<AgentPublication>(PUBLISH)[0].stale, [0]);
     rig.answer(Channel::Services, Ok(ServicePublishResponse::default().to_bytes()));
     rig.run(Duration::ZERO);
     assert_eq!(rig.heartbeats().len(), 1);

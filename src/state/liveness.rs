@@ -24,8 +24,8 @@ wire_structs! {
         node_id: Arc<str> = "n",
         /// The contact with the agent.
         contact: Contact = "t",
-        /// Whether the agent's link is slow or lossy.
-        is_slow: bool = "s",
+        /// Time that a new leader must wait longer for the agent.
+        slack_secs: u64 = "s",
         /// Date at which `contact` last changed, in nanoseconds since the Unix epoch.
         since: i64 = "b",
     }
@@ -91,10 +91,10 @@ impl State {
         for update in updates {
             let node = self.node(&update.node_id).filter(|node| node.create_index == update.node_index);
             let Some(node) = node.filter(|node| node.sends_pings()).cloned() else { continue };
-            let LivenessUpdate { contact, is_slow, .. } = *update;
+            let LivenessUpdate { contact, slack_secs, .. } = *update;
             let unchanged = self.agent(&node.id).filter(|old| old.contact == contact);
             let since = unchanged.map_or(at.date_unix_nanos, |old| old.since);
-            self.liveness.put(at.index, AgentLiveness { node_id: Arc::clone(&node.id), contact, is_slow, since });
+            self.liveness.put(at.index, AgentLiveness { node_id: Arc::clone(&node.id), contact, slack_secs, since });
             accepted.push((node, update));
         }
         self.follow_liveness(at, &accepted)

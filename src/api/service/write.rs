@@ -23,6 +23,7 @@ use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
+use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
@@ -209,9 +210,10 @@ fn quoted(namespace: &str) -> String {
 }
 
 /// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says
-/// that this health is from before an outage or a reboot.
-fn keeps_health(_stored: &Instance, is_stale: bool) -> bool {
-    !is_stale
+/// that this health is from before an outage or a reboot. Only an instance that has stayed listed meanwhile needs no new
+/// result.
+fn keeps_health(stored: &Instance, is_stale: bool) -> bool {
+    stored.kept_from.is_some() || (!is_stale && stored.node.contact == Contact::Heard)
 }
 
 /// Validates a published instance, and derives its ID.

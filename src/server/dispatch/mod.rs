@@ -47,6 +47,7 @@ use super::relay::role::RelayRole;
 use super::report::stats;
 use super::streams::ServedStreams;
 use super::tasks::Input as TaskInput;
+use super::tasks::liveness::LONG_OUTAGE;
 use super::waiting::holding;
 
 impl Server {
@@ -310,6 +311,11 @@ impl Server {
 
     /// Detects whether the process was stalled since the previous input. Runs before each input is handled.
     fn detect_stall(&mut self, now: Instant) {
+        let gap = now.since(self.stalls.last_input);
+        if gap >= LONG_OUTAGE && !self.leader.known.is_self {
+            // A follower is never idle for so long, and may be the next leader.
+            self.tasks.liveness.clock.on_stall(now, gap, self.current_state.load().agents().len());
+        }
         let awaits = self.leader.known.is_self && self.tasks.awaits_somebody();
         let Some(time) = self.stalls.step(now, awaits) else { return };
         self.outputs

@@ -87,6 +87,7 @@ impl Server {
                 }
                 // The nodes have changed, and the keys may have: proceed as at the start of leadership.
                 self.tasks.heartbeat_expiry.heartbeats.clear_all();
+                self.tasks.liveness.clock.on_restore(now, self.current_state.load().agents().len());
                 if self.ctx.is_leader {
                     self.begin_to_lead(now);
                 }

@@ -52,28 +52,33 @@ impl Services {
         keys
     }
 
-    /// Returns the kept instances that must go because an instance has changed from `old` to `new`.
+    /// Returns the kept instances that must go because a node publishes `new` in place of `old`.
     ///
-    /// An instance takes a tag by gaining it, or by becoming listed if it is younger than the silence. An agent that
-    /// comes back with its old instances takes nothing.
+    /// An instance takes the tags that it gains. When its check begins to pass, it takes all its tags if it is younger
+    /// than the silence, and otherwise those that only one kept instance has: the check may be what decides the role.
     pub(super) fn superseded(&self, old: Option<&Instance>, new: &Instance) -> Vec<Arc<Instance>> {
         let (name, tags) = (&new.spec.name, &new.spec.tags);
         let is_gained = |tag: &Arc<str>| old.is_some_and(|old| !old.spec.tags.contains(tag));
-        let appears = new.is_listed() && !old.is_some_and(Instance::is_listed);
+        let can_serve = new.spec.failure.is_none() && !new.node.is_drained;
+        let begins = can_serve && old.is_none_or(|old| old.spec.failure.is_some());
         let service = self.by_name.get(service_key(&name.namespace, &name.service).as_str());
-        if service.is_none_or(|service| service.kept == 0) || !(appears || tags.iter().any(is_gained)) {
+        if service.is_none_or(|service| service.kept == 0) || !(begins || tags.iter().any(is_gained)) {
             return Vec::new();
         }
-        let others = || self.siblings(name).filter(|other| other.node.id != new.node.id);
-        let live = || others().filter(|other| other.is_live());
-        let is_alone = live().next().is_none();
-        let unshared: BTreeSet<_> = tags.iter().filter(|tag| !live().any(|one| one.spec.tags.contains(tag))).collect();
-        let yields = |kept: &&Arc<Instance>| {
-            let Some(from) = kept.kept_from else { return false };
-            let is_successor = appears && new.create_index > from;
-            let is_taken = |tag: &Arc<str>| unshared.contains(tag) && (is_successor || is_gained(tag));
-            kept.spec.tags.iter().any(is_taken) || (kept.spec.tags.is_empty() && is_successor && is_alone)
+        let others = self.siblings(name).filter(|other| other.node.id != new.node.id);
+        let (kept, mut live): (Vec<_>, Vec<_>) = others.partition(|other| other.kept_from.is_some());
+        live.retain(|other| other.is_listed());
+        let holders =
+            |all: &[&Arc<Instance>], tag| all.iter().filter(|one| one.spec.tags.contains(tag)).take(2).count();
+        let unshared = tags.iter().filter(|tag| holders(&live, tag) == 0);
+        // For each tag that no live instance has: whether even an old instance takes it.
+        let claims: BTreeMap<_, _> =
+            unshared.map(|tag| (tag, is_gained(tag) || (begins && holders(&kept, tag) == 1))).collect();
+        let yields = |one: &&Arc<Instance>| {
+            let is_successor = begins && old.is_none_or(|old| Some(old.create_index) > one.kept_from);
+            let is_taken = |tag| claims.get(tag).is_some_and(|is_claimed| *is_claimed || is_successor);
+            one.spec.tags.iter().any(is_taken) || (one.spec.tags.is_empty() && is_successor && live.is_empty())
         };
-        others().filter(yields).cloned().collect()
+        kept.iter().copied().filter(yields).cloned().collect()
     }
 }

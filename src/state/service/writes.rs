@@ -40,15 +40,22 @@ impl<'a> Change<'a> {
         let same_status = old.as_ref().filter(|old| old.status() == instance.status());
         instance.since = same_status.map_or(at.date_unix_nanos, |old| old.since);
         let new = self.services.insert(at.index, Arc::clone(key), instance);
-        for kept in self.services.superseded(old.as_deref(), &new) {
-            self.put(&instance_key(&kept.spec.name).into(), Instance { kept_from: None, ..Instance::clone(&kept) });
-        }
         self.scopes.extend(Scope::containing(&new));
         if new.is_listed() {
             self.events.push(Event::of_instance(events::SERVICE_REGISTRATION, &new));
         } else if let Some(old) = old.filter(|old| old.is_listed()) {
             self.record_end(&old);
         }
+    }
+
+    /// Stores an instance as its node reports it, after unlisting the kept ones that it supersedes.
+    fn publish(&mut self, key: &Arc<str>, mut instance: Instance) {
+        let old = self.services.instances.row(key).map(Arc::as_ref);
+        instance.kept_from = old.and_then(|old| old.kept_from);
+        for kept in self.services.superseded(old, &instance) {
+            self.put(&instance_key(&kept.spec.name).into(), Instance { kept_from: None, ..Instance::clone(&kept) });
+        }
+        self.put(key, instance);
     }
 
     fn remove(&mut self, key: &str) {
@@ -136,9 +143,7 @@ impl State {
         for spec in &update.put {
             let key: Arc<str> = instance_key(&spec.name).into();
             let (spec, node) = (spec.clone(), Arc::clone(&view));
-            let kept_from = change.services.instances.row(&key).and_then(|old| old.kept_from);
-            change
-                .put(&key, Instance { spec, node, kept_from, reported_at: at.date_unix_nanos, ..Instance::default() });
+            change.publish(&key, Instance { spec, node, reported_at: at.date_unix_nanos, ..Instance::default() });
             keys.replace(key);
         }
         change.set_keys(view, keys.into_iter().collect());

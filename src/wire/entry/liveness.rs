@@ -47,8 +47,8 @@ wire_structs! {
         node_index: u64 = "c",
         /// The contact with the agent.
         contact: Contact = "t",
-        /// Whether the agent's link is slow or lossy, so that a new leader must wait longer for it.
-        is_slow: bool = "s",
+        /// Time that a new leader must wait longer for the agent, because its link is slow or lossy.
+        slack_secs: u64 = "s",
         /// The instances that stay listed although the agent is silent.
         keep: Vec<InstanceName> = "k",
         /// Index at which the agent was last heard. A tag that another instance has taken since then is not kept.

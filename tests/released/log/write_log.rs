@@ -484,14 +484,7 @@ fn liveness(log: &mut Log) {
         log.push(Command::ServicesUpdate(first.clone()));
         let heard_index = log.state.api_index().0;
         promotion = ServicesUpdate { revision: heard_index, put: vec![spec(id, "primary")], ..first };
-        updates.push(LivenessUpdate {
-            node_id,
-            node_index,
-            contact,
-            is_slow: id == "heard",
-            keep: vec![name(id)],
-            heard_index,
-        });
+        updates.push(LivenessUpdate { node_id, node_index, contact, slack_secs: 8, keep: vec![name(id)], heard_index });
     }
     log.push(Command::LivenessSet { updates });
     log.push(Command::ServicesUpdate(promotion));

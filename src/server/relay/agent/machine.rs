@@ -95,9 +95,9 @@ impl Agent {
         self.registration.sends_pings()
     }
 
-    /// Returns whether the servers have the present health of the instances.
-    pub(super) fn has_published(&self) -> bool {
-        self.is_holder() && self.publisher.delay().is_none()
+    /// Returns whether the servers have the present health of the instances, or refuse it, as with a full disk.
+    pub(super) fn may_be_listed(&self) -> bool {
+        self.is_holder() && (self.publisher.is_current() || self.publisher.is_refused())
     }
 
     /// Returns the agent's part of a ping.
@@ -108,7 +108,7 @@ impl Agent {
             region: settings.region.clone(),
             auth_token: setup.secret.0.clone(),
             forwarded: true,
-            has_published: self.has_published() && !leaving,
+            has_published: self.may_be_listed() && !leaving,
             agent: AgentFields { boot_id: setup.boot_id.clone(), leaving, ..AgentFields::default() },
             ..NodePingRequest::default()
         }
@@ -153,6 +153,13 @@ impl Agent {
             self.host.setup = setup;
             self.on_info_changed(now);
         }
+    }
+
+    /// Checks the services anew, as after a restart, because the machine has been paused.
+    pub(super) fn on_paused(&mut self, now: Instant) {
+        self.checks.configure(now, &[]);
+        self.checks.configure(now, &self.host.setup.services);
+        self.publisher.on_health_changed();
     }
 
     fn on_info_changed(&mut self, now: Instant) {

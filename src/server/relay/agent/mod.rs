@@ -51,7 +51,7 @@ use super::node_sessions::{NO_PATH, NodeSessions};
 
 pub(in crate::server) use self::served::unsupported;
 
-/// Time over which a fleet spreads its first heartbeats to a new leader.
+/// Time over which a fleet spreads its first heartbeats to a new leader that may be too old for pings.
 const GREETING_SPREAD: Duration = Duration::from_secs(5);
 
 /// The parts of the relay through which the agent acts.
@@ -182,6 +182,11 @@ impl NodeAgent {
         for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
             links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
         }
+        if self.accepted_ping().and(self.next_ping(links.forwarding)).is_some()
+            && self.pings.schedule.has_paused(cx.now)
+        {
+            self.step(cx, links, |agent, step| agent.on_paused(step.now));
+        }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
         if self.next_ping(links.forwarding).is_some_and(|at| at <= cx.now)
@@ -214,7 +219,7 @@ impl NodeAgent {
             how => how.answer(),
         };
         self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
-        if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::has_published) {
+        if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::may_be_listed) {
             self.pings.on_published(cx.now);
         }
     }
@@ -246,7 +251,7 @@ impl NodeAgent {
     /// Greets a new leader, which does not know yet which agents are alive.
     pub(in crate::server) fn on_new_leader(&mut self, now: Instant, rng: &mut Rng) {
         self.pings.schedule.restart(now);
-        if let Some(agent) = &mut self.agent {
+        if let Some(agent) = self.agent.as_mut().filter(|_| self.pings.accepted_at.is_none()) {
             agent.hasten_heartbeat(now + rng.jitter(GREETING_SPREAD));
         }
     }

@@ -50,6 +50,11 @@ impl PingSchedule {
         self.next_at
     }
 
+    /// Returns whether the next attempt is so late that the instances may have been unlisted.
+    pub(super) fn has_paused(&self, now: Instant) -> bool {
+        now.since(self.next_at) >= 2 * PING_INTERVAL
+    }
+
     /// Begins an attempt, and returns its round.
     pub(super) fn attempt(&mut self, now: Instant) -> Round {
         let first = Round { since: now, attempts: 0, is_excused: false };
@@ -60,7 +65,7 @@ impl PingSchedule {
 
     /// Begins a new round at once, because the leader has changed or there is news for it.
     pub(super) fn restart(&mut self, now: Instant) {
-        (self.round, self.next_at) = (None, now);
+        (self.round, self.next_at) = (None, self.next_at.min(now));
     }
 
     /// Returns whether a round has needed more than one attempt, and is still open.
@@ -75,7 +80,8 @@ impl PingSchedule {
             self.lengths.truncate(ROUNDS_KEPT - 1);
             self.lengths.push_front(now.since(round.since));
         }
-        self.next_at = sent_at + PING_INTERVAL;
+        // The answer may be slow, which must not look like a pause of this process.
+        self.next_at = (sent_at + PING_INTERVAL).max(self.next_at.min(now));
         true
     }
 

@@ -449,3 +449,14 @@ fn a_refusal_that_quotes_another_error_does_not_stop_the_heartbeats() {
     rig.run(seconds(100));
     assert_eq!((rig.heartbeats().len(), rig.agent.is_holder()), (10, true));
 }
+
+#[test]
+fn a_paused_machine_vouches_for_no_old_health() {
+    let mut rig = Rig::settled();
+    rig.probe = None;
+    assert!(rig.agent.ping(false).has_published);
+    rig.agent.on_paused(rig.now);
+    assert!(!rig.agent.ping(false).has_published);
+    rig.run(seconds(1));
+    assert_eq!((rig.healths(), rig.agent.ping(false).has_published), (vec![None], true));
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 /// Length from which an outage may have cost the agents their connections.
-const LONG_OUTAGE: Duration = Duration::from_secs(5);
+pub(in crate::server) const LONG_OUTAGE: Duration = Duration::from_secs(5);
 /// The most time that agents get to connect again after a long outage. It covers a dial that hangs, and its backoff.
 const RECONNECT_MAX: Duration = Duration::from_secs(20);
 /// Time that each agent of the fleet adds after any outage, for its TLS handshake.
@@ -67,6 +67,11 @@ impl SilenceClock {
         self.after_outage(now, length, fleet);
         // The pings that have waited in the sockets do not show that their connections still work.
         self.resumed_at = self.counts_from.min(now + CONGESTION_WINDOW);
+    }
+
+    /// Notes a restore. A machine that has rebooted since the snapshot must first take its node over.
+    pub(in crate::server) fn on_restore(&mut self, now: Instant, fleet: usize) {
+        self.after_outage(now, Duration::MAX, fleet);
     }
 
     /// Starts every agent's silence anew, after an outage of this length.

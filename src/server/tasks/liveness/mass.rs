@@ -18,6 +18,8 @@ use super::{Agent, LivenessWatch};
 const TOGETHER_WITHIN: Duration = Duration::from_secs(30);
 /// Time without a return after which the few agents that remain of a mass silence count as silent on their own.
 const REMNANT_WAIT: Duration = Duration::from_secs(60);
+/// The least such time for many agents, if at least as many others are heard.
+const MINORITY_WAIT: Duration = Duration::from_secs(3600);
 /// The least silence that is more than the pause between two pings.
 const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
 
@@ -60,7 +62,7 @@ impl LivenessWatch {
             };
             if !self.is_missing(at, agent) {
                 heard += 1;
-            } else if row.contact == Contact::Heard || (row.contact != Contact::Stopped && is_recent) {
+            } else if row.contact != Contact::Stopped && (row.contact != Contact::Silent || is_recent) {
                 missing += usize::from(row.contact != Contact::Silent);
                 silent.push(Arc::clone(&row.node_id));
             }
@@ -81,15 +83,18 @@ impl LivenessWatch {
         }
     }
 
-    /// Returns whether a mass silence has shrunk below its threshold, and no more agents are coming back.
+    /// Returns whether no more agents are coming back from a mass silence that has shrunk below its threshold, or
+    /// that has left most of the fleet alone for long.
     pub(super) fn is_mass_over(&mut self, at: &TaskContext<'_>) -> bool {
         let [silent, heard] = [Contact::MassSilent, Contact::Heard].map(|contact| at.state.agent_count(contact));
-        if silent == 0 || is_a_third(silent, heard) || are_all(silent, heard) {
+        let are_many = is_a_third(silent, heard) || are_all(silent, heard);
+        if silent == 0 || (are_many && silent > heard) {
             self.remnant = None;
             return false;
         }
+        let wait = if are_many { self.keep_for.max(MINORITY_WAIT) } else { REMNANT_WAIT };
         self.remnant.take_if(|(count, _)| *count != silent);
-        let is_over = at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= REMNANT_WAIT;
+        let is_over = at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= wait;
         if is_over {
             let remnant = at.state.agents().filter(|row| row.contact == Contact::MassSilent);
             self.mark(&remnant.map(|row| Arc::clone(&row.node_id)).collect::<Vec<_>>(), false);

@@ -25,6 +25,7 @@ use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
+pub(in crate::server) use self::clock::LONG_OUTAGE;
 use self::clock::SilenceClock;
 pub(in crate::server) use self::mass::condition;
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
@@ -37,14 +38,14 @@ const BATCH_MAX: usize = 4096;
 const LOGGED_MAX: usize = 10;
 /// Gap between an agent's pings from which the second is late.
 const LATE_AFTER: Duration = Duration::from_millis(1300);
-/// Slack from which a link is recorded as slow, and the time for which that record outlasts the slack.
+/// Slack from which it is recorded for the next leader, and the time for which the record outlasts it.
 const SLOW_FROM: Duration = Duration::from_secs(3);
 const SLOW_FOR: Duration = Duration::from_secs(300);
 /// The most by which one ping lowers the slack. An agent that has restarted knows nothing about its link yet.
 const SLACK_DECAY: Duration = Duration::from_secs(2);
 /// The longest silence that is tolerated, apart from the slack, once a node's heartbeat TTL has expired too.
 const EXPIRED_LIMIT: Duration = Duration::from_secs(4);
-/// Time after an agent's last ping from which this task no longer delays the status `down`.
+/// Time after an agent has last confirmed its instances from which this task no longer delays the status `down`.
 const DOWN_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// The leader's knowledge of one agent.
@@ -56,7 +57,10 @@ struct Agent {
     heard_index: u64,
     /// Additional silence that the agent's link calls for.
     slack: Duration,
-    slow_until: Instant,
+    /// The slack to record, rounded up so that it seldom changes, and the time until which it stands.
+    recorded_slack: (u64, Instant),
+    /// Time of the last ping that said that the instances are published.
+    published_at: Instant,
     /// Whether the last ping allows the instances to be listed again.
     may_list: bool,
     /// Time at which the agent last said that it was stopping.
@@ -79,8 +83,7 @@ pub(in crate::server) struct LivenessWatch {
     /// The agents that have sent a ping and may have no row in the state.
     newcomers: BTreeSet<Arc<str>>,
     pub(in crate::server) clock: SilenceClock,
-    led_since: Instant,
-    /// The number of agents in a mass silence while it is below the threshold, and the time since which it has stood.
+    /// The number of agents in a mass silence that may end, and the time since which it has stood.
     remnant: Option<(usize, Instant)>,
     sweep_at: Option<Instant>,
     /// The changes of contact in the entry in flight.
@@ -95,7 +98,6 @@ impl LivenessWatch {
             agents: UnorderedMap::default(),
             newcomers: BTreeSet::new(),
             clock: SilenceClock::default(),
-            led_since: Instant::ZERO,
             remnant: None,
             sweep_at: None,
             in_flight: None,
@@ -113,9 +115,8 @@ impl LivenessWatch {
         for row in at.state.agents() {
             let is_among_many = row.contact == Contact::MassSilent;
             let mut agent = Agent { heard_index: at.state.api_index().0, is_among_many, ..Agent::default() };
-            if row.is_slow {
-                (agent.slack, agent.slow_until) = (SLACK_MAX, at.now + SLOW_FOR);
-            }
+            agent.slack = Duration::from_secs(row.slack_secs).min(SLACK_MAX);
+            (agent.recorded_slack, agent.published_at) = ((row.slack_secs, at.now + 2 * agent.slack), at.now);
             if is_among_many && at.state.instances_on(&row.node_id).any(|instance| instance.kept_from.is_some()) {
                 let lasted = u64::try_from(at.wall.unix_nanos().saturating_sub(row.since)).unwrap_or(0);
                 agent.keep_until = Some(at.now + self.keep_for.saturating_sub(Duration::from_nanos(lasted)));
@@ -126,7 +127,7 @@ impl LivenessWatch {
         if self.agents.is_empty() {
             self.clock.resume(at.now, 0);
         }
-        (self.led_since, self.sweep_at) = (at.now, (!self.agents.is_empty()).then_some(at.now));
+        self.sweep_at = (!self.agents.is_empty()).then_some(at.now);
     }
 
     fn stop(&mut self) {
@@ -145,8 +146,13 @@ impl LivenessWatch {
             self.clock.on_late_ping(now, fleet);
         }
         agent.slack = ping.slack.min(SLACK_MAX).max(agent.slack.saturating_sub(SLACK_DECAY));
-        if ping.slack >= SLOW_FROM {
-            agent.slow_until = now + SLOW_FOR;
+        let slack_secs =
+            if ping.slack < SLOW_FROM { 0 } else { (ping.slack.min(SLACK_MAX).as_secs() + 1).next_power_of_two() };
+        if slack_secs >= agent.recorded_slack.0 || now >= agent.recorded_slack.1 {
+            agent.recorded_slack = (slack_secs, now + SLOW_FOR);
+        }
+        if ping.may_list {
+            agent.published_at = now;
         }
         // A ping that was sent before the stop may arrive after it, through another server.
         agent.left_at = if ping.is_leaving { Some(now) } else { agent.left_at.filter(|at| now < *at + PING_INTERVAL) };
@@ -179,7 +185,7 @@ impl LivenessWatch {
     pub(super) fn delays_down(&mut self, at: &TaskContext<'_>, node_id: &str) -> bool {
         let Some(agent) = self.agents.get_mut(node_id) else { return false };
         agent.is_expired = true;
-        let silence = at.now.since(agent.heard.unwrap_or(self.led_since));
+        let silence = at.now.since(agent.published_at);
         let is_listed = at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard);
         (is_listed && silence < DOWN_DELAY_MAX) || (agent.may_list && silence < EXPIRED_LIMIT)
     }
@@ -242,7 +248,7 @@ impl LivenessWatch {
             };
             let is_outdated = match contact {
                 _ if contact != row.contact => true,
-                Contact::Heard => row.is_slow != (at.now < agent.slow_until),
+                Contact::Heard => row.slack_secs != agent.recorded_slack.0,
                 Contact::MassSilent => agent.keep_until.is_some_and(|until| until <= at.now) && has_kept(at, row),
                 Contact::Silent | Contact::Stopped => false,
             };
@@ -282,8 +288,8 @@ impl LivenessWatch {
                 news.push((Arc::clone(&node_id), contact));
             }
             size += 1 + at.state.instances_on(&node_id).count();
-            let (node_index, is_slow, heard_index) = (node.create_index, at.now < agent.slow_until, agent.heard_index);
-            updates.push(LivenessUpdate { node_id, node_index, contact, is_slow, keep, heard_index });
+            let (node_index, slack_secs, heard_index) = (node.create_index, agent.recorded_slack.0, agent.heard_index);
+            updates.push(LivenessUpdate { node_id, node_index, contact, slack_secs, keep, heard_index });
             if size >= BATCH_MAX {
                 break;
             }

@@ -214,7 +214,7 @@ fn a_slow_link_gets_its_slack_from_the_next_leader_too() {
     fleet.run(2.0);
     assert_eq!(fleet.hear("", 20.0), "a");
     fleet.elect(true);
-    assert_eq!([fleet.run(60.0), fleet.run(5.0)], ["a", ""]);
+    assert_eq!([fleet.run(35.0), fleet.run(2.0)], ["a", ""]);
     fleet.ping.slack = Duration::ZERO;
     fleet.hear("a", 302.0);
     fleet.elect(true);
@@ -244,6 +244,10 @@ fn a_dead_rack_keeps_only_the_services_and_tags_that_run_nowhere_else() {
     let index = fleet.state.index();
     fleet.run(10.0);
     assert_eq!((fleet.state.index(), fleet.is_degraded()), (index, true));
+    fleet.hear("abc", 3500.0);
+    assert!(fleet.is_degraded());
+    fleet.run(110.0);
+    assert!(!fleet.is_degraded(), "half of the fleet is heard, so the rest is gone for good");
 }
 
 #[test]
@@ -272,10 +276,7 @@ fn stops_failed_checks_and_separate_deaths_always_count() {
 fn a_kept_instance_goes_in_the_entry_in_which_another_takes_its_tag() {
     let mut fleet = Fleet::of(&["db prod primary", "db prod replica", "db prod replica"]);
     fleet.hear("", 10.0);
-    fleet.publish('b', "db prod replica", Some("refused"));
-    fleet.hear("b", 2.0);
-    fleet.publish('b', "db prod replica", None);
-    assert_eq!(fleet.run(0.0), "abc", "an instance that recovers takes nothing");
+    assert_eq!(fleet.hear("b", 2.0), "abc");
     fleet.publish('b', "db prod primary", None);
     assert_eq!(fleet.run(0.0), "bc");
     fleet.register('d', PINGS);
@@ -309,4 +310,29 @@ fn a_downgraded_agent_is_listed_without_pings() {
     assert_eq!(fleet.hear("", 5.0), "");
     fleet.register('a', "another attribute");
     assert_eq!((fleet.hear("", 60.0), fleet.state.agents().len()), ("a".into(), 0));
+}
+
+#[test]
+fn a_check_that_begins_to_pass_takes_a_role_but_no_common_tag() {
+    let mut fleet = Fleet::of(&["db primary", "db primary", "web v1", "web v1", "web v1"]);
+    for failure in [Some("status 503"), None] {
+        fleet.publish('b', "db primary", failure);
+        fleet.publish('c', "web v1", failure);
+        fleet.hear("", 10.0);
+    }
+    assert_eq!(fleet.hear("bc", 2.0), "bcde");
+}
+
+#[test]
+fn the_last_agent_of_a_slow_rollout_joins_the_mass_silence() {
+    let mut fleet = Fleet::of(&["web"; 6]);
+    assert_eq!([fleet.hear("a", 120.0), fleet.hear("", 10.0)], ["a", "a"]);
+}
+
+#[test]
+fn pings_do_not_keep_up_the_node_of_an_agent_that_never_publishes() {
+    let mut fleet = Fleet::of(&["web"]);
+    fleet.ping.may_list = false;
+    fleet.run(121.0);
+    assert!(!fleet.with_watch(|watch, at| watch.delays_down(at, "a")));
 }

@@ -55,6 +55,8 @@ const REPLY_LIMIT: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 2;
 /// Polling interval for servers that do not support the blocking query.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
+/// Maximum number of warnings that are remembered in order not to repeat them.
+const WARNINGS_MAX: usize = 256;
 
 /// Parts of the names of Nomad's methods that change something although their requests have query fields.
 const ACTIONS: [&str; 5] = [".Restart", ".Signal", ".GarbageCollect", ".Reconcile", ".SetPauseState"];
@@ -118,6 +120,8 @@ pub(in crate::server) struct Discovery {
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
+    /// The warnings that were logged about each address since its last admitted table.
+    warnings: BTreeSet<(Arc<str>, String)>,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
     /// Methods that only the servers know, by name and by whether the call is a read.
@@ -245,6 +249,16 @@ impl Discovery {
         }
     }
 
+    /// Logs a warning about the server `to`, unless that would repeat it.
+    fn warn_once(&mut self, now: Instant, outputs: &mut Outputs, cause: Cause, to: &Arc<str>, text: String) {
+        if self.warnings.len() >= WARNINGS_MAX {
+            self.warnings.clear();
+        }
+        if self.warnings.insert((Arc::clone(to), text.clone())) {
+            outputs.log_limited(now, cause, Level::Warn, text);
+        }
+    }
+
     /// Returns whether a table is at least as current as the known one. A table from an older term, or from a server
     /// that has lost sight of the leader, is not.
     fn is_news(&self, table: &ServersResponse) -> bool {
@@ -295,7 +309,7 @@ impl Discovery {
             }
             Err(refusal) => {
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
-                outputs.log_limited(now, Cause::Dialled, Level::Warn, text);
+                self.warn_once(now, outputs, Cause::Dialled, to, text);
                 self.nomad_addresses.remove(to);
                 self.end(now, nth, None);
                 return None;

@@ -118,7 +118,7 @@ impl RelayRole {
 
     /// Adopts the reloaded settings.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
-        self.discovery.set_configured(cx.settings.relay_servers(), &forwarding.servers);
+        self.discovery.set_configured(cx.settings.relay_servers());
         self.server_rules.ask_soon();
         self.agent.reload(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
     }

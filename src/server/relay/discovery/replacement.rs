@@ -2,7 +2,7 @@
 //!
 //! Such a table is from another cluster, which would grant the locks that are held in the known one. The relay follows
 //! it only once the known cluster is gone, and only if the operator has put it in that cluster's place: behind an
-//! address that led to the known cluster, or at one that a change of `relay.servers` has named for it.
+//! address that led to the known cluster, or in a `relay.servers` that no longer lists the known cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ const GONE_AFTER: Duration = Duration::from_secs(20);
 pub(super) struct Replacement {
     /// The last time at which a server of the known cluster was known to answer.
     contact_at: Instant,
-    /// The configured addresses at which the known cluster has answered. Its table may spell them differently.
+    /// The addresses, configured now or before, at which the known cluster has answered. Its table may spell them differently.
     reached_at: BTreeSet<Arc<str>>,
-    /// The addresses that were added to `relay.servers` in the known cluster's place, or during its outage.
+    /// The addresses that were added to `relay.servers` while it listed no server of the known cluster.
     successors: BTreeSet<Arc<str>>,
     /// The addresses that have sent another cluster's table since a table was last admitted.
     refused: BTreeSet<Arc<str>>,
@@ -34,12 +34,14 @@ pub(super) struct Replacement {
 
 impl Discovery {
     /// Replaces the configured addresses after a reload.
-    pub(in crate::server) fn set_configured(&mut self, addresses: &[String], servers: &Servers) {
+    pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
         let addresses = addresses.iter().map(|address| address.as_str().into()).collect();
         let previous = std::mem::replace(&mut self.configured, addresses);
-        self.replacement.reached_at.retain(|address| self.configured.contains(address));
+        self.warnings.clear();
         self.replacement.successors.retain(|address| self.configured.contains(address));
-        if !self.is_known_cluster_configured() || !self.reaches_a_server(servers) {
+        if self.is_known_cluster_configured() {
+            self.replacement.successors.clear();
+        } else {
             self.replacement.successors.extend(self.configured.iter().filter(|one| !previous.contains(one)).cloned());
         }
     }
@@ -83,16 +85,16 @@ impl Discovery {
             // Any other address may be one of the known cluster's, under another name.
             let is_foreign =
                 |one| self.replacement.refused.contains(one) || table.iter().any(|its| its.address == *one);
-            let is_all_that_is_listed = self.configured.iter().all(is_foreign);
-            let is_meant =
-                is_all_that_is_listed || self.replacement.successors.contains(to) || self.is_known_address(to);
+            let is_successor = |one: &Arc<str>| self.replacement.successors.contains(one);
+            let is_its = |one| is_foreign(one) || (is_successor(to) && is_successor(one));
+            let is_meant = self.configured.iter().all(is_its) || self.is_known_address(to);
             if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
                 let until = match is_meant {
                     true => format!("the present one has been gone for {GONE_AFTER:?}"),
-                    false => "relay.servers names it as the replacement or the relay restarts".to_owned(),
+                    false => "relay.servers lists only that cluster or the relay restarts".to_owned(),
                 };
                 let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
-                outputs.log_limited(now, Cause::OtherCluster, Level::Warn, text);
+                self.warn_once(now, outputs, Cause::OtherCluster, to, text);
                 return false;
             }
             outputs.log(Level::Warn, format!("all known servers are gone, following another cluster: server={to}"));
@@ -107,6 +109,7 @@ impl Discovery {
         }
         self.replacement.contact_at = now;
         self.replacement.refused.clear();
+        self.warnings.retain(|(address, _)| address != to);
         true
     }
 }

@@ -107,6 +107,7 @@ struct Rig {
     /// For each watch, the deadline of its outbound call.
     deadlines: [Option<Instant>; WATCHES],
     queries: usize,
+    log_lines: usize,
 }
 
 impl Rig {
@@ -151,6 +152,7 @@ impl Rig {
                 }
             }
         }
+        self.log_lines += std::iter::from_fn(|| outputs.poll_output()).count();
         &self.discovery.leader
     }
 }
@@ -233,7 +235,7 @@ fn beside_another_cluster() -> (Rig, Vec<Server>) {
 
 fn configure(rig: &mut Rig, servers: &str) {
     let addresses: Vec<String> = servers.chars().map(|name| format!("{name}:1")).collect();
-    rig.discovery.set_configured(&addresses, &Servers::default());
+    rig.discovery.set_configured(&addresses);
 }
 
 #[test]
@@ -256,6 +258,23 @@ fn an_outage_does_not_move_a_relay_to_another_cluster() {
 }
 
 #[test]
+fn an_address_that_is_added_beside_the_old_servers_does_not_replace_them() {
+    // `g` may be another name of an old server.
+    for edits in [&["abcgf"][..], &["gf"], &["f", "af"]] {
+        let (mut rig, mut servers) = beside_another_cluster();
+        configure(&mut rig, "abcg");
+        servers[..3].fill(Server::Dead);
+        rig.run(15, &servers);
+        edits.iter().for_each(|edit| configure(&mut rig, edit));
+        assert_eq!(rig.run(60, &servers), "a:1", "{edits:?}");
+        assert!(rig.discovery.refuses_another_cluster());
+        let log_lines = rig.log_lines;
+        rig.run(60, &servers);
+        assert_eq!(rig.log_lines, log_lines, "a warning was repeated");
+    }
+}
+
+#[test]
 fn another_cluster_is_followed_after_a_change_of_the_configuration() {
     for is_before_outage in [true, false] {
         let (mut rig, mut servers) = beside_another_cluster();
@@ -267,8 +286,7 @@ fn another_cluster_is_followed_after_a_change_of_the_configuration() {
         assert_eq!(rig.run(15, &servers), "a:1", "a short outage of all servers");
         if !is_before_outage {
             configure(&mut rig, "a");
-            configure(&mut rig, "af");
-            configure(&mut rig, "afg");
+            configure(&mut rig, "fg");
         }
         assert_eq!(rig.run(35, &servers), "f:1");
         assert!(!rig.discovery.refuses_another_cluster());

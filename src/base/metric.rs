@@ -90,6 +90,10 @@ metrics! {
     MigrationSize: Histogram "holdfast.conn_migration.transfer_response.message_size"
         "holdfast_conn_migration_message_size_bytes" Some("kind"),
         "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
+    RelayStaleLookups: Counter "holdfast.relay.stale_lookups" "holdfast_relay_stale_lookups_total" Some("outcome"),
+        "Lookups of services that the servers did not answer in time, by what they got: stale, cached, failed.";
+    RelayLookupCacheBytes: Gauge "holdfast.relay.lookup_cache_bytes" "holdfast_relay_lookup_cache_bytes" None,
+        "Size of the results of lookups that this relay keeps. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,
         "Nodes behind this relay that have a session at a server.";
     RelayNodeRegistered: Gauge "holdfast.relay.node_registered" "holdfast_relay_node_registered" None,

@@ -324,6 +324,7 @@ pub const KEYS: &[Key] = &[
         "\"1MiB\"",
         "The size of a write up to which it is kept and sent again",
     ),
+    key("relay.stale_lookups", Kind::Flag, "true", "Whether lookups of services get old results during an outage"),
     key("node.enabled", Kind::Flag, "false", "Whether the relay registers its machine as a node"),
     key("node.state_dir", Kind::Path, "\"/var/lib/holdfast-relay\"", "The directory of the node's ID and secret"),
     unset("node.class", Kind::Name, "none", "The node's class"),

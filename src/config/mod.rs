@@ -207,6 +207,8 @@ pub struct RelayConfig {
     pub transfer_timeout: Duration,
     /// `relay.replay_buffer`, bytes.
     pub replay_bytes: usize,
+    /// `relay.stale_lookups`
+    pub stale_lookups: bool,
 }
 
 /// `[tls]`
@@ -408,6 +410,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
             migrate: values.flag("relay.migrate"),
             transfer_timeout: values.span("relay.transfer_timeout"),
             replay_bytes: values.size("relay.replay_buffer"),
+            stale_lookups: values.flag("relay.stale_lookups"),
         }),
         node: values.node(file),
         listen_rpc: values.listen("listen.rpc"),

@@ -452,6 +452,7 @@ const RELAY: Relay = Relay {
     migrates: true,
     transfer_timeout: Duration::from_secs(15),
     replay_bytes: 1024 * 1024,
+    stale_lookups: true,
     node: None,
 };
 

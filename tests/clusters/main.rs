@@ -27,6 +27,7 @@ mod operations;
 mod overload;
 mod relay;
 mod relay_matrix;
+mod relay_outages;
 mod relay_trust;
 mod restores;
 mod service_watch;

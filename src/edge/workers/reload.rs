@@ -169,6 +169,7 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
         migrates: config.migrate,
         transfer_timeout: config.transfer_timeout,
         replay_bytes: config.replay_bytes,
+        stale_lookups: config.stale_lookups,
         node: None,
     })
 }

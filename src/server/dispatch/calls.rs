@@ -101,6 +101,7 @@ impl Server {
                 if let Some(active) = self.calls.active(id) {
                     active.unparsed = unparsed;
                 }
+                self.watch_lookup(now, id);
                 self.route_call(now, id);
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
@@ -326,6 +327,9 @@ impl Server {
             self.health.outages.on_abandoned(now, active, &self.settings.region);
         }
         audit::abandoned(context!(self, now), id);
+        if let Some(relay) = &mut self.relay {
+            relay.lookups.forget(id);
+        }
         self.parking.unpark(context!(self, now), id);
         self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
         self.forwarding.cancel_node_call(context!(self, now), id);
@@ -353,6 +357,9 @@ impl Server {
         code: ErrorCode,
     ) {
         if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
+            return;
+        }
+        if self.intercept_lookup_answer(now, id, (result, code)) {
             return;
         }
         if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {

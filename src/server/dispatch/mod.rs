@@ -12,6 +12,7 @@ mod conns;
 mod gauges;
 mod health;
 mod jobs;
+mod lookups;
 mod outbound;
 mod parked;
 mod parsing;
@@ -144,6 +145,7 @@ impl Server {
         let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
         let [heartbeats, ends, sessions, reencryption, backups] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
+        let lookups = self.relay.as_ref().and_then(|relay| relay.lookups.next());
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
             self.relay.as_ref().map_or([None; 4], |relay| relay.deadlines(&self.forwarding));
@@ -151,7 +153,7 @@ impl Server {
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
             ("connections", self.conns.table.poll_timeout()),
-            ("calls", self.calls.next()),
+            ("calls", self.calls.next().into_iter().chain(lookups).min()),
             ("sources", self.streams.next()),
             heartbeats,
             ends,
@@ -279,6 +281,7 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
+        self.on_lookups_due(now);
         self.with_relay(now, RelayRole::on_due);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);

@@ -126,6 +126,7 @@ impl Server {
                 purpose @ (Purpose::Table(_)
                 | Purpose::Liveness
                 | Purpose::Rules
+                | Purpose::Lookup
                 | Purpose::NodeSession(..)
                 | Purpose::Agent),
                 how,

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::Caller;
 use crate::base::time::Instant;
+use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::Patch;
+use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination};
 use crate::server::waiting::holding::timeout_of;
 use crate::state::State;
 
 use super::callers::{Note, node_of, token_for};
-use super::node_proof;
+use super::{Forwarding, node_proof};
 
 /// Returns the call's body patched for the other server, or `None` if it cannot be decoded.
 pub(super) fn body_for(
@@ -21,6 +24,7 @@ pub(super) fn body_for(
     state: &State,
     toward: &Destination,
 ) -> Option<Arc<[u8]>> {
+    let until = active.fix_wait(now, settings);
     // A server picked by a relay may have to forward the call again, even to another region.
     let is_own = active.is_for_own_region(settings);
     let (forwarded, hop) = match toward {
@@ -38,11 +42,7 @@ pub(super) fn body_for(
         resent: active.is_resent(),
         ..Patch::default()
     };
-    if active.fields.min_query_index > 0 {
-        let requested = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
-        let wait =
-            if requested.is_zero() { settings.default_query_time } else { requested }.min(settings.max_query_time);
-        let until = *active.until.get_or_insert(now + wait);
+    if let Some(until) = until {
         let until = if node_proof::is_wanted(active, settings, state) { now } else { until };
         // Zero would select the default wait time.
         let left = until.since(now).max(Duration::from_millis(1));
@@ -58,4 +58,34 @@ pub(super) fn body_for(
         patch.region = Some(&settings.region);
     }
     note.attach(&active.query.body, &patch).map(Arc::from)
+}
+
+impl ActiveCall {
+    /// Returns the end of a blocking query's wait, which begins now unless it has begun. Returns `None` for other calls.
+    pub(in crate::server) fn fix_wait(&mut self, now: Instant, settings: &Settings) -> Option<Instant> {
+        (self.fields.min_query_index > 0).then(|| {
+            let requested = Duration::from_nanos(u64::try_from(self.fields.max_query_time).unwrap_or(0));
+            let wait = if requested.is_zero() { settings.default_query_time } else { requested };
+            *self.until.get_or_insert(now + wait.min(settings.max_query_time))
+        })
+    }
+}
+
+impl Forwarding {
+    /// Returns a request that a relay makes for a caller, and that any server judges as that caller's own. Returns
+    /// `None` if the caller's certificate rules it out.
+    pub(in crate::server) fn request_as(
+        &self,
+        cx: &mut ServerContext<'_>,
+        caller: &Caller,
+        region: &str,
+        (method, body): (&str, &[u8]),
+    ) -> Option<OutboundRequest> {
+        if self.denies(cx, method, caller, false) {
+            return None;
+        }
+        let note = Note { settings: cx.settings, caller, node: None, resumes: false };
+        let patch = Patch { forwarded: region == cx.settings.region, ..Patch::default() };
+        Some(OutboundRequest::call(method, note.attach(body, &patch)?.into()))
+    }
 }

@@ -395,7 +395,7 @@ impl Forwarding {
 
 impl ActiveCall {
     /// Returns whether the call cannot be served without a leader in this server's region.
-    pub(super) fn needs_own_leader(&self, settings: &Settings) -> bool {
+    pub(in crate::server) fn needs_own_leader(&self, settings: &Settings) -> bool {
         needs_leader(self.query.method.access, &self.fields) && self.is_for_own_region(settings)
     }
 

@@ -82,6 +82,8 @@ pub(super) enum Purpose {
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.
     Rules,
+    /// This relay's stale read for a lookup of services, or its query about the lookup's token.
+    Lookup,
     /// A ping that shows whether the server that blocking queries have moved to answers.
     MovePing,
     /// A request to the leader to open a session for this server.

@@ -54,6 +54,8 @@ pub struct Relay {
     pub transfer_timeout: Duration,
     /// Maximum size of a write that is kept for resending, in bytes.
     pub replay_bytes: usize,
+    /// Whether HTTP lookups of services get old results while the servers cannot answer them.
+    pub stale_lookups: bool,
     /// The node that the relay registers for its own machine, if any.
     pub node: Option<Arc<super::NodeSetup>>,
 }
@@ -184,6 +186,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether this is a relay with `relay.stale_lookups`.
+    pub(crate) fn answers_stale_lookups(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| relay.stale_lookups)
+    }
+
     /// Returns the settings that follow from the configuration alone.
     ///
     /// Fields that need the host, a file or a bound socket are left empty for the caller: the server's identity and

@@ -120,6 +120,8 @@ pub(in crate::server) struct Discovery {
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
+    /// Set when a table is adopted that shares no server ID with the one before, even if the addresses are the same.
+    pub(super) has_changed_cluster: bool,
     /// The warnings that were logged about each address since its last admitted table.
     warnings: BTreeSet<(Arc<str>, String)>,
     /// Time at which to look for calls whose answer is late.
@@ -418,6 +420,7 @@ impl Discovery {
         forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
         forwarding.servers.reachability.set_servers(cx.now, &listed, forwarding.servers.are_nomad);
+        self.has_changed_cluster |= !listed.iter().any(|new| self.listed.iter().any(|old| old.id == new.id));
         self.listed = listed;
         self.publish(cx, forwarding)
     }

@@ -12,6 +12,7 @@ use crate::server::io::Settings;
 
 use super::agent::{Links, NodeAgent};
 use super::discovery::Discovery;
+use super::lookups::{Lookups, Reach};
 use super::node_methods::NodeMethods;
 use super::node_sessions::NodeSessions;
 use super::server_rules::ServerRules;
@@ -32,6 +33,7 @@ pub(in crate::server) enum RelayEvent {
 pub(in crate::server) struct RelayRole {
     pub(in crate::server) discovery: Discovery,
     pub(in crate::server) server_rules: ServerRules,
+    pub(in crate::server) lookups: Lookups,
     pub(in crate::server) node_sessions: NodeSessions,
     pub(in crate::server) node_methods: NodeMethods,
     pub(in crate::server) agent: NodeAgent,
@@ -44,6 +46,7 @@ impl RelayRole {
         settings.is_relay().then(|| RelayRole {
             discovery: Discovery::new(settings.relay_servers()),
             server_rules: ServerRules::default(),
+            lookups: Lookups::default(),
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
             agent: NodeAgent::new(now, settings),
@@ -64,6 +67,19 @@ impl RelayRole {
             self.server_rules.next(forwarding),
             self.agent.next(forwarding),
         ]
+    }
+
+    /// Returns the most that the relay is known to reach. Before it has found a server, nothing is known to fail.
+    pub(in crate::server) fn reach(&self, forwarding: &Forwarding) -> Reach {
+        if forwarding.servers.neighbours().is_empty() {
+            Reach::Leader
+        } else if !self.discovery.reaches_a_server(&forwarding.servers) {
+            Reach::Nobody
+        } else if forwarding.leaderless_since.is_some() || self.discovery.lacks_leader() {
+            Reach::Followers
+        } else {
+            Reach::Leader
+        }
     }
 
     /// Does the work that is due, apart from discovery.
@@ -99,11 +115,15 @@ impl RelayRole {
                 } else if forwarding.servers.alive().next().is_some() {
                     self.events.push_back(RelayEvent::TableChecked);
                 }
+                if std::mem::take(&mut self.discovery.has_changed_cluster) {
+                    self.lookups.clear();
+                }
             }
             Purpose::Liveness => {
                 let has_changed = self.discovery.on_probed(cx, forwarding, to, how);
                 self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
             }
+            Purpose::Lookup => self.lookups.on_result(cx, forwarding, (ticket, to), how),
             Purpose::Rules => {
                 self.server_rules.on_answer(cx, forwarding, how.answer());
                 self.events.push_back(RelayEvent::RulesChecked);
@@ -118,6 +138,9 @@ impl RelayRole {
 
     /// Adopts the reloaded settings.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
+        if !cx.settings.answers_stale_lookups() {
+            self.lookups = Lookups::default();
+        }
         self.discovery.set_configured(cx.settings.relay_servers());
         self.server_rules.ask_soon();
         self.agent.reload(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
@@ -126,6 +149,7 @@ impl RelayRole {
     /// Sets the relay's gauges.
     pub(in crate::server) fn count(&self, metrics: &mut Metrics) {
         metrics.set(Id::RelayNodes, self.node_sessions.len() as f64);
+        self.lookups.count(metrics);
         self.agent.count(metrics);
     }
 }

@@ -157,6 +157,7 @@ impl Observations {
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
         if let Some(relay) = subjects.relay {
+            symptoms.extend(relay.lookups.condition(cx.now).map(Symptom::Certain));
             symptoms.extend(relay.node_sessions.condition().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
             symptoms.extend(relay.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use super::lookups::Catalog;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
@@ -66,6 +67,7 @@ pub(super) struct Fakes {
     pub(super) index: u64,
     /// Bytes of padding in each entry's message.
     pub(super) padding: usize,
+    pub(super) catalog: Catalog,
     pub(super) dials: usize,
     conns: u64,
     received: BTreeMap<ConnId, Vec<u8>>,
@@ -75,7 +77,13 @@ pub(super) struct Fakes {
 impl Fakes {
     pub(super) fn new(is_nomad: bool) -> Fakes {
         let servers = SERVERS.map(str::to_owned).into();
-        let relay = Some(Relay { servers, migrates: true, transfer_timeout: TRANSFER_TIMEOUT, ..Relay::default() });
+        let relay = Some(Relay {
+            servers,
+            migrates: true,
+            stale_lookups: true,
+            transfer_timeout: TRANSFER_TIMEOUT,
+            ..Relay::default()
+        });
         let (state, now) = (Arc::new(ArcSwap::from_pointee(State::new())), Instant::ZERO + Duration::from_secs(1));
         let mut fakes = Fakes {
             relay: Server::new(Settings { relay, ..settings() }, state, now, WallTime::from_unix_nanos(START)),
@@ -85,6 +93,7 @@ impl Fakes {
             peers: BTreeMap::new(),
             index: 3,
             padding: 0,
+            catalog: Catalog::default(),
             dials: 0,
             conns: 0,
             received: BTreeMap::new(),
@@ -112,9 +121,13 @@ impl Fakes {
 
     /// Connects a client that sends these bytes.
     pub(super) fn client(&mut self, bytes: &[u8]) -> ConnId {
+        self.client_at(Listener::Rpc, bytes)
+    }
+
+    pub(super) fn client_at(&mut self, listener: Listener, bytes: &[u8]) -> ConnId {
         self.conns += 1;
         let (conn, peer) = (ConnId(self.conns), "192.0.2.7:4000".parse().unwrap());
-        self.feed(Input::Accepted { conn, listener: Listener::Rpc, peer });
+        self.feed(Input::Accepted { conn, listener, peer });
         self.feed(Input::Received { conn, bytes });
         self.wait(Duration::from_millis(10));
         conn
@@ -282,7 +295,17 @@ impl Fakes {
     }
 
     fn on_call(&self, peer: &mut Peer, call: RpcCall) {
-        let row = |address: &str| ServerRow { address: address.to_owned(), alive: true, ..ServerRow::default() };
+        if let Some(result) = self.catalog.answer(peer.server, &call) {
+            let answer = result.as_ref().map_or_else(|text| Answer::Error(text), |body| Answer::Body(body));
+            return peer.conn.reply(self.now, call.stream, call.seq, &call.method, answer);
+        }
+        let id = |address: &str| format!("{}-{address}", self.catalog.cluster);
+        let row = |address: &str| ServerRow {
+            id: id(address),
+            address: address.to_owned(),
+            alive: true,
+            ..ServerRow::default()
+        };
         let body = match call.method.as_str() {
             "Holdfast.Servers" if self.is_nomad => {
                 let error = Answer::Error("rpc: can't find service Holdfast.Servers");

@@ -1,6 +1,7 @@
 //! Tests of a relay that moves event streams and blocking queries to servers that work, close, stall or lag.
 
 mod fakes;
+mod lookups;
 
 use std::time::Duration;
 

@@ -1,0 +1,132 @@
+//! The last result of each lookup, as the body of a server's reply.
+//!
+//! A result is shown only while its token is known to be valid. Its index outlasts it, until the space is needed, so
+//! that a lagging server is still recognized.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::time::{Instant, WallTime};
+
+use super::expiry::Expiry;
+use super::request::{Credentials, Key, Listing, Request};
+
+/// Time for which a result is used.
+const AGE_MAX: Duration = Duration::from_secs(3600);
+/// Maximum size of all entries, in bytes.
+pub(super) const BYTES_MAX: usize = 16 << 20;
+/// Maximum size of one result, in bytes.
+const RESULT_BYTES_MAX: usize = BYTES_MAX / 2;
+/// Estimated size of an entry's rows in the tables, in bytes.
+const ENTRY_BYTES: usize = 512;
+
+struct Entry {
+    listing: Option<Listing>,
+    index: u64,
+    namespace: String,
+    stored_at: Instant,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.namespace.len() + self.listing.as_ref().map_or(0, |listing| listing.body.len())
+    }
+}
+
+/// The results, of which the oldest make room for new ones.
+#[derive(Default)]
+pub(super) struct Cache {
+    entries: BTreeMap<Key, Entry>,
+    by_age: BTreeSet<(Instant, Key)>,
+    /// The known expiries of credentials that have an entry.
+    expiries: BTreeMap<Credentials, Expiry>,
+    bytes: usize,
+}
+
+fn keys_of(credentials: Credentials) -> RangeInclusive<Key> {
+    Key { credentials, arguments: [0; 32] }..=Key { credentials, arguments: [u8::MAX; 32] }
+}
+
+impl Cache {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the index of the last result; 0 if there was none.
+    pub(super) fn index(&self, key: &Key) -> u64 {
+        self.entries.get(key).map_or(0, |entry| entry.index)
+    }
+
+    /// Returns the last result, marked with its age, if it may be shown and has at least the index `index_min`.
+    pub(super) fn get(&self, now: Instant, wall: WallTime, key: &Key, index_min: u64) -> Option<Arc<[u8]>> {
+        self.expiries.get(&key.credentials).filter(|expiry| !expiry.has_passed(now, wall))?;
+        let entry = self.entries.get(key).filter(|entry| entry.index >= index_min)?;
+        let age = now.since(entry.stored_at);
+        entry.listing.as_ref().filter(|_| age < AGE_MAX)?.aged(age)
+    }
+
+    /// Stores a result. Returns `false` instead if it is older than the stored one.
+    ///
+    /// `current_at` is a time at which the leader's state was no newer than the result. It lets the index fall, as
+    /// after a restore at Nomad.
+    pub(super) fn store(
+        &mut self,
+        now: Instant,
+        request: &Request,
+        listing: &Listing,
+        current_at: Option<Instant>,
+    ) -> bool {
+        let (key, index) = (request.key, listing.meta.index);
+        let is_newer = |old: &Entry| old.index > index && current_at.is_none_or(|at| at <= old.stored_at);
+        if self.entries.get(&key).is_some_and(is_newer) {
+            return false;
+        }
+        self.remove(key);
+        let listing = (listing.body.len() <= RESULT_BYTES_MAX).then(|| listing.clone());
+        let entry = Entry { listing, index, namespace: request.options.namespace.clone(), stored_at: now };
+        self.bytes += entry.bytes();
+        self.entries.insert(key, entry);
+        self.by_age.insert((now, key));
+        while self.bytes > BYTES_MAX
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.remove(oldest);
+            if self.entries.range(keys_of(oldest.credentials)).next().is_none() {
+                self.expiries.remove(&oldest.credentials);
+            }
+        }
+        true
+    }
+
+    fn remove(&mut self, key: Key) {
+        if let Some(entry) = self.entries.remove(&key) {
+            self.bytes -= entry.bytes();
+            self.by_age.remove(&(entry.stored_at, key));
+        }
+    }
+
+    /// Drops the caller's results that may cover a namespace in which it was refused; all of them for `*`. The others
+    /// are withheld until [`Cache::set_expiry`] confirms that the token still exists.
+    pub(super) fn refuse(&mut self, credentials: Credentials, namespace: &str) {
+        self.expiries.remove(&credentials);
+        for (_, entry) in self.entries.range_mut(keys_of(credentials)) {
+            if namespace == "*" || entry.namespace == "*" || entry.namespace == namespace {
+                self.bytes -= entry.listing.take().map_or(0, |listing| listing.body.len());
+            }
+        }
+    }
+
+    /// Whether results are withheld because the expiry of their token is unknown.
+    pub(super) fn needs_expiry(&self, credentials: Credentials) -> bool {
+        !self.expiries.contains_key(&credentials)
+            && self.entries.range(keys_of(credentials)).any(|(_, entry)| entry.listing.is_some())
+    }
+
+    pub(super) fn set_expiry(&mut self, credentials: Credentials, expiry: Expiry) {
+        if self.needs_expiry(credentials) {
+            self.expiries.insert(credentials, expiry);
+        }
+    }
+}

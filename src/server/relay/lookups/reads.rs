@@ -1,0 +1,170 @@
+//! The calls that keep the cache usable: stale reads, and queries for the expiry of tokens.
+//!
+//! Equal lookups share a stale read, and it outlives them. On a link that is too slow for any answer to arrive in time,
+//! it is what refreshes the cache.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::forward::deadline::Deadline;
+use crate::forward::outbound::{OutboundResult, Ticket};
+use crate::forward::retry::told;
+use crate::server::context::ServerContext;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::relay::authorization::WHO_AM_I;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::class::ErrorCode;
+use crate::wire::msgpack::Msg;
+
+use super::cache::Cache;
+use super::expiry::Expiry;
+use super::request::{Credentials, Key, Listing, Request};
+
+/// Maximum number of calls in flight.
+const CALLS_MAX: usize = 1024;
+/// Time without a byte from the server after which a call is given up, and its limit while bytes arrive.
+const SILENCE: Duration = Duration::from_secs(10);
+const CALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// The usable result of a stale read.
+#[derive(Clone)]
+pub(super) enum StaleResult {
+    Listed(Listing),
+    Refused(String, ErrorCode),
+}
+
+enum Call {
+    Read(Arc<Request>),
+    Expiry(Arc<Request>),
+}
+
+/// The cache, and the calls in flight for it.
+#[derive(Default)]
+pub(super) struct Reads {
+    pub(super) cache: Cache,
+    calls: BTreeMap<Ticket, Call>,
+    /// The stale reads, with their servers.
+    reading: BTreeSet<(Key, Arc<str>)>,
+    /// The credentials whose expiry is being asked for.
+    verifying: BTreeMap<Credentials, Ticket>,
+}
+
+impl Reads {
+    pub(super) fn is_reading(&self, key: Key) -> bool {
+        self.reading.range((key, Arc::default())..).next().is_some_and(|(other, _)| *other == key)
+    }
+
+    /// Sends a stale read to the server `to`, unless it has that one already.
+    pub(super) fn read(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        request: &Arc<Request>,
+        to: Arc<str>,
+    ) {
+        let (row, call) = ((request.key, to), (request.stale.method.name, &*request.stale.body));
+        if !self.reading.contains(&row)
+            && let Some(ticket) = self.send(cx, forwarding, &row.1, request, call)
+        {
+            self.calls.insert(ticket, Call::Read(Arc::clone(request)));
+            self.reading.insert(row);
+        }
+    }
+
+    /// Finds out when the request's token expires, if the cache needs to know.
+    pub(super) fn verify(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, request: &Arc<Request>) {
+        let credentials = request.key.credentials;
+        if !self.cache.needs_expiry(credentials) || self.verifying.contains_key(&credentials) {
+            return;
+        }
+        if request.options.auth_token.is_empty() && request.stale.caller.tls_names.is_none() {
+            return self.cache.set_expiry(credentials, Expiry::Never);
+        }
+        let QueryOptions { region, auth_token, .. } = request.options.clone();
+        let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
+        let body = GenericRequest { query }.to_bytes();
+        let to = match forwarding.leaderless_since {
+            None => forwarding.servers.toward_leader(cx.rng),
+            Some(_) => forwarding.servers.alive_drawn(cx.rng).pop(),
+        };
+        if let Some(ticket) = to.and_then(|to| self.send(cx, forwarding, &to, request, (WHO_AM_I, &body))) {
+            self.calls.insert(ticket, Call::Expiry(Arc::clone(request)));
+            self.verifying.insert(credentials, ticket);
+        }
+    }
+
+    /// Ends the results that a refusal of this request puts in doubt.
+    pub(super) fn refuse(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, request: &Arc<Request>) {
+        self.cache.refuse(request.key.credentials, &request.options.namespace);
+        // An answer that is on its way may be older than the refusal.
+        if let Some(ticket) = self.verifying.remove(&request.key.credentials) {
+            self.calls.remove(&ticket);
+            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+        }
+        self.verify(cx, forwarding, request);
+    }
+
+    fn send(
+        &self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        to: &Arc<str>,
+        request: &Request,
+        call: (&str, &[u8]),
+    ) -> Option<Ticket> {
+        if self.calls.len() >= CALLS_MAX {
+            return None;
+        }
+        let outgoing = forwarding.request_as(cx, &request.stale.caller, &request.options.region, call)?;
+        let deadline = Deadline::after_silence(cx.now, SILENCE, CALL_LIMIT);
+        Some(forwarding.call(cx, to, Purpose::Lookup, outgoing, Some(deadline)))
+    }
+
+    /// Handles the end of a call. For a stale read, returns its key, and its result if that is usable.
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        (ticket, to): (Ticket, &Arc<str>),
+        how: OutboundResult,
+    ) -> Option<(Key, Option<StaleResult>)> {
+        let request = match self.calls.remove(&ticket)? {
+            Call::Read(request) => request,
+            Call::Expiry(request) => {
+                self.on_verified(cx, &request, how);
+                return None;
+            }
+        };
+        self.reading.remove(&(request.key, Arc::clone(to)));
+        let result = match how {
+            OutboundResult::Answered(Ok(body)) => {
+                let listing = Listing::parse(body.into()).filter(|listing| !listing.is_uninformed());
+                let stored = listing.filter(|listing| self.cache.store(cx.now, &request, listing, None));
+                self.verify(cx, forwarding, &request);
+                stored.map(StaleResult::Listed)
+            }
+            OutboundResult::Answered(Err(refusal)) if refusal.kind.rejects_token() => {
+                self.refuse(cx, forwarding, &request);
+                Some(StaleResult::Refused(told(&refusal.text), ErrorCode { class: refusal.class, kind: refusal.kind }))
+            }
+            _ => None,
+        };
+        Some((request.key, result))
+    }
+
+    fn on_verified(&mut self, cx: &ServerContext<'_>, request: &Request, how: OutboundResult) {
+        let credentials = request.key.credentials;
+        self.verifying.remove(&credentials);
+        let expiry = match how {
+            OutboundResult::Answered(Ok(body)) => Expiry::of(&request.options.auth_token, &body, cx.now, cx.ctx.wall),
+            OutboundResult::Answered(Err(refusal)) if refusal.kind.rejects_token() => None,
+            // The next lookup asks again.
+            _ => return,
+        };
+        match expiry {
+            Some(expiry) => self.cache.set_expiry(credentials, expiry),
+            None => self.cache.refuse(credentials, "*"),
+        }
+    }
+}

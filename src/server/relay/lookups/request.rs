@@ -1,0 +1,105 @@
+//! Identifies lookups of services, and rewrites their requests and replies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+
+use crate::server::tables::parked::Query;
+use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
+use crate::wire::body::session::SEEN;
+use crate::wire::msgpack::{Decoder, Encoder, Msg};
+
+/// The methods that look up services.
+const METHODS: [&str; 4] = [
+    "ServiceRegistration.GetService",
+    "ServiceRegistration.List",
+    "Holdfast.ServiceInstances",
+    "Holdfast.ServiceSummaries",
+];
+/// The fields of a request that affect only when and where it is answered. All others are part of its [`Key`].
+const TIMING_FIELDS: [&str; 5] = ["MinQueryIndex", "MaxQueryTime", "AllowStale", CONSISTENT, SEEN];
+
+/// The hash of a caller's token and certificates, and of the region that judges them.
+pub(super) type Credentials = [u8; 32];
+
+/// Identifies the lookups that may share a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) credentials: Credentials,
+    /// The hash of the method and its arguments.
+    pub(super) arguments: [u8; 32],
+}
+
+/// A lookup, apart from its timing.
+pub(super) struct Request {
+    pub(super) key: Key,
+    /// The lookup as a stale read that does not block.
+    pub(super) stale: Query,
+    pub(super) options: QueryOptions,
+}
+
+impl Request {
+    /// Returns `None` if the query is not a lookup of services.
+    pub(super) fn of(query: &Query) -> Option<Request> {
+        if !METHODS.contains(&query.method.name) {
+            return None;
+        }
+        let body = replace_fields(&query.body, &TIMING_FIELDS, &[("AllowStale", true.to_bytes())])?;
+        let mut options = QueryOptions::from_bytes(&body).ok()?;
+        if options.namespace.is_empty() {
+            options.namespace = "default".to_owned();
+        }
+        let mut e = Encoder::new();
+        e.str(&options.region);
+        e.str(&options.auth_token);
+        query.caller.tls_names.as_deref().map(<[String]>::to_vec).encode(&mut e);
+        e.raw(query.caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
+        let hash = |bytes: &[u8]| digest(&SHA256, bytes).as_ref().first_chunk::<32>().copied();
+        let key =
+            Key { credentials: hash(&e.out)?, arguments: hash(&[&*body, query.method.name.as_bytes()].concat())? };
+        Some(Request { key, stale: Query { body, ..query.clone() }, options })
+    }
+}
+
+/// A server's reply to a lookup.
+#[derive(Clone)]
+pub(super) struct Listing {
+    pub(super) body: Arc<[u8]>,
+    pub(super) meta: QueryMeta,
+}
+
+impl Listing {
+    pub(super) fn parse(body: Arc<[u8]>) -> Option<Listing> {
+        Some(Listing { meta: QueryMeta::from_bytes(&body).ok()?, body })
+    }
+
+    /// Whether the server has neither data nor ever heard a leader, so that its empty list means nothing.
+    pub(super) fn is_uninformed(&self) -> bool {
+        self.meta.index <= 1 && !self.meta.known_leader && self.meta.last_contact == i64::MAX
+    }
+
+    /// Returns the body, with metadata that says that no leader has confirmed it for `age` more.
+    pub(super) fn aged(&self, age: Duration) -> Option<Arc<[u8]>> {
+        let last_contact = self.meta.last_contact.saturating_add(i64::try_from(age.as_nanos()).ok()?);
+        let fields = [("LastContact", last_contact.to_bytes()), ("KnownLeader", false.to_bytes())];
+        replace_fields(&self.body, &["LastContact", "KnownLeader"], &fields)
+    }
+}
+
+/// Returns a map without the fields `removed`, and with the encoded fields `added`. Returns `None` for anything else.
+pub(super) fn replace_fields(body: &[u8], removed: &[&str], added: &[(&str, Vec<u8>)]) -> Option<Arc<[u8]>> {
+    let (mut d, mut kept) = (Decoder::new(body), Vec::new());
+    for _ in 0..d.map().ok()?? {
+        let (name, value) = (d.str().ok()?, d.raw().ok()?);
+        kept.extend((!removed.contains(&name)).then_some((name, value)));
+    }
+    kept.extend(added.iter().map(|(name, value)| (*name, value.as_slice())));
+    let mut e = Encoder::new();
+    e.map(kept.len());
+    for (name, value) in kept {
+        e.str(name);
+        e.raw(value);
+    }
+    Some(e.out.into())
+}

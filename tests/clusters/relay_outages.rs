@@ -1,0 +1,45 @@
+//! A node agent and its consumers while servers are down.
+
+use crate::rig::cluster::{Cluster, Shape};
+use crate::rig::{Daemon, HttpClient, Setup, eventually};
+
+/// Returns the configuration of an agent that knows only this server, and publishes the service `db`.
+fn agent_config(server: &Daemon, lines: &str) -> String {
+    let (rpc, state) = (server.rpc, server.setup.folder().join("state"));
+    format!(
+        "role = 'relay'\nrelay.servers = ['{rpc}']\nnode.enabled = true\nnode.state_dir = {state:?}\n{lines}\n\
+         [[node.service]]\nname = 'db'\nport = 5432\n"
+    )
+}
+
+#[test]
+fn lookups_outlive_the_quorum_and_the_last_server() {
+    let mut cluster = Cluster::start(Shape::of(3).direct());
+    let leader = cluster.until_leader();
+    let [on, off] = [true, false].map(|flag| {
+        agent_config(cluster.daemon(leader), &format!("rpc.hold_timeout = '1s'\nrelay.stale_lookups = {flag}"))
+    });
+    let agent = Setup::new(&on).start();
+    let get = |path: &str| HttpClient::dial(agent.http).request("GET", path, &["X-Nomad-Token: any"], b"");
+    let listed = eventually("the instance", || Some(get("/v1/service/db").json()).filter(|all| all[0].is_object()));
+
+    cluster.running_but(leader).into_iter().for_each(|at| cluster.kill(at));
+    eventually("the loss of the quorum", || cluster.leader_by(leader).is_none().then_some(()));
+    let stale = get("/v1/services");
+    assert_eq!((stale.status, stale.known_leader()), (200, Some(false)), "{}", stale.text());
+    assert_eq!(stale.json()[0]["Services"][0]["ServiceName"], "db");
+
+    cluster.kill(leader);
+    let cached = get("/v1/service/db");
+    assert_eq!((cached.json(), cached.known_leader()), (listed, Some(false)));
+    assert!(cached.last_contact_ms() >= Some(1500));
+    assert_eq!(
+        ["stale", "cached"].map(|label| agent.metrics().labelled("holdfast.relay.stale_lookups", label)),
+        [1.0; 2]
+    );
+    agent.log.until("results that may be out of date");
+
+    agent.setup.clone().config(&off);
+    agent.reload();
+    assert_eq!(get("/v1/service/db").status, 500);
+}

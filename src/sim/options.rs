@@ -453,6 +453,7 @@ const RELAY: Relay = Relay {
     transfer_timeout: Duration::from_secs(15),
     replay_bytes: 1024 * 1024,
     stale_lookups: true,
+    known_servers: None,
     node: None,
 };
 

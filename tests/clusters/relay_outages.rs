@@ -1,5 +1,7 @@
 //! A node agent and its consumers while servers are down.
 
+use std::fs;
+
 use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::{Daemon, HttpClient, Setup, eventually};
 
@@ -42,4 +44,28 @@ fn lookups_outlive_the_quorum_and_the_last_server() {
     agent.setup.clone().config(&off);
     agent.reload();
     assert_eq!(get("/v1/service/db").status, 500);
+}
+
+#[test]
+fn an_agent_restarts_while_its_only_configured_server_is_frozen() {
+    let mut cluster = Cluster::start(Shape::of(3).direct());
+    let follower = cluster.running_but(cluster.until_leader())[0];
+    let file = cluster.daemon(follower).setup.folder().join("state/servers");
+    let setup = Setup::new(&agent_config(cluster.daemon(follower), ""));
+
+    // A directory in the file's place can be neither read nor replaced.
+    fs::create_dir_all(&file).unwrap();
+    let mut agent = setup.start();
+    agent.log.until("cannot be remembered");
+    agent.stop();
+    fs::remove_dir(&file).unwrap();
+    fs::write(&file, "format 1\nserv").unwrap();
+    let mut agent = setup.start();
+    agent.log.until("is damaged");
+    eventually("the file", || fs::read_to_string(&file).ok().filter(|text| text.matches("server ").count() == 3));
+    agent.stop();
+
+    cluster.pause(follower);
+    setup.spawn().log.until("node registered");
+    cluster.resume(follower);
 }

@@ -21,6 +21,7 @@ use crate::edge::consensus::proposals::Proposals;
 use crate::edge::event_loop::upgrade::{self, Succession};
 use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use crate::edge::node::identity::{self, Fingerprint};
+use crate::edge::node::servers_file;
 use crate::edge::node::state_dir::StateDir;
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
@@ -46,6 +47,7 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     info!(target: LOG_TARGET, "node agent enabled: id={} services={}", identity.id, node.services.len());
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
     relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
+    relay.known_servers = Some(servers_file::load(&node.state_dir));
     Ok(Some(state_dir))
 }
 

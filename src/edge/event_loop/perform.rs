@@ -38,6 +38,11 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::Node(output) => self.perform_for_node(output),
+            Output::RememberServers(known) => {
+                if let Some(reloader) = &self.services.reloader {
+                    self.node_workers.servers_file.store(reloader.state_dir(), *known);
+                }
+            }
             Output::Backup(request) => {
                 let started = match &self.services.backups {
                     Some(backups) => backups.start(request, &self.services.post),

@@ -6,6 +6,7 @@
 mod host_info;
 pub(in crate::edge) mod identity;
 mod probe;
+pub(in crate::edge) mod servers_file;
 pub(in crate::edge) mod state_dir;
 mod stats;
 
@@ -103,6 +104,7 @@ pub(crate) fn diagnose(config: &Config, user: Option<&ServiceUser>) -> Result<()
 pub(in crate::edge) struct NodeWorkers {
     prober: Option<Prober>,
     sampler: Option<Sampler>,
+    pub(in crate::edge) servers_file: servers_file::Writer,
 }
 
 impl NodeWorkers {

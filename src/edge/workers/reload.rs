@@ -170,6 +170,7 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
         transfer_timeout: config.transfer_timeout,
         replay_bytes: config.replay_bytes,
         stale_lookups: config.stale_lookups,
+        known_servers: None,
         node: None,
     })
 }
@@ -232,6 +233,11 @@ impl Reloader {
     pub fn ended(&mut self) -> bool {
         self.reading = false;
         std::mem::take(&mut self.again)
+    }
+
+    /// Returns the `node.state_dir` that is in force.
+    pub(in crate::edge) fn state_dir(&self) -> &Path {
+        &self.in_force.config.node.state_dir
     }
 
     /// Returns the keys whose values in `wanted` are not in force.

@@ -127,6 +127,7 @@ impl Server {
                 | Purpose::Liveness
                 | Purpose::Rules
                 | Purpose::Lookup
+                | Purpose::Search
                 | Purpose::NodeSession(..)
                 | Purpose::Agent),
                 how,

@@ -78,6 +78,8 @@ pub(super) enum Purpose {
     Peers(String),
     /// This relay's query for the server table, with the number of the discovery slot that sent it.
     Table(usize),
+    /// A starting relay's query for the server table, beside those of its discovery slots.
+    Search,
     /// A call that tells a server which node a relay's connection represents.
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.

@@ -1,6 +1,7 @@
 //! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
 
 mod cluster;
+mod known_servers;
 mod node;
 mod settings;
 pub(super) mod work;
@@ -27,6 +28,7 @@ use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
 pub use self::cluster::ClusterOutput;
+pub use self::known_servers::KnownServers;
 pub use self::node::{NodeInput, NodeOutput, NodeSetup};
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
 
@@ -422,6 +424,8 @@ pub enum Output {
     },
     /// Performs I/O for the node agent of a relay.
     Node(NodeOutput),
+    /// Stores the servers in the state directory of a node agent. Not answered.
+    RememberServers(Box<KnownServers>),
     /// Writes a line to the audit log.
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].

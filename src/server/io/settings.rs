@@ -56,6 +56,8 @@ pub struct Relay {
     pub replay_bytes: usize,
     /// Whether HTTP lookups of services get old results while the servers cannot answer them.
     pub stale_lookups: bool,
+    /// The servers in the state directory, if the relay has one. A reload ignores this.
+    pub known_servers: Option<super::KnownServers>,
     /// The node that the relay registers for its own machine, if any.
     pub node: Option<Arc<super::NodeSetup>>,
 }

@@ -13,6 +13,7 @@
 
 mod probing;
 mod replacement;
+mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
 
 use self::replacement::Replacement;
+use self::startup::Startup;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::outputs::Outputs;
@@ -120,6 +122,7 @@ pub(in crate::server) struct Discovery {
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
+    startup: Startup,
     /// Set when a table is adopted that shares no server ID with the one before, even if the addresses are the same.
     pub(super) has_changed_cluster: bool,
     /// The warnings that were logged about each address since its last admitted table.
@@ -184,7 +187,7 @@ impl Discovery {
     /// Returns the time at which the next query or search for late answers is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| watch.in_flight.is_none().then_some(watch.next_at);
-        self.watches.iter().filter_map(due).chain(self.check_at).min()
+        self.watches.iter().filter_map(due).chain(self.check_at).chain(self.startup.next()).min()
     }
 
     /// Returns whether a watched server names a leader for the term of the adopted table.
@@ -387,7 +390,7 @@ impl Discovery {
     /// Sends the next query or probe. Returns `false` if none was due.
     pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
-            return self.probe_next(cx, forwarding);
+            return self.search_next(cx, forwarding) || self.probe_next(cx, forwarding);
         };
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
@@ -422,6 +425,7 @@ impl Discovery {
         forwarding.servers.reachability.set_servers(cx.now, &listed, forwarding.servers.are_nomad);
         self.has_changed_cluster |= !listed.iter().any(|new| self.listed.iter().any(|old| old.id == new.id));
         self.listed = listed;
+        self.remember(cx, forwarding.fronts_nomad());
         self.publish(cx, forwarding)
     }
 

@@ -43,8 +43,8 @@ pub(in crate::server) struct RelayRole {
 impl RelayRole {
     /// Creates the state of a relay. Returns `None` for the settings of a server.
     pub(in crate::server) fn new(now: Instant, settings: &Settings) -> Option<RelayRole> {
-        settings.is_relay().then(|| RelayRole {
-            discovery: Discovery::new(settings.relay_servers()),
+        settings.relay.as_ref().map(|relay| RelayRole {
+            discovery: Discovery::starting(now, &relay.servers, relay.known_servers.clone()),
             server_rules: ServerRules::default(),
             lookups: Lookups::default(),
             node_sessions: NodeSessions::default(),
@@ -119,6 +119,12 @@ impl RelayRole {
                     self.lookups.clear();
                 }
             }
+            Purpose::Search => {
+                let result = how.answer();
+                if let Some(nth) = self.discovery.on_searched(cx, forwarding, to, result.as_deref().ok()) {
+                    self.on_result(cx, forwarding, (ticket, Purpose::Table(nth), to), OutboundResult::Answered(result));
+                }
+            }
             Purpose::Liveness => {
                 let has_changed = self.discovery.on_probed(cx, forwarding, to, how);
                 self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
@@ -142,6 +148,8 @@ impl RelayRole {
             self.lookups = Lookups::default();
         }
         self.discovery.set_configured(cx.settings.relay_servers());
+        self.discovery.begin_search(cx.now);
+        self.discovery.remember(cx, forwarding.fronts_nomad());
         self.server_rules.ask_soon();
         self.agent.reload(cx, &mut Links { forwarding, sessions: &mut self.node_sessions });
     }

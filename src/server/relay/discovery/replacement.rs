@@ -55,7 +55,7 @@ impl Discovery {
         self.replacement.reached_at.contains(address) || self.listed.iter().any(|server| *server.address == *address)
     }
 
-    fn is_known_cluster_configured(&self) -> bool {
+    pub(super) fn is_known_cluster_configured(&self) -> bool {
         self.configured.iter().any(|address| self.is_known_address(address))
     }
 

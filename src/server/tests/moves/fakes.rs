@@ -13,7 +13,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::{Answer, Conn, Event, RpcCall, Security};
 use crate::forward::resumable::beginning;
 use crate::server::Server;
-use crate::server::io::{ClusterOutput, Input, Listener, Output, Relay, Settings};
+use crate::server::io::{ClusterOutput, Input, KnownServers, Listener, Output, Relay, Settings};
 use crate::server::streams::events::{error_message, gap_message, heartbeat_message};
 use crate::server::tests::rig::{START, settings};
 use crate::state::State;
@@ -68,6 +68,8 @@ pub(super) struct Fakes {
     /// Bytes of padding in each entry's message.
     pub(super) padding: usize,
     pub(super) catalog: Catalog,
+    /// Everything that the relay has written to its state directory.
+    pub(super) remembered: Vec<KnownServers>,
     pub(super) dials: usize,
     conns: u64,
     received: BTreeMap<ConnId, Vec<u8>>,
@@ -76,11 +78,22 @@ pub(super) struct Fakes {
 
 impl Fakes {
     pub(super) fn new(is_nomad: bool) -> Fakes {
-        let servers = SERVERS.map(str::to_owned).into();
+        Fakes::starting(is_nomad, [Script::Works; 3], &SERVERS, None)
+    }
+
+    /// Returns a relay one second after its start.
+    pub(super) fn starting(
+        is_nomad: bool,
+        scripts: [Script; 3],
+        configured: &[&str],
+        known_servers: Option<KnownServers>,
+    ) -> Fakes {
+        let servers = configured.iter().map(ToString::to_string).collect();
         let relay = Some(Relay {
             servers,
             migrates: true,
             stale_lookups: true,
+            known_servers,
             transfer_timeout: TRANSFER_TIMEOUT,
             ..Relay::default()
         });
@@ -89,7 +102,8 @@ impl Fakes {
             relay: Server::new(Settings { relay, ..settings() }, state, now, WallTime::from_unix_nanos(START)),
             now,
             is_nomad,
-            scripts: [Script::Works; 3],
+            scripts,
+            remembered: Vec::new(),
             peers: BTreeMap::new(),
             index: 3,
             padding: 0,
@@ -196,6 +210,7 @@ impl Fakes {
         while let Some(output) = self.relay.poll_output() {
             match output {
                 Output::Cluster(ClusterOutput::Dial { ticket, address, .. }) => self.on_dial(ticket, &address),
+                Output::RememberServers(known) => self.remembered.push(*known),
                 Output::Flush(conn) | Output::Close { conn, linger: true, .. } => {
                     while !self.relay.to_send(conn).is_empty() {
                         let bytes = self.relay.to_send(conn).to_vec();

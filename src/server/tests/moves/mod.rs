@@ -2,6 +2,7 @@
 
 mod fakes;
 mod lookups;
+mod startup;
 
 use std::time::Duration;
 

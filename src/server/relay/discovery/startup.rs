@@ -1,0 +1,126 @@
+//! Finds the first server quickly, and remembers the servers for the next start.
+//!
+//! The watches ask two configured addresses at a time, and wait seconds for a silent one. So after a short head start
+//! for them, all configured and remembered addresses are asked at once.
+//!
+//! Remembered servers count only for the `relay.servers` that led to them, and only if their table still has a
+//! remembered ID: their addresses may belong to another cluster by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Discovery, REPLY_LIMIT};
+use crate::base::time::Instant;
+use crate::conn::report::Cause;
+use crate::forward::deadline::Deadline;
+use crate::forward::outbound::OutboundRequest;
+use crate::server::context::ServerContext;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::io::{KnownServers, Output};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::msgpack::Msg;
+
+/// Time for which only the watches ask.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// Delay before an address is asked again.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The state of the search for the first server.
+#[derive(Debug, Default)]
+pub(super) struct Startup {
+    /// The contents of the state directory; `None` for a relay without one.
+    known: Option<KnownServers>,
+    /// The addresses of the search, each with the time at which to ask it, unless it is being asked.
+    targets: BTreeMap<Arc<str>, Option<Instant>>,
+}
+
+impl Startup {
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.targets.values().flatten().min().copied()
+    }
+}
+
+impl Discovery {
+    /// Returns the discovery of a relay that starts with these remembered servers.
+    pub(in crate::server) fn starting(now: Instant, configured: &[String], known: Option<KnownServers>) -> Discovery {
+        let mut discovery = Discovery::new(configured);
+        discovery.startup.known = known;
+        discovery.begin_search(now);
+        discovery
+    }
+
+    /// Begins the search with the present configuration, unless a server has been found.
+    pub(in crate::server) fn begin_search(&mut self, now: Instant) {
+        let remembered = self.remembered().into_iter().flat_map(BTreeMap::keys).map(|address| address.as_str().into());
+        let addresses = self.configured.iter().cloned().chain(remembered).filter(|_| self.listed.is_empty());
+        self.startup.targets = addresses.map(|address| (address, Some(now + HEAD_START))).collect();
+    }
+
+    fn configured_set(&self) -> BTreeSet<String> {
+        self.configured.iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the remembered IDs by address, unless `relay.servers` has changed since.
+    fn remembered(&self) -> Option<&BTreeMap<String, String>> {
+        self.startup.known.as_ref().filter(|known| known.configured == self.configured_set()).map(|known| &known.ids)
+    }
+
+    /// Sends the search's next query. Returns `false` if none was due.
+    pub(super) fn search_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        let due = self.startup.targets.iter_mut().find(|(_, at)| at.is_some_and(|at| at <= cx.now));
+        let Some((to, at)) = due else { return false };
+        *at = None;
+        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let request = OutboundRequest::call("Holdfast.Servers", ServersRequest { known: 0, query }.to_shared());
+        forwarding.call(cx, to, Purpose::Search, request, Some(Deadline::at(cx.now + REPLY_LIMIT)));
+        true
+    }
+
+    /// Handles the end of one of the search's queries. If the reply is of use, moves a watch to its server and returns
+    /// that watch, as whose answer the reply must be handled.
+    pub(in crate::server) fn on_searched(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        to: &Arc<str>,
+        reply: Option<&[u8]>,
+    ) -> Option<usize> {
+        *self.startup.targets.get_mut(to)? = self.listed.is_empty().then_some(cx.now + ASK_AGAIN);
+        let table = ServersResponse::from_bytes(reply?).ok()?;
+        if table.servers.is_empty() || (table.leader.is_empty() && !self.listed.is_empty()) {
+            return None;
+        }
+        if self.remembered().is_some_and(|ids| !table.servers.iter().any(|row| ids.values().any(|id| *id == row.id))) {
+            let text = format!("a server does not belong to the cluster that this relay remembers: server={to}");
+            self.warn_once(cx.now, cx.outputs, Cause::OtherCluster, to, text);
+            return None;
+        }
+        let nth = self.watches.iter().position(|watch| watch.server == *to).unwrap_or(0);
+        let watch = &mut self.watches[nth];
+        if let Some((_, Some(ticket))) = watch.in_flight.take() {
+            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+        }
+        (watch.server, watch.mark) = (Arc::clone(to), 0);
+        Some(nth)
+    }
+
+    /// Ends the search and stores the adopted table's servers, if it names a leader. Nomad's servers only end the search.
+    pub(in crate::server) fn remember(&mut self, cx: &mut ServerContext<'_>, are_nomad: bool) {
+        if are_nomad || self.is_confirmed() {
+            self.startup.targets.clear();
+        }
+        // After an edit of `relay.servers`, the relay may still be with the cluster that it is to leave.
+        let is_wanted = self.is_known_cluster_configured() || self.remembered().is_some();
+        if are_nomad || !self.is_confirmed() || !is_wanted {
+            return;
+        }
+        let ids = self.listed.iter().map(|server| (server.address.to_string(), server.id.clone())).collect();
+        let current = KnownServers { configured: self.configured_set(), ids };
+        if let Some(known) = self.startup.known.as_mut().filter(|known| **known != current) {
+            known.clone_from(&current);
+            cx.outputs.output(Output::RememberServers(Box::new(current)));
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::net::UnixDatagram;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -172,9 +173,14 @@ fn a_missing_or_refused_token_is_reported_and_a_reload_mends_it() {
 #[test]
 fn a_wrong_region_is_reported() {
     let server = Daemon::start("");
-    let mut relay = relay_to(&server, "region = \"west\"").spawn();
+    let path = server.setup.folder().join("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_nonblocking(true).unwrap();
+    let mut relay = relay_to(&server, "region = \"west\"").env("NOTIFY_SOCKET", path.to_str().unwrap()).spawn();
     relay.take_ports();
-    until_conditions(&relay, &["another region"]);
+    until_conditions(&relay, &["another region, \"global\""]);
+    let mut message = [0; 512];
+    eventually("the end of the start", || manager.recv(&mut message).ok().filter(|_| message.starts_with(b"READY=1")));
     assert_eq!(relay.log.count("serving requests"), 0);
 }
 

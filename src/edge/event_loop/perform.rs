@@ -76,6 +76,12 @@ impl<M: Machine> EventLoop<M> {
                 self.notify_waiting();
             }
             Output::Ready => self.become_ready(),
+            // A successor that cannot serve must not replace a relay that can.
+            Output::NeedsOperator if self.ready || super::upgrade::is_successor() => {}
+            Output::NeedsOperator => {
+                self.services.notifier.ready();
+                self.notify_waiting();
+            }
             Output::Exit { status } => self.exit = Some(status),
         }
     }

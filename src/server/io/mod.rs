@@ -426,6 +426,8 @@ pub enum Output {
     Node(NodeOutput),
     /// Stores the servers in the state directory of a node agent. Not answered.
     RememberServers(Box<KnownServers>),
+    /// Ends the service manager's wait for the start, because the process will not serve until an operator acts.
+    NeedsOperator,
     /// Writes a line to the audit log.
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].

@@ -396,6 +396,8 @@ impl Discovery {
         let region = cx.settings.region.clone();
         let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
         let outgoing = if self.is_nomad(&to, &forwarding.servers) {
+            // Without a region, a server answers for its own, so that a wrong one is found out by `server_rules`.
+            let query = QueryOptions { region: String::new(), ..query };
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())

@@ -21,9 +21,10 @@ use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::Settings;
+use crate::server::io::{Output, Settings};
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::relay::ProcessHealth;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
@@ -47,6 +48,18 @@ enum Acls {
     Refused,
 }
 
+/// A call of an inquiry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Question {
+    #[default]
+    Token,
+    Origins,
+    /// The servers' own region, after they have refused the relay's.
+    Region,
+    /// All regions that the servers know. Nomad's and older servers tell no more without a token.
+    Regions,
+}
+
 /// The state machine that learns the servers' rules.
 #[derive(Debug, Default)]
 pub(in crate::server) struct ServerRules {
@@ -54,13 +67,14 @@ pub(in crate::server) struct ServerRules {
     acls: Option<Acls>,
     /// The servers' `listen.http_origins`, if they have no ACLs.
     origins: Vec<TrustedOrigin>,
-    is_wrong_region: bool,
+    /// The regions that the servers may be of, if they refuse the relay's; empty if they name none.
+    other_regions: Option<Vec<String>>,
     /// Whether an inquiry has ended, with or without success.
     has_inquired: bool,
     /// Whether a call is in flight.
     is_asking: bool,
-    /// Whether the call in flight, or else the next one, asks for the origins.
-    wants_origins: bool,
+    /// The call in flight, or else the next one.
+    question: Question,
     /// Time of the next inquiry, and the earliest to which a change may advance it.
     due: Instant,
     not_before: Instant,
@@ -90,7 +104,9 @@ impl ServerRules {
 
     /// Whether the relay knows enough to declare itself ready.
     pub(in crate::server) fn allows_serving(&self) -> bool {
-        self.has_inquired && !self.is_wrong_region
+        self.has_inquired
+            && self.other_regions.is_none()
+            && !matches!(self.question, Question::Region | Question::Regions)
     }
 
     /// Whether the servers are known to require tokens.
@@ -114,11 +130,15 @@ impl ServerRules {
         let Some(to) = alive.get(self.turn % alive.len().max(1)) else { return };
         self.turn = self.turn.wrapping_add(1);
         let auth_token = cx.settings.relay.as_ref().map(|relay| relay.token.0.clone()).unwrap_or_default();
-        let region = cx.settings.region.clone();
+        let (method, region) = match self.question {
+            Question::Token => (WHO_AM_I, cx.settings.region.clone()),
+            Question::Origins => ("Holdfast.AgentSelf", cx.settings.region.clone()),
+            Question::Region => ("Holdfast.Health", String::new()),
+            Question::Regions => ("Region.List", String::new()),
+        };
         let query = QueryOptions { region, allow_stale: true, auth_token, ..QueryOptions::default() };
         // A server refuses a forwarded call for another region, even if it knows that region.
         let body = patched(&GenericRequest { query }.to_bytes(), &Patch { forwarded: true, ..Patch::default() });
-        let method = if self.wants_origins { "Holdfast.AgentSelf" } else { WHO_AM_I };
         let outgoing = OutboundRequest::call(method, body.unwrap_or_default().into());
         forwarding.call(cx, to, Purpose::Rules, outgoing, Some(Deadline::at(cx.now + REPLY_LIMIT)));
         self.is_asking = true;
@@ -133,10 +153,22 @@ impl ServerRules {
         result: Result<Box<[u8]>, Refusal>,
     ) {
         self.is_asking = false;
+        let question = std::mem::take(&mut self.question);
         let acls = match result {
-            Ok(body) if self.wants_origins => {
+            _ if question == Question::Region => {
+                let health = result.ok().and_then(|body| ProcessHealth::from_bytes(&body).ok());
+                return match health.filter(|health| !health.region.is_empty()) {
+                    Some(health) => self.on_wrong_region(cx, vec![health.region]),
+                    None => self.ask_next(cx.now, Question::Regions),
+                };
+            }
+            _ if question == Question::Regions => {
+                let regions = result.ok().and_then(|body| Vec::from_bytes(&body).ok());
+                return self.on_wrong_region(cx, regions.unwrap_or_default());
+            }
+            Ok(body) if question == Question::Origins => {
                 self.origins = origins_in(&body).unwrap_or_default();
-                (self.wants_origins, self.has_inquired, self.backoff) = (false, true, Backoff::default());
+                (self.has_inquired, self.backoff) = (true, Backoff::default());
                 return;
             }
             Ok(body) => match token_in(&body) {
@@ -146,34 +178,53 @@ impl ServerRules {
                 // Older Nomad servers without ACLs name no token either, so nothing follows from this.
                 None => return self.on_failure(cx.now),
             },
-            Err(refusal) if refusal.kind.rejects_token() && !self.wants_origins => Acls::Refused,
-            Err(Refusal { class, text, kind }) => {
+            Err(refusal) if refusal.kind.rejects_token() && question == Question::Token => Acls::Refused,
+            Err(refusal) if refusal.kind == ErrorKind::NoPathToRegion => {
+                return self.ask_next(cx.now, Question::Region);
+            }
+            Err(Refusal { class, text, .. }) => {
                 if class == Class::Refused {
-                    self.is_wrong_region = kind == ErrorKind::NoPathToRegion;
+                    self.other_regions = None;
                 }
                 cx.outputs.log(Level::Debug, format!("the servers did not tell their rules: error={text:?}"));
                 return self.on_failure(cx.now);
             }
         };
-        (self.acls, self.is_wrong_region) = (Some(acls), false);
-        self.wants_origins = acls == Acls::Off && !forwarding.fronts_nomad();
-        if self.wants_origins {
-            self.due = cx.now;
+        (self.acls, self.other_regions) = (Some(acls), None);
+        if acls == Acls::Off && !forwarding.fronts_nomad() {
+            self.ask_next(cx.now, Question::Origins);
         } else {
             (self.has_inquired, self.backoff) = (true, Backoff::default());
         }
     }
 
+    fn ask_next(&mut self, now: Instant, question: Question) {
+        (self.question, self.due) = (question, now);
+    }
+
+    fn on_wrong_region(&mut self, cx: &mut ServerContext<'_>, mut regions: Vec<String>) {
+        regions.retain(|region| *region != cx.settings.region);
+        if self.other_regions.replace(regions).is_none() {
+            cx.outputs.output(Output::NeedsOperator);
+        }
+        self.on_failure(cx.now);
+    }
+
     fn on_failure(&mut self, now: Instant) {
         self.due = self.backoff.next_attempt(now, INTERVAL_MIN..=INTERVAL);
-        (self.wants_origins, self.has_inquired) = (false, true);
+        self.has_inquired = true;
     }
 
     /// Returns the condition that follows from the relay's region or token, if any.
     pub(in crate::server) fn condition(&self, forwarding: &Forwarding) -> Option<Condition> {
-        if self.is_wrong_region {
+        if let Some(regions) = &self.other_regions {
+            let cause = match regions.as_slice() {
+                [] => "the servers are of another region".to_owned(),
+                [region] => format!("the servers are of another region, {region:?}"),
+                _ => format!("the servers are of another region, one of {regions:?}"),
+            };
             let remedy = "set region in the relay's configuration to that of the servers, and restart the relay";
-            return Some(Condition::unavailable("wrong_region", "the servers are of another region", remedy));
+            return Some(Condition::unavailable("wrong_region", cause, remedy));
         }
         let give_token = "put a valid token into relay.token_file and reload the relay";
         let (why, remedy) = match self.acls {

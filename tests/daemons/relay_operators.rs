@@ -171,6 +171,25 @@ fn a_missing_or_refused_token_is_reported_and_a_reload_mends_it() {
 }
 
 #[test]
+fn a_relay_that_stops_closes_its_session_but_does_not_wait_for_a_frozen_server() {
+    let server = Daemon::start("");
+    let sessions = || call(&server, "", "Session.List", json!({})).ok()["Sessions"].as_array().map_or(0, Vec::len);
+    let [mut first, mut second] = ["one", "two"].map(|name| {
+        let relay = relay_to(&server, "").start();
+        relay.holdfast_as("", &["namespace", "apply", name]).ok();
+        relay
+    });
+    assert_eq!(sessions(), 2);
+    first.stop();
+    eventually("the session's end", || (sessions() == 1).then_some(()));
+    server.signal(Signal::STOP);
+    second.stop();
+    server.signal(Signal::CONT);
+    second.log.until_end();
+    assert_eq!(second.log.count("drain timeout"), 0);
+}
+
+#[test]
 fn a_wrong_region_is_reported() {
     let server = Daemon::start("");
     let path = server.setup.folder().join("notify");

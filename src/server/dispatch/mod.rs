@@ -106,6 +106,10 @@ impl Server {
         }
         self.watch_health(now, effect);
         self.process_all_conn_events(now);
+        // Unlike a server's sessions, those of a relay count towards the limits of clients until they expire.
+        if self.relay.is_some() && self.shutdown.is_draining() {
+            self.forwarding.stamps.close_idle();
+        }
         // The key of a session that is opened now would follow the conversion of secrets in the log.
         while self.forwarding.stamps.has_action() && !self.tasks.conversion.is_in_flight {
             self.drive_own_sessions(now);

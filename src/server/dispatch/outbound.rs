@@ -144,7 +144,7 @@ impl Server {
                 self.forwarding.stamps.on_upkeep_reply(id, &result)
             }
             // The next keepalive will do as well, and a session that failed to close expires by itself.
-            (Purpose::SessionUpkeep(_), _) => {}
+            (Purpose::SessionUpkeep(_) | Purpose::LastClose, _) => {}
         }
     }
 

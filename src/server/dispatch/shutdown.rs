@@ -27,7 +27,9 @@ impl Server {
     }
 
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
-        let is_leaving = || self.relay.as_ref().is_some_and(|relay| relay.agent.is_leaving());
+        let is_leaving = || {
+            self.relay.as_ref().is_some_and(|relay| relay.agent.is_leaving() || self.forwarding.is_closing_session())
+        };
         let is_deserted = || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_leaving();
         let action = self.shutdown.poll_exit(now, is_deserted);
         self.apply_shutdown_action(now, action);

@@ -92,6 +92,8 @@ pub(super) enum Purpose {
     Session,
     /// A keepalive or close request for this server's session with this ID.
     SessionUpkeep(u64),
+    /// A request to close a session of this process, which is about to exit.
+    LastClose,
     /// A call that finds out whether the leader serves the calls that are forwarded to it.
     Probe,
     /// A relay's call that finds out whether a server answers.

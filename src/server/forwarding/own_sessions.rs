@@ -268,6 +268,11 @@ impl OwnSessions {
         self.retire_current(|_| true);
     }
 
+    /// Closes the sessions that have no write in flight, because the process is about to exit.
+    pub(in crate::server) fn close_idle(&mut self) {
+        self.retire_current(|own| own.in_flight.is_empty());
+    }
+
     /// Retires the sessions for new writes that match `is_meant`.
     fn retire_current(&mut self, is_meant: impl Fn(&OwnSession) -> bool) {
         for own in self.take_current(is_meant) {

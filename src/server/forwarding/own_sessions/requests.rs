@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::api;
+use crate::forward::deadline::Deadline;
 use crate::forward::outbound::OutboundRequest;
 use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
@@ -15,7 +16,15 @@ use crate::wire::msgpack::Msg;
 
 use super::{OWN_TTL, SessionAction};
 
+/// Time for which a request to close a session may delay the exit.
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+
 impl Forwarding {
+    /// Whether a session that was closed during the drain still waits for the leader's answer.
+    pub(in crate::server) fn is_closing_session(&self) -> bool {
+        self.outbound.under_way().any(|(purpose, ..)| *purpose == Purpose::LastClose)
+    }
+
     /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
     /// the leader that the request comes from a server.
     pub(in crate::server) fn send_session_action(
@@ -64,15 +73,17 @@ impl Forwarding {
                 (Purpose::Session, "Session.Open", request.to_bytes())
             }
             SessionAction::Close(id, key) => {
-                (Purpose::SessionUpkeep(id), "Session.Close", SessionRequest { id, key, write }.to_bytes())
+                let purpose = if cx.shutdown.is_draining() { Purpose::LastClose } else { Purpose::SessionUpkeep(id) };
+                (purpose, "Session.Close", SessionRequest { id, key, write }.to_bytes())
             }
             SessionAction::KeepAlive(id, key) => {
                 (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
             }
         };
         let to = if relay.is_some() { self.servers.toward_leader(cx.rng) } else { self.servers.leader().cloned() };
+        let deadline = (purpose == Purpose::LastClose).then(|| Deadline::at(cx.now + CLOSE_LIMIT));
         match to {
-            Some(to) => _ = self.call(cx, &to, purpose, OutboundRequest::call(method, body.into()), None),
+            Some(to) => _ = self.call(cx, &to, purpose, OutboundRequest::call(method, body.into()), deadline),
             None => self.stamps.opening = None,
         }
     }

@@ -311,6 +311,8 @@ pub struct Conn {
     flush_until: Option<Instant>,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
+    /// Whether the PROXY header says that a relay has opened the connection for one of its nodes.
+    pub(crate) is_from_relay: bool,
 }
 
 impl Conn {
@@ -350,6 +352,7 @@ impl Conn {
             drain_requested: false,
             flush_until: None,
             received_at: Instant::ZERO,
+            is_from_relay: false,
         }
     }
 

@@ -48,6 +48,7 @@ impl Conn {
         match awaited.reader.take(&mut bytes) {
             Ok(None) => {}
             Ok(Some(header)) => {
+                self.is_from_relay = awaited.reader.is_from_relay();
                 self.layer = Layer::AwaitingAdmission(bytes.to_vec());
                 self.events.push_back(Event::Proxied(header.client));
             }

@@ -24,6 +24,9 @@ const IPV6_BYTES: usize = 36;
 const UNIX_BYTES: usize = 216;
 /// The type of the field that holds a checksum of the whole header.
 const CRC32C_TYPE: u8 = 0x03;
+/// The only field of a relay's header. Its type is from the range for applications, which other readers skip.
+#[cfg(feature = "server")]
+const RELAY_FIELD: &[u8] = b"\xe7\x00\x0eholdfast-relay";
 
 /// An error from parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +102,17 @@ pub fn header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
     out
 }
 
+/// Like [`header`], and tells a relay's connection for a client apart from one that a load balancer passes on.
+#[cfg(feature = "server")]
+pub(crate) fn relay_header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
+    let mut out = header(client, to);
+    if client.is_some() {
+        out.extend(RELAY_FIELD);
+        out[FIXED_BYTES - 1] += RELAY_FIELD.len() as u8;
+    }
+    out
+}
+
 /// Reads one header from bytes that come in pieces.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyReader {
@@ -124,6 +138,17 @@ impl ProxyReader {
             self.held.extend_from_slice(ours);
             *bytes = rest;
         }
+    }
+
+    /// Whether the complete header is one that [`relay_header`] makes for a client.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_from_relay(&self) -> bool {
+        let address_bytes = match self.held.get(13) {
+            Some(0x11) => IPV4_BYTES,
+            Some(0x21) => IPV6_BYTES,
+            _ => return false,
+        };
+        self.held.get(FIXED_BYTES + address_bytes..) == Some(RELAY_FIELD)
     }
 
     /// Whether no bytes have been received yet.

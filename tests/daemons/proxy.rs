@@ -330,3 +330,22 @@ fn certificate_limit_uses_the_address_from_the_proxy_header() {
     let listed = HttpClient::over(http_client).get("/v1/holdfast/connections").text();
     assert!(listed.contains("192.0.2.7:2000") && listed.contains("web-1"), "{listed}");
 }
+
+#[test]
+fn nodes_at_one_address_have_their_own_limits_behind_a_relay_but_not_behind_a_balancer() {
+    let server = Daemon::start(&format!("[listen]\nproxy_protocol_from = ['127.0.0.1/32', '{BALANCER}/32']\n{LIMITS}"));
+    let relay =
+        Daemon::start(&format!("role = 'relay'\nrelay.servers = ['{}']\nrelay.proxy_protocol = true", server.rpc));
+    let register = |peer: Peer, number: u64| {
+        let mut conn = RpcConn::over(peer, 6);
+        let stream = conn.open();
+        conn.call(stream, "Node.Register", &rig::nodes::registration(&rig::nodes::id(number))).ok();
+        conn
+    };
+    let at_relay = || Peer::dial_from([127, 0, 0, 7].into(), relay.rpc).unwrap();
+    let mut nodes: Vec<RpcConn> = (0..30).map(|number| register(at_relay(), number)).collect();
+    relay.until_metric("holdfast.relay.nodes", 30.0);
+
+    nodes.extend((30..56).map(|number| register(passed_on(server.rpc, "192.0.2.1:1"), number)));
+    assert!(is_rejected(passed_on(server.rpc, "192.0.2.1:1")));
+}

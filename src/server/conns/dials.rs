@@ -109,7 +109,7 @@ pub(in crate::server) fn open(
         };
         // Without a client in the header, the server attributes the connection to this relay.
         let client = client.filter(|client| !names_no_other_host(client.ip(), peer.ip()));
-        conn.beginning_with(&proxy::header(client, peer))
+        conn.beginning_with(&proxy::relay_header(client, peer))
     } else {
         conn
     };

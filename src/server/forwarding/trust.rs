@@ -56,7 +56,9 @@ fn is_trusted_relay(cx: &ServerContext<'_>, caller: &Caller) -> bool {
 /// opens one for each of its nodes, and has applied its own limits to their real addresses.
 pub(in crate::server) fn count_node_session(cx: &mut ServerContext<'_>, conn: ConnId) {
     let Some(caller) = cx.conns.caller_of(conn) else { return };
-    if is_cluster_server(&caller, cx.ctx) || is_trusted_relay(cx, &caller) || is_listed_proxy(&caller, cx.ctx) {
+    // If the relay's PROXY header has named the node, the caller's address is no longer the listed one.
+    let is_listed = is_listed_proxy(&caller, cx.ctx) || cx.conns.table.conn(conn).is_some_and(|c| c.is_from_relay);
+    if is_cluster_server(&caller, cx.ctx) || is_trusted_relay(cx, &caller) || is_listed {
         cx.conns.count_by_node(cx.now, cx.outputs, conn);
     }
 }

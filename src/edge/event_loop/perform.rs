@@ -38,6 +38,11 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::Node(output) => self.perform_for_node(output),
+            Output::RememberServers(known) => {
+                if let Some(reloader) = &self.services.reloader {
+                    self.node_workers.servers_file.store(reloader.state_dir(), *known);
+                }
+            }
             Output::Backup(request) => {
                 let started = match &self.services.backups {
                     Some(backups) => backups.start(request, &self.services.post),
@@ -71,6 +76,12 @@ impl<M: Machine> EventLoop<M> {
                 self.notify_waiting();
             }
             Output::Ready => self.become_ready(),
+            // A successor that cannot serve must not replace a relay that can.
+            Output::NeedsOperator if self.ready || super::upgrade::is_successor() => {}
+            Output::NeedsOperator => {
+                self.services.notifier.ready();
+                self.notify_waiting();
+            }
             Output::Exit { status } => self.exit = Some(status),
         }
     }

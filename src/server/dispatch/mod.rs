@@ -12,6 +12,7 @@ mod conns;
 mod gauges;
 mod health;
 mod jobs;
+mod lookups;
 mod outbound;
 mod parked;
 mod parsing;
@@ -106,6 +107,10 @@ impl Server {
         }
         self.watch_health(now, effect);
         self.process_all_conn_events(now);
+        // Unlike a server's sessions, those of a relay count towards the limits of clients until they expire.
+        if self.relay.is_some() && self.shutdown.is_draining() {
+            self.forwarding.stamps.close_idle();
+        }
         // The key of a session that is opened now would follow the conversion of secrets in the log.
         while self.forwarding.stamps.has_action() && !self.tasks.conversion.is_in_flight {
             self.drive_own_sessions(now);
@@ -145,6 +150,7 @@ impl Server {
         let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
         let [heartbeats, ends, sessions, reencryption, backups] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
+        let lookups = self.relay.as_ref().and_then(|relay| relay.lookups.next());
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
             self.relay.as_ref().map_or([None; 4], |relay| relay.deadlines(&self.forwarding));
@@ -152,7 +158,7 @@ impl Server {
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
             ("connections", self.conns.table.poll_timeout()),
-            ("calls", self.calls.next()),
+            ("calls", self.calls.next().into_iter().chain(lookups).min()),
             ("sources", self.streams.next()),
             heartbeats,
             ends,
@@ -280,6 +286,7 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
+        self.on_lookups_due(now);
         self.with_relay(now, RelayRole::on_due);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);

@@ -126,6 +126,8 @@ impl Server {
                 purpose @ (Purpose::Table(_)
                 | Purpose::Liveness
                 | Purpose::Rules
+                | Purpose::Lookup
+                | Purpose::Search
                 | Purpose::NodeSession(..)
                 | Purpose::Agent),
                 how,
@@ -142,7 +144,7 @@ impl Server {
                 self.forwarding.stamps.on_upkeep_reply(id, &result)
             }
             // The next keepalive will do as well, and a session that failed to close expires by itself.
-            (Purpose::SessionUpkeep(_), _) => {}
+            (Purpose::SessionUpkeep(_) | Purpose::LastClose, _) => {}
         }
     }
 

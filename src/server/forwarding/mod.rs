@@ -78,16 +78,22 @@ pub(super) enum Purpose {
     Peers(String),
     /// This relay's query for the server table, with the number of the discovery slot that sent it.
     Table(usize),
+    /// A starting relay's query for the server table, beside those of its discovery slots.
+    Search,
     /// A call that tells a server which node a relay's connection represents.
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.
     Rules,
+    /// This relay's stale read for a lookup of services, or its query about the lookup's token.
+    Lookup,
     /// A ping that shows whether the server that blocking queries have moved to answers.
     MovePing,
     /// A request to the leader to open a session for this server.
     Session,
     /// A keepalive or close request for this server's session with this ID.
     SessionUpkeep(u64),
+    /// A request to close a session of this process, which is about to exit.
+    LastClose,
     /// A call that finds out whether the leader serves the calls that are forwarded to it.
     Probe,
     /// A relay's call that finds out whether a server answers.

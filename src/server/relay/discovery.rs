@@ -13,6 +13,7 @@
 
 mod probing;
 mod replacement;
+mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
 
 use self::replacement::Replacement;
+use self::startup::Startup;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::outputs::Outputs;
@@ -55,6 +57,8 @@ const REPLY_LIMIT: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 2;
 /// Polling interval for servers that do not support the blocking query.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
+/// Maximum number of warnings that are remembered in order not to repeat them.
+const WARNINGS_MAX: usize = 256;
 
 /// Parts of the names of Nomad's methods that change something although their requests have query fields.
 const ACTIONS: [&str; 5] = [".Restart", ".Signal", ".GarbageCollect", ".Reconcile", ".SetPauseState"];
@@ -118,6 +122,11 @@ pub(in crate::server) struct Discovery {
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
+    startup: Startup,
+    /// Set when a table is adopted that shares no server ID with the one before, even if the addresses are the same.
+    pub(super) has_changed_cluster: bool,
+    /// The warnings that were logged about each address since its last admitted table.
+    warnings: BTreeSet<(Arc<str>, String)>,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
     /// Methods that only the servers know, by name and by whether the call is a read.
@@ -178,7 +187,7 @@ impl Discovery {
     /// Returns the time at which the next query or search for late answers is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| watch.in_flight.is_none().then_some(watch.next_at);
-        self.watches.iter().filter_map(due).chain(self.check_at).min()
+        self.watches.iter().filter_map(due).chain(self.check_at).chain(self.startup.next()).min()
     }
 
     /// Returns whether a watched server names a leader for the term of the adopted table.
@@ -245,6 +254,16 @@ impl Discovery {
         }
     }
 
+    /// Logs a warning about the server `to`, unless that would repeat it.
+    fn warn_once(&mut self, now: Instant, outputs: &mut Outputs, cause: Cause, to: &Arc<str>, text: String) {
+        if self.warnings.len() >= WARNINGS_MAX {
+            self.warnings.clear();
+        }
+        if self.warnings.insert((Arc::clone(to), text.clone())) {
+            outputs.log_limited(now, cause, Level::Warn, text);
+        }
+    }
+
     /// Returns whether a table is at least as current as the known one. A table from an older term, or from a server
     /// that has lost sight of the leader, is not.
     fn is_news(&self, table: &ServersResponse) -> bool {
@@ -295,7 +314,7 @@ impl Discovery {
             }
             Err(refusal) => {
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
-                outputs.log_limited(now, Cause::Dialled, Level::Warn, text);
+                self.warn_once(now, outputs, Cause::Dialled, to, text);
                 self.nomad_addresses.remove(to);
                 self.end(now, nth, None);
                 return None;
@@ -371,12 +390,14 @@ impl Discovery {
     /// Sends the next query or probe. Returns `false` if none was due.
     pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
-            return self.probe_next(cx, forwarding);
+            return self.search_next(cx, forwarding) || self.probe_next(cx, forwarding);
         };
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
         let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
         let outgoing = if self.is_nomad(&to, &forwarding.servers) {
+            // Without a region, a server answers for its own, so that a wrong one is found out by `server_rules`.
+            let query = QueryOptions { region: String::new(), ..query };
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
@@ -404,7 +425,9 @@ impl Discovery {
         forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
         forwarding.servers.reachability.set_servers(cx.now, &listed, forwarding.servers.are_nomad);
+        self.has_changed_cluster |= !listed.iter().any(|new| self.listed.iter().any(|old| old.id == new.id));
         self.listed = listed;
+        self.remember(cx, forwarding.fronts_nomad());
         self.publish(cx, forwarding)
     }
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use super::lookups::Catalog;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::{Answer, Conn, Event, RpcCall, Security};
 use crate::forward::resumable::beginning;
 use crate::server::Server;
-use crate::server::io::{ClusterOutput, Input, Listener, Output, Relay, Settings};
+use crate::server::io::{ClusterOutput, Input, KnownServers, Listener, Output, Relay, Settings};
 use crate::server::streams::events::{error_message, gap_message, heartbeat_message};
 use crate::server::tests::rig::{START, settings};
 use crate::state::State;
@@ -66,6 +67,9 @@ pub(super) struct Fakes {
     pub(super) index: u64,
     /// Bytes of padding in each entry's message.
     pub(super) padding: usize,
+    pub(super) catalog: Catalog,
+    /// Everything that the relay has written to its state directory.
+    pub(super) remembered: Vec<KnownServers>,
     pub(super) dials: usize,
     conns: u64,
     received: BTreeMap<ConnId, Vec<u8>>,
@@ -74,17 +78,36 @@ pub(super) struct Fakes {
 
 impl Fakes {
     pub(super) fn new(is_nomad: bool) -> Fakes {
-        let servers = SERVERS.map(str::to_owned).into();
-        let relay = Some(Relay { servers, migrates: true, transfer_timeout: TRANSFER_TIMEOUT, ..Relay::default() });
+        Fakes::starting(is_nomad, [Script::Works; 3], &SERVERS, None)
+    }
+
+    /// Returns a relay one second after its start.
+    pub(super) fn starting(
+        is_nomad: bool,
+        scripts: [Script; 3],
+        configured: &[&str],
+        known_servers: Option<KnownServers>,
+    ) -> Fakes {
+        let servers = configured.iter().map(ToString::to_string).collect();
+        let relay = Some(Relay {
+            servers,
+            migrates: true,
+            stale_lookups: true,
+            known_servers,
+            transfer_timeout: TRANSFER_TIMEOUT,
+            ..Relay::default()
+        });
         let (state, now) = (Arc::new(ArcSwap::from_pointee(State::new())), Instant::ZERO + Duration::from_secs(1));
         let mut fakes = Fakes {
             relay: Server::new(Settings { relay, ..settings() }, state, now, WallTime::from_unix_nanos(START)),
             now,
             is_nomad,
-            scripts: [Script::Works; 3],
+            scripts,
+            remembered: Vec::new(),
             peers: BTreeMap::new(),
             index: 3,
             padding: 0,
+            catalog: Catalog::default(),
             dials: 0,
             conns: 0,
             received: BTreeMap::new(),
@@ -112,9 +135,13 @@ impl Fakes {
 
     /// Connects a client that sends these bytes.
     pub(super) fn client(&mut self, bytes: &[u8]) -> ConnId {
+        self.client_at(Listener::Rpc, bytes)
+    }
+
+    pub(super) fn client_at(&mut self, listener: Listener, bytes: &[u8]) -> ConnId {
         self.conns += 1;
         let (conn, peer) = (ConnId(self.conns), "192.0.2.7:4000".parse().unwrap());
-        self.feed(Input::Accepted { conn, listener: Listener::Rpc, peer });
+        self.feed(Input::Accepted { conn, listener, peer });
         self.feed(Input::Received { conn, bytes });
         self.wait(Duration::from_millis(10));
         conn
@@ -183,6 +210,7 @@ impl Fakes {
         while let Some(output) = self.relay.poll_output() {
             match output {
                 Output::Cluster(ClusterOutput::Dial { ticket, address, .. }) => self.on_dial(ticket, &address),
+                Output::RememberServers(known) => self.remembered.push(*known),
                 Output::Flush(conn) | Output::Close { conn, linger: true, .. } => {
                     while !self.relay.to_send(conn).is_empty() {
                         let bytes = self.relay.to_send(conn).to_vec();
@@ -282,7 +310,17 @@ impl Fakes {
     }
 
     fn on_call(&self, peer: &mut Peer, call: RpcCall) {
-        let row = |address: &str| ServerRow { address: address.to_owned(), alive: true, ..ServerRow::default() };
+        if let Some(result) = self.catalog.answer(peer.server, &call) {
+            let answer = result.as_ref().map_or_else(|text| Answer::Error(text), |body| Answer::Body(body));
+            return peer.conn.reply(self.now, call.stream, call.seq, &call.method, answer);
+        }
+        let id = |address: &str| format!("{}-{address}", self.catalog.cluster);
+        let row = |address: &str| ServerRow {
+            id: id(address),
+            address: address.to_owned(),
+            alive: true,
+            ..ServerRow::default()
+        };
         let body = match call.method.as_str() {
             "Holdfast.Servers" if self.is_nomad => {
                 let error = Answer::Error("rpc: can't find service Holdfast.Servers");

@@ -17,6 +17,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::proposals::{PendingProposal, Proposals, resolved};
 use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
+use crate::state::secret::commands::has_secret;
 use crate::wire::entry::{Command, Entry};
 
 /// Approximate bytes that an entry occupies in the log in addition to its data.
@@ -49,6 +50,8 @@ pub(crate) struct Applier {
     /// This server's position among the members, which staggers their snapshots.
     rank: u32,
     round: Round,
+    /// Whether an entry or the state has had a readable secret since [`Applier::take_exposure`].
+    is_exposed: bool,
 }
 
 /// A timestamped, encoded proposal that is ready to be appended.
@@ -70,6 +73,14 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// original would make this server's state diverge.
 fn is_kept(command: &Command, bytes: usize) -> bool {
     matches!(command, Command::VarApply(_)) && bytes <= KEPT_BYTES_MAX
+}
+
+/// Whether a state has readable secrets. A converted cluster converts the archive of a restore before it stages it.
+fn exposes_secrets(state: &State) -> bool {
+    if state.stores_digests() {
+        return state.has_unencrypted_copies();
+    }
+    state.has_readable_secrets() || state.restore_under_way().is_some()
 }
 
 /// Bookkeeping that decides when to take a snapshot.
@@ -120,6 +131,7 @@ impl Applier {
             snapshots: Snapshots::from(&state),
             rank: 0,
             round: Round::default(),
+            is_exposed: exposes_secrets(&state),
             state,
         }
     }
@@ -294,6 +306,7 @@ impl Applier {
     fn apply_entry(&mut self, index: Index, term: Term, entry: &Entry, bytes: usize) {
         let offset = self.state.index_offset();
         let done = self.state.apply(index, term, entry);
+        self.is_exposed = self.is_exposed || has_secret(&entry.command) || exposes_secrets(&self.state);
         self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
             self.round.applied.push(Notice::Marked { index, state: self.current_state() });
@@ -319,12 +332,18 @@ impl Applier {
     /// Replaces the state with a snapshot, skipping all entries up to its index.
     pub(crate) fn install(&mut self, state: &State) {
         let offset = std::mem::replace(&mut self.state, state.clone()).index_offset();
+        self.is_exposed |= exposes_secrets(state);
         self.notify_offset(offset);
         let index = self.index();
         self.clock.on_applied(self.state.time_unix_nanos());
         self.snapshots = Snapshots { writing: self.snapshots.writing, ..Snapshots::from(&self.state) };
         self.round.state_changed = true;
         self.waiting.skip_to(index, &mut self.round.resolved);
+    }
+
+    /// Returns whether an entry or the state has had a readable secret since the last call.
+    pub(crate) fn take_exposure(&mut self) -> bool {
+        std::mem::take(&mut self.is_exposed)
     }
 
     // Notices.
@@ -379,6 +398,16 @@ impl Applier {
     /// Whether no snapshot is being written and the state has changed since the last one.
     pub(crate) fn can_snapshot(&self) -> bool {
         self.snapshots.writing.is_none() && self.index() != self.snapshots.last
+    }
+
+    /// Whether a snapshot is being written.
+    pub(crate) fn is_writing_snapshot(&self) -> bool {
+        self.snapshots.writing.is_some()
+    }
+
+    /// Returns the bytes of log that were applied since the last snapshot began.
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.snapshots.bytes_since
     }
 
     /// Sets this server's position among the members.

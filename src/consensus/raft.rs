@@ -25,6 +25,7 @@ mod lost;
 mod members;
 mod messages;
 mod proposing;
+mod purge;
 mod reads;
 mod space;
 mod stalls;
@@ -51,6 +52,7 @@ use leading::LeaderTransfer;
 use log_capture::LogCapture;
 use lost::Loss;
 use members::PendingChange;
+use purge::Purge;
 use reads::Reads;
 use space::Space;
 use window::Window;
@@ -92,6 +94,7 @@ pub struct RaftReplica {
     /// The disk conditions from the last [`Input::Disks`].
     disks: Disks,
     space: Space,
+    purge: Purge,
     /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
     handing_over: Option<LeaderTransfer>,
@@ -163,6 +166,7 @@ impl RaftReplica {
             members: Membership::default(),
             disks: Disks::default(),
             space: Space::default(),
+            purge: Purge::default(),
             changing: None,
             change_until: None,
             handing_over: None,
@@ -350,6 +354,7 @@ impl RaftReplica {
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
         self.check_repaired();
+        self.advance_purge();
         let may_snapshot = self.plan_snapshot(now);
         self.outputs.extend(self.applier.publish(now));
         if self.failed {
@@ -381,6 +386,7 @@ impl RaftReplica {
             Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
             Input::LostEntries(index) => self.lose_entries(now, index.0),
             Input::SnapshotSynced => self.disk.on_snapshot_synced(now),
+            Input::SecretsMarked => self.begin_purge(),
             Input::Disks(disks) => self.disks = disks,
             Input::Space(disk) => self.note_space(now, disk),
             Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),

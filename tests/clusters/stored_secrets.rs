@@ -102,12 +102,17 @@ fn upgrade(cluster: &mut Cluster) -> [Vec<Vec<u8>>; 2] {
 }
 
 #[test]
-fn after_an_upgrade_no_snapshot_and_no_new_entry_has_a_secret() {
+fn after_an_upgrade_no_snapshot_and_no_entry_has_a_secret() {
     let mut cluster = Cluster::secured();
-    let [before, after] = upgrade(&mut cluster);
-    let files = fs::read_dir(cluster.servers[0].setup.data_dir().join("raft")).unwrap();
-    let log: Vec<u8> = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap_or_default()).collect();
-    assert_eq!((found(&before, &log) > 0, found(&after, &log)), (true, 0));
+    let secrets = upgrade(&mut cluster).concat();
+    for host in &cluster.servers {
+        until("the old files to go", || {
+            let folders = ["raft", "snapshots"].map(|name| fs::read_dir(host.setup.data_dir().join(name)).unwrap());
+            let files = folders.into_iter().flatten().map(|file| fs::read(file.unwrap().path()).unwrap_or_default());
+            let bytes = files.collect::<Vec<_>>().concat();
+            require(found(&[b"secrets/new".to_vec()], &bytes) == 1 && found(&secrets, &bytes) == 0, &host.name)
+        });
+    }
 }
 
 #[cfg(feature = "postgres")]

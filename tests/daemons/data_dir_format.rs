@@ -149,3 +149,30 @@ fn newer_format_is_refused_and_left_unchanged() {
     assert_eq!(daemon.exit().code(), Some(2));
     daemon.log.until("format: it holds no number of a format");
 }
+
+#[test]
+fn the_conversion_leaves_no_token_in_any_file_even_after_a_crash() {
+    const REMOVED: &str = "readable secrets removed";
+    let setup = unpacked("a584293", &format!("{LISTEN}[acl]\nenabled = true"));
+    let (data, token) = (setup.data_dir(), fs::read_to_string(setup.folder().join(TOKEN_FILE)).unwrap());
+    let files_with = |text: &str| {
+        String::from_utf8(Command::new("grep").args(["-rlF", text]).arg(&data).output().unwrap().stdout).unwrap()
+    };
+    let (token, snapshot) = (token.trim(), data.join("snapshots/2-19.snap"));
+    let old = fs::read(&snapshot).unwrap();
+    fs::write(data.join("snapshots/1-9.damaged"), &old).unwrap();
+    assert!(files_with(token).contains(".raftlog") && files_with(token).contains(".snap"));
+    let mut daemon = setup.spawn();
+    daemon.log.until(REMOVED);
+    assert_eq!(files_with(token), "");
+    daemon.stop();
+
+    // A crash after the new snapshot leaves the old one and the marker.
+    let marker = data.join("readable-secrets-19");
+    fs::write(&snapshot, old).unwrap();
+    fs::write(&marker, "").unwrap();
+    let daemon = setup.start();
+    eventually("the removal", || (!marker.exists()).then_some(()));
+    assert_eq!(files_with(token), "");
+    holds_everything(&daemon, token, "a584293");
+}

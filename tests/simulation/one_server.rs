@@ -121,6 +121,7 @@ fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recover
                 let input = Input::SnapshotWritten { index };
                 replica.handle_input(Instant::ZERO, holdfast::base::time::WallTime::default(), input);
             }
+            Output::Raft(raft::Output::MarkSecrets(_) | raft::Output::EraseSecrets(_)) => {}
             Output::Compact(index) => disk.compact(index),
             Output::Publish { .. } => {}
         }

@@ -143,6 +143,10 @@ impl RaftReplica {
             self.fail(format!("the snapshot at entry {} came without its state", meta.index));
             return;
         };
+        // The entries that the snapshot skips are never applied, but stay in the log's files.
+        if !self.applier.state().stores_digests() && self.node.store().after(self.applier.index().0).next().is_some() {
+            self.begin_purge();
+        }
         self.node.mut_store().install(meta.index.0, meta.term.0);
         self.disk.pending.entries.clear();
         self.disk.pending_must_sync = false;

@@ -58,6 +58,8 @@ pub enum Input {
         /// The last index it would have held.
         index: Index,
     },
+    /// An earlier process left the marker of an [`Output::MarkSecrets`].
+    SecretsMarked,
 }
 
 impl From<Input> for consensus::Input {
@@ -116,6 +118,10 @@ pub enum Output {
     },
     /// A log line that describes a step of an election or a leadership transfer.
     Step(String),
+    /// Record durably, before any later output is performed, that the disk may have readable secrets at this index.
+    MarkSecrets(Index),
+    /// Call [`Log::erase`] with this index, up to which the log is compacted, then remove the markers up to it.
+    EraseSecrets(Index),
 }
 
 impl From<Output> for consensus::Output {
@@ -207,6 +213,15 @@ pub trait Log {
     /// # Errors
     /// Returns the I/O error with its path. The log must not be used again in this process.
     fn compact(&mut self, up_to: Index) -> Result<(), String>;
+
+    /// Removes from the disk the bytes of the entries up to an index, which [`Log::compact`] has dropped. The default
+    /// suits a log whose compaction leaves none.
+    ///
+    /// # Errors
+    /// As [`Log::compact`].
+    fn erase(&mut self, _up_to: Index) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Drops all entries and stores `hard_state`, restarting the log after a snapshot that is already on disk.
     ///

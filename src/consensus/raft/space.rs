@@ -69,6 +69,11 @@ impl Space {
         self.is_postponed
     }
 
+    /// Whether the disk has room for `bytes` more, or is not measured.
+    pub(super) fn fits(&self, bytes: u64) -> bool {
+        self.disk.is_none_or(|disk| disk.fits(bytes))
+    }
+
     pub(super) fn on_snapshot_begun(&mut self) {
         self.early_since = None;
     }
@@ -121,7 +126,7 @@ impl RaftReplica {
     }
 
     /// Drops the log and the snapshots before `up_to`, or before the newest snapshot if space is tight.
-    fn compact(&mut self, up_to: Index) {
+    pub(super) fn compact(&mut self, up_to: Index) {
         let up_to = if self.space.is_tight() { self.applier.last_snapshot() } else { up_to };
         if up_to > self.space.compacted {
             self.space.compacted = up_to;
@@ -140,9 +145,10 @@ impl RaftReplica {
 
     /// Returns whether a snapshot should be written now, and reports one that has to wait for space.
     pub(super) fn plan_snapshot(&mut self, now: Instant) -> bool {
+        let purges = self.is_purge_snapshot_due();
         let space = &mut self.space;
         let is_early = space.early_since.is_some_and(|since| since + EARLY_STAGGER * self.applier.rank() <= now);
-        let is_wanted = (is_early || space.retry.is_some()) && self.applier.can_snapshot();
+        let is_wanted = (is_early || purges || space.retry.is_some()) && self.applier.can_snapshot();
         let is_due = !self.stopping && (is_wanted || self.applier.is_snapshot_due());
         // A snapshot that only waits for the removal of an older one is not worth reporting.
         let will_fit = |disk: DiskStatus| disk.fits_once_surplus_is_gone(disk.snapshot_bytes);

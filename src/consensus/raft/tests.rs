@@ -2,6 +2,7 @@
 
 mod cluster;
 mod group;
+mod purge;
 mod recovery;
 mod space;
 
@@ -57,6 +58,7 @@ pub(super) struct Rig {
     pub(super) outbox: Vec<RaftMessage>,
     pub(super) pending_snapshot: Option<(SnapshotMeta, State)>,
     pub(super) compacted: Vec<Index>,
+    pub(super) purge_steps: Vec<&'static str>,
     pub(super) state: Arc<State>,
     pub(super) notices: Vec<Notice>,
     pub(super) syncs: usize,
@@ -87,6 +89,7 @@ impl Rig {
             outbox: Vec::new(),
             pending_snapshot: None,
             compacted: Vec::new(),
+            purge_steps: Vec::new(),
             notices: Vec::new(),
             syncs: 0,
         };
@@ -112,6 +115,8 @@ impl Rig {
         while let Some(output) = self.replica.poll_output() {
             match output {
                 Output::Raft(io::Output::Step(_)) => {}
+                Output::Raft(io::Output::MarkSecrets(_)) => self.purge_steps.push("mark"),
+                Output::Raft(io::Output::EraseSecrets(_)) => self.purge_steps.push("erase"),
                 Output::Raft(io::Output::Install { ticket, meta, state, hard_state }) => {
                     assert!(self.pending.is_empty() && self.pending_install.is_none(), "one request at a time");
                     self.pending_install = Some((ticket, meta, State::clone(&state), hard_state));

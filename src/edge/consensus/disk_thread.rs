@@ -20,6 +20,7 @@ const JOBS_MAX: usize = 64;
 pub(in crate::edge) enum Job {
     Persist(Persist),
     Compact(Index),
+    Erase(Index),
     /// Installs a leader's snapshot and restarts the log after it.
     Install(u64, SnapshotMeta, Arc<State>, HardState),
 }
@@ -29,7 +30,7 @@ impl Job {
         match self {
             Job::Persist(persist) => Some(persist.ticket),
             Job::Install(ticket, ..) => Some(*ticket),
-            Job::Compact(_) => None,
+            Job::Compact(_) | Job::Erase(_) => None,
         }
     }
 }
@@ -182,6 +183,7 @@ impl Store {
         let result = match job {
             Job::Persist(persist) => log.persist(&persist),
             Job::Compact(index) => log.compact(index).map_err(AppendError::Broken),
+            Job::Erase(index) => log.erase(index).map_err(AppendError::Broken),
             Job::Install(_, meta, state, hard_state) => {
                 // The snapshot first: a crash between finds it whole, and drops what the old log holds behind it.
                 let written = (self.write_snapshot)(&meta, &state).and_then(|()| log.begin_anew(hard_state));

@@ -3,6 +3,7 @@
 use crate::base::id::Index;
 use crate::consensus::raft::{self, HardState, Log, Persist};
 use crate::consensus::{AppendError, Input, SnapshotMeta};
+use crate::edge::storage::secret_markers;
 use crate::edge::storage::snapshots::{SnapshotFiles, SnapshotWriteError};
 use crate::state::State;
 
@@ -17,6 +18,14 @@ pub(in crate::edge) struct LocalSnapshots {
 }
 
 impl LocalSnapshots {
+    /// Records that the disk has readable secrets. A full disk must not stop the server for this, and the marker matters
+    /// only after a crash.
+    pub(super) fn mark_secrets(&self, index: Index) {
+        if let Err(why) = secret_markers::add(self.files.data_dir(), index) {
+            log::warn!(target: LOG_TARGET, "a crash may leave readable secrets in the log: error={why:?}");
+        }
+    }
+
     /// Writes a snapshot if it fits, and returns the input that tells the replica which.
     pub(super) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<Input, String> {
         let index = meta.index;
@@ -43,6 +52,14 @@ impl Log for LogWithSnapshots {
         // The snapshots go first, because compaction itself writes to the log.
         self.1.remove_before(up_to)?;
         self.0.compact(up_to)
+    }
+
+    fn erase(&mut self, up_to: Index) -> Result<(), String> {
+        self.1.erase_before(up_to)?;
+        self.0.erase(up_to)?;
+        secret_markers::remove_up_to(self.1.data_dir(), up_to)?;
+        log::info!(target: LOG_TARGET, "readable secrets removed from the log and the snapshots: index={up_to}");
+        Ok(())
     }
 
     fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {

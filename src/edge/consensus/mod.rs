@@ -30,6 +30,7 @@ use crate::consensus::{Append, Input, Membership, Notice, Output, Replica, Snaps
 use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
+use crate::edge::storage::secret_markers;
 use crate::edge::sys::panics::catch_panic;
 use crate::state::State;
 
@@ -91,7 +92,10 @@ pub(super) fn spawn_on(
     local: Option<LocalSnapshots>,
 ) -> io::Result<JoinHandle<()>> {
     Builder::new().name("consensus".to_owned()).spawn(move || {
-        let ConsensusParts { replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
+        let ConsensusParts { mut replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
+        if local.as_ref().is_some_and(|local| secret_markers::exist(local.files.data_dir())) {
+            replica.handle_input(clock.now(), clock.wall(), raft::Input::SecretsMarked.into());
+        }
         let log = match &local {
             Some(local) => Box::new(LogWithSnapshots(log, local.files.clone())),
             None => log,
@@ -296,6 +300,10 @@ impl ConsensusThread {
                     self.write(Job::Install(ticket, meta, state, hard_state))?;
                 }
                 Output::Compact(index) => self.write(Job::Compact(index))?,
+                Output::Raft(raft::Output::MarkSecrets(index)) => {
+                    self.local.iter().for_each(|local| local.mark_secrets(index))
+                }
+                Output::Raft(raft::Output::EraseSecrets(index)) => self.write(Job::Erase(index))?,
             }
         }
         self.send_notices()

@@ -176,6 +176,12 @@ pub(crate) fn sync_folder(folder: &Path) -> Result<(), String> {
     synced.map_err(|error| unusable("syncing the directory", folder, &error))
 }
 
+/// Removes a file and syncs its directory. The error names the path.
+pub(super) fn remove_durably(path: &Path) -> Result<(), String> {
+    fs::remove_file(path).map_err(|error| unusable("removing", path, &error))?;
+    path.parent().map_or(Ok(()), sync_folder)
+}
+
 /// Replaces a file atomically and durably: writes a temporary file with mode 0600, syncs and renames it, then syncs the
 /// directory.
 ///

@@ -347,7 +347,7 @@ fn may_cut(path: &Path, offset: u64) -> Result<usize, String> {
 }
 
 /// The files of a log, in the order of their names.
-fn log_files_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
+pub(super) fn log_files_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
     let mut files = list_folder(folder)?;
     files.retain(|path| path.extension().is_some_and(|kind| kind == "raftlog" || kind == "rewrite"));
     files.sort();

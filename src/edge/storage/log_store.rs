@@ -18,8 +18,8 @@ use crate::base::id::{Index, Term};
 use crate::consensus::raft::log::{from_raft, to_raft};
 use crate::consensus::raft::{HardState, Log, Persist};
 use crate::consensus::{AppendError, LogEntry};
-use crate::edge::storage::files::{START_ANEW, make_private_folder, sync_folder, unusable};
-use crate::edge::storage::log_files::{LogFiles, Stamp};
+use crate::edge::storage::files::{START_ANEW, make_private_folder, remove_durably, sync_folder, unusable};
+use crate::edge::storage::log_files::{LogFiles, Stamp, log_files_in};
 use crate::edge::sys::panics::catch_panic;
 
 /// Name of the log's directory within the data directory.
@@ -61,7 +61,10 @@ impl RaftEngineLog {
     /// A file is inaccessible, the disk fails, or a once intact part of the log is damaged. The message gives the file,
     /// the position and the remedy.
     pub fn open(data_dir: &Path) -> Result<RaftEngineLog, String> {
-        let folder = data_dir.join(FOLDER);
+        RaftEngineLog::open_folder(data_dir.join(FOLDER), FILE_BYTES)
+    }
+
+    fn open_folder(folder: PathBuf, file_bytes: ReadableSize) -> Result<RaftEngineLog, String> {
         make_private_folder(&folder).map_err(|error| unusable("making the directory", &folder, &error))?;
         sync_folder(&folder)?;
         // The engine opens this one by itself, and does not name it when it may not.
@@ -69,7 +72,7 @@ impl RaftEngineLog {
         let opened = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock);
         opened.map_err(|error| unusable("opening", &lock, &error))?;
         let files = LogFiles::opening();
-        let open = || Engine::open_with_file_system(config(&folder), Arc::new(files.clone()));
+        let open = || Engine::open_with_file_system(config(&folder, file_bytes), Arc::new(files.clone()));
         let mut tries = 1;
         let engine = loop {
             let engine = guarded(open);
@@ -177,6 +180,30 @@ impl RaftEngineLog {
         Ok(())
     }
 
+    /// Repeats the entries after `index` and the hard state in one record of a new file, and closes the log.
+    ///
+    /// Returns the other files, in an order of removal in which the log is complete after each step.
+    fn move_to_new_file(&mut self, index: Index) -> Result<Vec<PathBuf>, String> {
+        let entries = self.entries_after(index)?;
+        self.close()?;
+        // raft-engine has no call that ends a file, but begins a new one for a write that finds the last one full.
+        *self = RaftEngineLog::open_folder(self.folder.clone(), ReadableSize(1))?;
+        let mut old = log_files_in(&self.folder)?;
+        self.persist(&Persist { entries, ..Persist::default() }).map_err(|error| error.to_string())?;
+        self.close()?;
+        if log_files_in(&self.folder)?.len() <= old.len() {
+            return Err(format!("the log in {} did not begin a new file", self.folder.display()));
+        }
+        // The rewrite queue goes first, because the other files have the commands that drop its entries.
+        old.sort_by_key(|path| path.extension().is_some_and(|kind| kind == "raftlog"));
+        Ok(old)
+    }
+
+    fn close(&mut self) -> Result<(), String> {
+        catch_panic(|| self.engine = None)?;
+        self.files.trouble().map_or(Ok(()), Err)
+    }
+
     /// Gives up the engine without closing its files: that would sync them again.
     fn fail(&mut self, why: String) -> String {
         if let Some(engine) = self.engine.take() {
@@ -202,6 +229,12 @@ impl Log for RaftEngineLog {
         guarded(|| engine.purge_expired_files()).map(drop).map_err(|why| self.fail(why))
     }
 
+    fn erase(&mut self, up_to: Index) -> Result<(), String> {
+        self.move_to_new_file(up_to)?.iter().try_for_each(|path| remove_durably(path))?;
+        *self = RaftEngineLog::open_folder(self.folder.clone(), FILE_BYTES)?;
+        Ok(())
+    }
+
     fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {
         // The stamp follows in the same record: either both happened or none.
         self.batch.add_command(GROUP, Command::Clean);
@@ -220,7 +253,7 @@ impl MessageExt for RaftEntries {
     }
 }
 
-fn config(folder: &Path) -> Config {
+fn config(folder: &Path, file_bytes: ReadableSize) -> Config {
     Config {
         dir: folder.to_string_lossy().into_owned(),
         // `LogFiles` decides which tails may be truncated.
@@ -228,7 +261,7 @@ fn config(folder: &Path) -> Config {
         recovery_threads: 1,
         // The stamps must be readable in the files, and a compressor's tables are memory at rest.
         batch_compression_threshold: ReadableSize(0),
-        target_file_size: FILE_BYTES,
+        target_file_size: file_bytes,
         purge_threshold: PURGE_BYTES,
         // An old file's records would stand behind the new ones.
         enable_log_recycle: false,

@@ -12,6 +12,7 @@ pub(super) mod members;
 pub(crate) mod owner;
 mod prealloc;
 pub(crate) mod secret_file;
+pub(super) mod secret_markers;
 mod snapshot_file;
 pub(crate) mod snapshots;
 pub(crate) mod wrapping;

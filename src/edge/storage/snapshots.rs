@@ -17,7 +17,9 @@ use rustix::io::Errno;
 use crate::base::id::Index;
 use crate::consensus::SnapshotMeta;
 use crate::edge::storage::direct_read::{AlignedBuffer, DirectReader};
-use crate::edge::storage::files::{free_bytes, list_folder, make_private_folder, sync_folder, unusable};
+use crate::edge::storage::files::{
+    free_bytes, list_folder, make_private_folder, remove_durably, sync_folder, unusable,
+};
 use crate::edge::storage::snapshot_file::{FileReader, head};
 use crate::state::{State, snapshot};
 use crate::wire::raft::DiskStatus;
@@ -192,6 +194,21 @@ impl SnapshotFiles {
         }
         self.surplus.older.store(older_bytes, Ordering::SeqCst);
         Ok(())
+    }
+
+    /// Removes the snapshots before `index`, and those that were set aside as damaged.
+    pub(crate) fn erase_before(&self, index: Index) -> Result<(), String> {
+        for path in list_folder(&self.folder)? {
+            if path.extension().is_some_and(|kind| kind == "damaged") {
+                remove_durably(&path)?;
+            }
+        }
+        self.remove_before(index)
+    }
+
+    /// Returns the data directory that the snapshots are in.
+    pub(crate) fn data_dir(&self) -> &Path {
+        self.folder.parent().unwrap_or(&self.folder)
     }
 
     /// Reads a snapshot. A second thread reads the file while this one decodes it.

@@ -192,6 +192,8 @@ impl Process {
         while let Some(output) = self.writer.next_output() {
             match output {
                 Output::Publish { root: state, notices } => self.publish(cx, state, notices),
+                // Compaction leaves nothing behind on the simulated disk.
+                Output::Raft(raft::Output::MarkSecrets(_) | raft::Output::EraseSecrets(_)) => {}
                 Output::Raft(raft::Output::Step(text)) => cx.note(&text),
                 Output::Raft(raft::Output::Persist(persist)) => {
                     self.send_notices(cx);

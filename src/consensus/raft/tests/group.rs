@@ -291,3 +291,27 @@ fn log_time_advances_under_a_succession_of_idle_leaders() {
         assert!((passed * 9 / 10..=passed).contains(&counted), "{counted} of {passed} ns");
     }
 }
+
+#[test]
+fn followers_erase_their_secrets_also_if_a_snapshot_skips_the_conversion() {
+    let (mut group, leader) = Group::led(&Limits { snapshot_entries: 2, ..limits() });
+    let absent = (leader + 1) % 3;
+    group.write(leader, Command::OneTimeTokenTake { secret_id: "secret".to_owned() });
+    group.cut = vec![group.rigs[absent].replica.id.0];
+    for command in [Command::SecretsConvert, Command::Noop, Command::Noop, Command::Noop] {
+        group.write(leader, command);
+    }
+    group.rigs.iter_mut().for_each(|rig| while rig.snapshot() {});
+    assert_eq!(group.rigs[absent].purge_steps, ["mark"]);
+    group.cut.clear();
+    group.run(40);
+    let sent = group.rigs[leader].notices.drain(..).find_map(|notice| match notice {
+        Notice::Raft(io::Notice::SendSnapshot { message, state }) => {
+            Some(io::Input::SnapshotReceived { message, state })
+        }
+        _ => None,
+    });
+    group.rigs[absent].input(sent.unwrap().into());
+    group.deliver();
+    assert!(group.rigs.iter().all(|rig| rig.purge_steps == ["mark", "erase"]));
+}

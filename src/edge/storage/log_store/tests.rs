@@ -194,3 +194,50 @@ fn after_an_error_the_log_is_not_used_again() {
     assert_eq!(log.persist(&next), Err(AppendError::Broken("the log failed before".to_owned())));
     assert!(log.compact(Index(1)).is_err());
 }
+
+/// Returns the extensions of the log's files that contain an entry.
+fn files_with(folder: &Path, entry: &LogEntry) -> Vec<String> {
+    let mut files = log_files_in(&folder.join(FOLDER)).unwrap();
+    files.retain(|path| {
+        String::from_utf8_lossy(&fs::read(path).unwrap()).contains(str::from_utf8(&entry.data).unwrap())
+    });
+    files.iter().map(|path| path.extension().unwrap().to_string_lossy().into_owned()).collect()
+}
+
+#[test]
+fn erasure_removes_dropped_entries_from_both_queues_and_survives_a_crash_at_each_step() {
+    let entries: Vec<LogEntry> = (1..=7).map(|index| entry(index, 1)).collect();
+    for up_to in [1, 5, 6] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = RaftEngineLog::open(folder.path()).unwrap();
+        log.close().unwrap();
+        let tiny = Config {
+            purge_threshold: ReadableSize(1),
+            purge_rewrite_threshold: Some(PURGE_BYTES),
+            ..config(&log.folder, ReadableSize(1))
+        };
+        log.engine = Some(Engine::open_with_file_system(tiny, Arc::new(log.files.clone())).unwrap());
+        entries[..6].chunks(1).for_each(|one| persist(&mut log, one, Some(hard_state(1, 6))));
+        log.compact(Index(0)).unwrap();
+        log.compact(Index(up_to)).unwrap();
+        assert_eq!(files_with(folder.path(), &entries[0]), ["rewrite"]);
+
+        let kept = &entries[usize::try_from(up_to).unwrap()..];
+        let finish_in_a_copy = || {
+            let copy = copy(folder.path());
+            let mut log = RaftEngineLog::open(copy.path()).unwrap();
+            assert_eq!(log.entries_behind(Index(up_to), Term(1)).unwrap(), kept[..kept.len() - 1]);
+            log.compact(Index(up_to)).unwrap();
+            log.erase(Index(up_to)).unwrap();
+            persist(&mut log, &entries[6..], None);
+            drop(log);
+            assert_eq!(read(copy.path(), up_to), Ok((kept.to_vec(), hard_state(1, 6))));
+            assert!(entries.iter().all(|one| files_with(copy.path(), one).len() == usize::from(kept.contains(one))));
+        };
+        for old in log.move_to_new_file(Index(up_to)).unwrap() {
+            finish_in_a_copy();
+            fs::remove_file(old).unwrap();
+        }
+        finish_in_a_copy();
+    }
+}

@@ -292,6 +292,7 @@ impl World {
 
     fn perform_consensus(&mut self, n: usize, output: consensus::Output) {
         match output {
+            consensus::Output::Raft(raft::Output::MarkSecrets(_) | raft::Output::EraseSecrets(_)) => {}
             consensus::Output::Raft(raft::Output::Step(text)) => self.hosts[n].lines.push(text),
             consensus::Output::Raft(raft::Output::Persist(persist)) => {
                 self.hosts[n].disk.persist(&persist);

@@ -1,0 +1,49 @@
+//! Removes readable secrets from the replica's disk once the state has none left, so that a copy of the data directory
+//! grants no access.
+//!
+//! Each replica writes a snapshot without them, and then erases everything before that snapshot. The snapshot hides that
+//! there were secrets, so the disk gets a marker first, from which the next process continues after a crash.
+
+use super::{RaftReplica, io};
+use crate::base::id::Index;
+
+/// The progress of the removal.
+#[derive(Debug, Default)]
+pub(super) struct Purge {
+    /// While the disk may have secrets: the least index of a snapshot that can replace them all.
+    clean_from: Option<Index>,
+}
+
+impl RaftReplica {
+    /// Notes that the disk may have secrets up to the applied index.
+    pub(super) fn begin_purge(&mut self) {
+        let index = self.applier.index();
+        if self.purge.clean_from.replace(index).is_none() {
+            self.outputs.push_back(io::Output::MarkSecrets(index).into());
+        }
+    }
+
+    /// Takes note of the applied state, and erases the secrets if a snapshot has replaced them.
+    pub(super) fn advance_purge(&mut self) {
+        if self.applier.take_exposure() {
+            self.begin_purge();
+        }
+        let Some(clean_from) = &mut self.purge.clean_from else { return };
+        let (state, snapshot) = (self.applier.state(), self.applier.last_snapshot());
+        if !state.stores_digests() || state.has_readable_secrets() {
+            *clean_from = Index(state.index().0 + 1);
+        }
+        // A snapshot that is being written may be older than one that was installed meanwhile.
+        let is_busy = self.applier.is_writing_snapshot() || self.disk.is_installing() || self.failed;
+        if snapshot >= *clean_from && !is_busy && self.space.fits(self.applier.bytes_since_snapshot()) {
+            self.purge.clean_from = None;
+            self.compact(snapshot);
+            self.outputs.push_back(io::Output::EraseSecrets(snapshot).into());
+        }
+    }
+
+    /// Whether the removal waits for a snapshot of the current state.
+    pub(super) fn is_purge_snapshot_due(&self) -> bool {
+        self.purge.clean_from.is_some_and(|from| self.applier.last_snapshot() < from && from <= self.applier.index())
+    }
+}

@@ -16,6 +16,8 @@ pub mod host;
 pub mod id;
 pub mod metric;
 pub mod network;
+#[cfg(feature = "server")]
+pub(crate) mod panics;
 pub(crate) mod progress;
 pub mod rng;
 pub mod secret;

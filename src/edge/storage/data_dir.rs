@@ -17,13 +17,13 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::base::id::{Index, Term};
+use crate::base::panics::panic_text;
 use crate::consensus::{Recovered, SnapshotMeta};
 use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_folder, unusable};
 use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
 use crate::edge::workers::keyring;
-use crate::server::calls::run::panic_text;
 use crate::state::State;
 
 /// An open data directory.

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::server::calls::run::panic_text;
+use crate::base::panics::panic_text;
 
 /// Runs `work`. If it panics, returns the panic's message as the error.
 pub(in crate::edge) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {

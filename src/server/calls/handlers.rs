@@ -13,13 +13,13 @@ use crate::api::var::encryption::VariableCipher;
 use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerInfo};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
+use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
 use crate::forward::route::OtherRegion;
 use crate::forward::servers::Servers;
 use crate::state::State;
 use crate::wire::body::query::{RouteFields, route_fields};
 
-use super::run::panic_text;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;

@@ -17,13 +17,13 @@ use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
+use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
-use super::run::panic_text;
 use crate::server::conns::http_cache::{CachedResponse, compress};
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::http_stream::{HttpCall, ResponseKind};

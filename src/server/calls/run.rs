@@ -2,12 +2,12 @@
 //!
 //! A handler that panics fails its own request and nothing else.
 
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::api::outcome::Outcome;
 use crate::api::{self, Ctx, Request, replay};
+use crate::base::panics::panic_text;
 use crate::state::State;
 
 use crate::server::conns::http_cache::render_response;
@@ -62,10 +62,4 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
             JobOutcome::Unpacked(unpack(archive, cipher).map(Arc::new))
         }
     }
-}
-
-/// Returns the message of a panic, or a generic one if its payload is not a string.
-pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> String {
-    let text = payload.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without a text").to_owned()
 }

@@ -85,6 +85,15 @@ fn a_leader_is_unavailable_until_it_has_a_key_and_degraded_while_it_lacks_one() 
     assert_eq!(conditions(&mut rig), ["unavailable starting"]);
     rig.wait(6 * SECOND);
     assert_eq!(conditions(&mut rig), ["unavailable missing_keys"]);
+
+    // Neither an election nor a replacement key interrupts the condition.
+    rig.feed(Input::Notices(vec![Notice::Leadership(Leadership::default())]));
+    rig.wait(3 * SECOND);
+    rig.disk = Ok(true);
+    rig.lead(4);
+    rig.wait(SECOND);
+    assert_eq!(conditions(&mut rig), ["degraded missing_keys"]);
+    assert_eq!(logged(&rig, "ended: name=missing_keys"), 0);
 }
 
 #[test]

@@ -124,6 +124,9 @@ impl HealthMonitor {
         let are_slow = conditions.iter().any(|condition| condition.name == symptoms::SLOW_REPLICATION);
         conditions.extend(self.outages.condition().filter(|outage| Some(outage.severity) > worst && !are_slow));
         conditions.sort_by_key(|condition| std::cmp::Reverse(condition.severity));
+        // A leader without the newest key has this condition in both severities.
+        let mut is_listed = false;
+        conditions.retain(|one| one.name != symptoms::MISSING_KEYS || !std::mem::replace(&mut is_listed, true));
         if conditions == self.conditions {
             return false;
         }

@@ -20,7 +20,7 @@ use super::GRACE;
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
 const WRITES_STALLED: &str = "writes_stalled";
 pub(super) const SLOW_REPLICATION: &str = "slow_replication";
-const MISSING_KEYS: &str = "missing_keys";
+pub(super) const MISSING_KEYS: &str = "missing_keys";
 const LEADER_NOT_READY: &str = "leader_not_ready";
 
 /// The conditions of a leader that make the calls of its followers fail too, if they make it unavailable.
@@ -81,6 +81,8 @@ pub(in crate::server) struct Observations {
     /// Time at which the next certificate expires.
     next_expiry: Option<Instant>,
     data_dir_is_gone: bool,
+    /// Whether keys were missing at the last check.
+    misses_keys: bool,
     audit_lines_lost: u64,
     audit_failed_at: Option<Instant>,
 }
@@ -151,7 +153,11 @@ impl Observations {
             certain.push(Condition::degraded("backups_failing", "the last scheduled backup failed", remedy));
         }
         symptoms.extend(certain.into_iter().map(Symptom::Certain));
-        symptoms.extend(missing_keys(cx));
+        // A server that has known no leader may not have tried to load its keys yet.
+        let has_tried = self.misses_keys || cx.leader.serves() || cx.leader.lacks_keys() || cx.leader.is_another();
+        let missing = has_tried.then(|| missing_keys(cx)).flatten();
+        self.misses_keys = missing.is_some();
+        symptoms.extend(missing);
         symptoms.extend(full_quota(cx).map(|full| Symptom::IfLasting(full.name, full)));
         symptoms.extend(subjects.keys.iter().flatten().map(|keys| Symptom::IfLasting(keys.name, keys.clone())));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
@@ -398,10 +404,6 @@ fn full_quota(cx: &ServerContext<'_>) -> Option<Condition> {
 
 /// Reports the keys that encrypt variables, or will encrypt the next one, and that this server has not loaded.
 fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
-    // A server without a leader may not have tried to load them yet, and is unavailable in any case.
-    if !cx.leader.serves() && !cx.leader.is_another() {
-        return None;
-    }
     let state = cx.current_state.load();
     let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|cipher| cipher.has(key_id));
     let keys = state.signing_keys();

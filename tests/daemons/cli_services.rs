@@ -8,7 +8,7 @@ use holdfast::wire::body::service::ServiceRegistration;
 
 use crate::rig::cli::Ran;
 use crate::rig::rpc::call_once;
-use crate::rig::{Daemon, Setup, TIMEOUT, Value, eventually, json, nodes, own_address};
+use crate::rig::{Daemon, HttpClient, Setup, TIMEOUT, Value, eventually, json, nodes, own_address};
 
 const LONG_TTL: &str = "[heartbeat]\nmin_ttl = \"10m\"\nfailover_ttl = \"10m\"";
 const ESCAPE: &str = "\u{1b}[2J";
@@ -210,4 +210,27 @@ fn the_client_watches_a_service_across_a_restart_and_into_a_new_cluster() {
     Node::register(&server, "11", "web-03").publish(&server, "", &[instance("default/web", 70, "")]);
     assert_eq!(next_ports(&mut watch), [70]);
     assert!(watch.index() < before);
+}
+
+#[test]
+fn a_node_that_was_drained_once_and_is_only_ineligible_now_is_not_shown_as_drained() {
+    let server = Daemon::start(LONG_TTL);
+    let node = Node::register(&server, "11", "web");
+    let views = || {
+        let status = run(&server, "node status web").ok();
+        let path = format!("/v1/node/{}", node.id);
+        [
+            run(&server, "node list").ok().contains("complete"),
+            status.lines().any(|line| line.starts_with("Drain") && line.contains("complete")),
+            HttpClient::dial(server.http).request("GET", &path, &[], b"").json()["HoldfastDrained"] == true,
+        ]
+    };
+    for services in [vec![], vec![instance("default/web", 80, "")]] {
+        node.publish(&server, "", &services);
+        run(&server, "node drain web").ok();
+        eventually("the drain", || (views() == [true; 3]).then_some(()));
+        run(&server, "node drain --disable web").ok();
+        run(&server, "node eligibility --disable web").ok();
+        assert_eq!(views(), [false; 3]);
+    }
 }

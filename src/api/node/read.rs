@@ -11,9 +11,10 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::node_call::{
-    NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeListResponse,
-    NodeSpecificRequest, SingleNodeResponse,
+    NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeSpecificRequest,
+    SingleNodeResponse,
 };
+use crate::wire::body::node_drain::{Drained, ListedNode, ListedNodes};
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
@@ -45,7 +46,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let keys = || vec![WatchKey::node(&args.node_id)];
     let has_changed = |seen| state.nodes_changed(&args.node_id, seen);
     blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
-        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode(e))));
+        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_with(&drained(node, state), e))));
         Ok(body(&SingleNodeResponse { node, meta }))
     })
 }
@@ -94,7 +95,8 @@ fn list_some(
     blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |mut meta| {
         let (nodes, next) = page(state, query, pool, filter.as_ref())?;
         meta.next_token = next;
-        Ok(body(&NodeListResponse { nodes: nodes.into_iter().map(|node| item(node, &fields)).collect(), meta }))
+        let listed = |node: &Arc<Node>| ListedNode { item: item(node, &fields), drained: drained(node, state) };
+        Ok(body(&ListedNodes { nodes: nodes.into_iter().map(listed).collect(), meta }))
     })
 }
 
@@ -113,6 +115,12 @@ fn page<'a>(
         filter.matches(&owned(|e| node.encode(e))).map_err(page::unreadable)
     })?;
     Ok((nodes, next.map_or_else(String::new, |node| node.id.to_string())))
+}
+
+/// Says whether a node is drained, where its other fields leave that open.
+fn drained(node: &Node, state: &State) -> Drained {
+    let is_open = !node.eligible && node.drain.is_none() && node.last_drain.is_some();
+    Drained { is_drained: is_open.then(|| state.is_drained(node)) }
 }
 
 /// Builds a node's list entry.

@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 use crate::cli::args::NodeCommand;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output};
-use crate::wire::body::node::LastDrain;
-use crate::wire::body::node_call::NodeListItem;
+use crate::wire::body::node_drain::ListedNode;
 
 /// Runs a `node` subcommand.
 ///
@@ -33,7 +32,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand)
     }
 }
 
-fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) -> Result<Exit, Failure> {
+fn print_list(context: &Context, out: &mut dyn Write, nodes: &[ListedNode]) -> Result<Exit, Failure> {
     let head = ["ID", "Name", "Address", "Datacenter", "Pool", "Class", "Version", "Drain", "Eligibility", "Status"];
     // Use short IDs if they are unique. The list is sorted, so duplicates are adjacent.
     let apart = nodes.windows(2).all(|pair| match pair {
@@ -49,7 +48,7 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) ->
             output::or_dash(&node.node_pool),
             output::or_dash(&node.node_class),
             output::or_dash(&node.version),
-            drain_text(node.drain, &node.scheduling_eligibility, node.last_drain.as_ref()),
+            drain_text(node.drain, node),
             output::or_dash(&node.scheduling_eligibility),
             output::or_dash(&node.status),
         ]
@@ -57,14 +56,20 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) ->
 }
 
 /// Returns the text of the column Drain. A drain ends at once without allocations, and leaves the node ineligible.
-fn drain_text(is_draining: bool, eligibility: &str, last: Option<&LastDrain>) -> String {
-    match last {
-        Some(last) if !is_draining && eligibility == "ineligible" && last.status == "complete" => last.status.clone(),
+fn drain_text(is_draining: bool, node: &ListedNode) -> String {
+    match &node.last_drain {
+        Some(last) if !is_draining && is_drained(node) => output::clean(&last.status),
         _ => yes_no(is_draining),
     }
 }
 
-fn stub_json(node: &NodeListItem) -> Value {
+/// Whether a past drain is still in effect. Nomad and earlier versions do not say, so there the last drain counts.
+fn is_drained(node: &ListedNode) -> bool {
+    let is_complete = node.last_drain.as_ref().is_some_and(|last| last.status == "complete");
+    node.scheduling_eligibility == "ineligible" && node.drained.is_drained.unwrap_or(is_complete)
+}
+
+fn stub_json(node: &ListedNode) -> Value {
     json!({
         "id": node.id, "name": node.name, "address": node.address, "datacenter": node.datacenter,
         "node_pool": node.node_pool, "node_class": node.node_class, "version": node.version, "drain": node.drain,

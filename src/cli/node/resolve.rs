@@ -5,7 +5,7 @@ use std::io::Write;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::node::print_list;
 use crate::cli::{Context, Failure, suggestion};
-use crate::wire::body::node_call::{NodeListItem, NodeListResponse};
+use crate::wire::body::node_drain::{ListedNode, ListedNodes};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 
 /// The use that a command makes of the node.
@@ -75,11 +75,11 @@ fn is_id_char(c: char) -> bool {
     c.is_ascii_hexdigit() || c == '-'
 }
 
-fn list(context: &Context, query: QueryOptions) -> Result<Vec<NodeListItem>, Failure> {
-    Ok(context.client().call::<_, NodeListResponse>("Node.List", &GenericRequest { query })?.nodes)
+fn list(context: &Context, query: QueryOptions) -> Result<Vec<ListedNode>, Failure> {
+    Ok(context.client().call::<_, ListedNodes>("Node.List", &GenericRequest { query })?.nodes)
 }
 
-fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<NodeListItem>, Failure> {
+fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<ListedNode>, Failure> {
     if name.is_empty() {
         return Ok(Vec::new());
     }
@@ -95,7 +95,7 @@ fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<
 ///
 /// Nomad servers accept only whole bytes of hexadecimal digits, so the server gets the longest such prefix, and the
 /// rest is compared here.
-pub(crate) fn with_prefix(context: &Context, query: &QueryOptions, prefix: &str) -> Result<Vec<NodeListItem>, Failure> {
+pub(crate) fn with_prefix(context: &Context, query: &QueryOptions, prefix: &str) -> Result<Vec<ListedNode>, Failure> {
     let prefix = prefix.to_ascii_lowercase();
     if let Some(odd) = prefix.chars().find(|c| !is_id_char(*c)) {
         return Err(Failure::Usage(format!(

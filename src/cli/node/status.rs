@@ -11,8 +11,9 @@ use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
-use crate::wire::body::node::{LastDrain, NodeEvent, go_time_unix_nanos, go_zero_time};
-use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::node::{NodeEvent, go_time_unix_nanos, go_zero_time};
+use crate::wire::body::node_call::{NodeHeardResponse, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::node_drain::ListedNode;
 use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::client::display_text;
 use crate::wire::msgpack::{Bytes, Msg};
@@ -24,7 +25,8 @@ const EXTRA_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 struct Extras {
     /// Time of the last heartbeat.
     heartbeat: Option<String>,
-    last_drain: Option<LastDrain>,
+    /// The fields that [`Node`] lacks.
+    listed: ListedNode,
     /// `None` if the servers cannot list the services of a node.
     services: Option<Result<Vec<ServiceInstance>, Error>>,
     /// `None` if the node is not ready, or has no statistics.
@@ -50,7 +52,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
     let extras = Extras {
         heartbeat: (heartbeat.last_heartbeat > 0)
             .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),
-        last_drain: NodeListItem::from_bytes(&reply.node.0).ok().and_then(|item| item.last_drain),
+        listed: ListedNode::from_bytes(&reply.node.0).unwrap_or_default(),
         services: Some(service::of_node(context, &id)).filter(is_supported),
         stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
     };
@@ -78,9 +80,9 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         ("Since", time::format_rfc3339(node.status_updated_at, 0)),
         ("Last heartbeat", extras.heartbeat.clone().unwrap_or_else(|| "-".to_owned())),
         ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
-        ("Drain", super::drain_text(!node.drain.is_nil(), &node.scheduling_eligibility, extras.last_drain.as_ref())),
+        ("Drain", super::drain_text(!node.drain.is_nil(), &extras.listed)),
     ]);
-    if let Some(last) = &extras.last_drain {
+    if let Some(last) = &extras.listed.last_drain {
         pairs.push(("Last drain", format!("{}, {}", output::clean(&last.status), go_time_text(&last.updated_at))));
     }
     pairs.extend([("Create index", node.create_index.to_string()), ("Modify index", node.modify_index.to_string())]);
@@ -130,7 +132,7 @@ fn node_json(node: &Node, extras: &Extras) -> Value {
         "attributes": node.attributes, "meta": node.meta,
         "events": node.events.iter().map(event).collect::<Vec<_>>(),
         "create_index": node.create_index, "modify_index": node.modify_index,
-        "last_drain": extras.last_drain.as_ref().map(|last| json!({"status": last.status, "time": go_time_text(&last.updated_at)})),
+        "last_drain": extras.listed.last_drain.as_ref().map(|last| json!({"status": last.status, "time": go_time_text(&last.updated_at)})),
         "services": services.map(|all| all.iter().map(service::instance_json).collect::<Value>()),
         "host_stats": extras.stats.as_ref().and_then(|stats| stats.as_ref().ok()).map(HostStats::to_json),
     })

@@ -10,6 +10,7 @@ pub(super) mod table;
 use std::sync::Arc;
 
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
+use crate::wire::body::node_drain::Drained;
 use crate::wire::json::to_json;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
@@ -183,14 +184,20 @@ impl Node {
 
     /// Writes the whole node as a map, every key as it came with the server's own columns in place and SecretID empty.
     pub fn encode(&self, e: &mut Encoder) {
-        self.encode_map(e, false);
+        self.encode_map(e, false, 0);
+    }
+
+    /// Like [`Node::encode`], with the field that says whether the node is drained.
+    pub(crate) fn encode_with(&self, drained: &Drained, e: &mut Encoder) {
+        self.encode_map(e, false, drained.count());
+        drained.encode_if_set(e);
     }
 
     /// Appends the whole node as a JSON object, as event streams carry it: fields in the order of their names, times
     /// in RFC 3339, SecretID empty, and whether it is drained.
     pub fn write_json(&self, out: &mut String) {
         let mut e = Encoder::new();
-        self.encode_map(&mut e, self.field(DRAIN).is_none());
+        self.encode_map(&mut e, self.field(DRAIN).is_none(), 0);
         let start = out.len();
         if to_json(&e.out, out).is_err() {
             // Registration accepts only values that have a JSON form, but a snapshot of another build might hold
@@ -200,8 +207,8 @@ impl Node {
         }
     }
 
-    fn encode_map(&self, e: &mut Encoder, add_drain: bool) {
-        e.map(COLUMNS + self.rest_len + usize::from(add_drain));
+    fn encode_map(&self, e: &mut Encoder, add_drain: bool, more_fields: usize) {
+        e.map(COLUMNS + self.rest_len + usize::from(add_drain) + more_fields);
         let mut pairs = self.rest_pairs().peekable();
         for (name, source) in DECLARED {
             match source {

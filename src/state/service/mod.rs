@@ -18,6 +18,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::node::Node;
 use crate::state::table::Table;
 use crate::state::tombstones::Tombstones;
 use crate::wire::entry::service::InstanceName;
@@ -202,6 +203,12 @@ impl State {
     /// Returns the index at which a node's set of instances last changed, or 0 if the set is empty.
     pub(crate) fn services_revision(&self, node_id: &str) -> u64 {
         self.services.publishers.row(node_id).map_or(0, |publisher| publisher.revision)
+    }
+
+    /// Returns whether a drain has begun since the node was last eligible, which unlists its instances.
+    pub(crate) fn is_drained(&self, node: &Node) -> bool {
+        let publisher = self.services.publishers.row(&node.id);
+        publisher.map_or_else(|| NodeView::first_of(node).is_drained, |publisher| publisher.node.is_drained)
     }
 
     /// Returns a service.

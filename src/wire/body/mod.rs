@@ -13,6 +13,8 @@ pub mod node;
 #[cfg(feature = "server")]
 pub(crate) mod node_agent;
 pub mod node_call;
+#[cfg(feature = "server")]
+pub(crate) mod node_drain;
 pub mod node_pool;
 pub mod operator;
 pub mod query;

@@ -91,8 +91,8 @@ export function node({ root, parts: [id], signal }) {
 /** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
 function isDrained(one) {
 	if (one.Drain || one.SchedulingEligibility !== 'ineligible') return Boolean(one.Drain);
-	const cause = one.Events?.findLast(event => event.Subsystem === 'Drain' || event.Message.startsWith('Node marked as ineligible'));
-	return Boolean(one.LastDrain) && (!cause || cause.Subsystem === 'Drain');
+	// Nomad and earlier versions do not say, so there the last drain counts.
+	return one.HoldfastDrained ?? one.LastDrain?.Status === 'complete';
 }
 
 function summaryOf(one, heard) {

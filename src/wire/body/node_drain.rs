@@ -1,0 +1,64 @@
+//! The field `HoldfastDrained` of a node, which tells a drained node from one that is only ineligible.
+//!
+//! Only an ineligible node with a past drain has it, so that all others look as they do in Nomad.
+
+use crate::wire::msgpack::{Decoder, Encoder, Fields, Msg, Result};
+use crate::wire_structs;
+
+use super::node_call::NodeListItem;
+use super::query::QueryMeta;
+
+wire_structs! {
+    /// The field by itself.
+    pub struct Drained {
+        /// Whether a drain has begun since the node was last eligible.
+        is_drained: Option<bool> = "HoldfastDrained",
+    }
+    /// Reply of Node.List.
+    pub struct ListedNodes {
+        /// The nodes, in the order of their IDs.
+        nodes: Vec<ListedNode> = "Nodes",
+        ..meta: QueryMeta,
+    }
+}
+
+impl Drained {
+    /// Returns the number of fields that [`Drained::encode_if_set`] writes.
+    pub(crate) fn count(&self) -> usize {
+        usize::from(self.is_drained.is_some())
+    }
+
+    /// Writes the field's name and value, if it has a value.
+    pub(crate) fn encode_if_set(&self, e: &mut Encoder) {
+        if self.is_drained.is_some() {
+            self.encode_fields(e);
+        }
+    }
+}
+
+/// A node in a list.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ListedNode {
+    pub(crate) item: NodeListItem,
+    pub(crate) drained: Drained,
+}
+
+impl std::ops::Deref for ListedNode {
+    type Target = NodeListItem;
+
+    fn deref(&self) -> &NodeListItem {
+        &self.item
+    }
+}
+
+impl Msg for ListedNode {
+    fn encode(&self, e: &mut Encoder) {
+        e.map(NodeListItem::COUNT + self.drained.count());
+        self.item.encode_fields(e);
+        self.drained.encode_if_set(e);
+    }
+
+    fn decode(d: &mut Decoder<'_>) -> Result<ListedNode> {
+        Ok(ListedNode { drained: Drained::decode(&mut d.clone())?, item: NodeListItem::decode(d)? })
+    }
+}

@@ -87,6 +87,17 @@ fn a_node_is_found_by_name_and_a_change_never_guesses() {
     server.holdfast(&["node", "purge", ""]).failed(2);
     assert_eq!(run(&server, "node ls --json").json(), before);
 
+    let mark_down = |node: &Node| {
+        let body = json!({ "Region": "global", "AuthToken": node.secret, "NodeID": node.id, "Status": "down" });
+        call_once(server.rpc, "Node.UpdateStatus", &body).ok();
+    };
+    mark_down(&twins[0]);
+    for line in ["node status --json twin", "node drain --json twin"] {
+        assert_eq!(run(&server, line).json()["id"], twins[1].id);
+    }
+    mark_down(&twins[1]);
+    assert!(run(&server, "node status twin").failed(1).contains("2 nodes match"));
+
     assert!(run(&server, "monitor --node web-03").failed(1).contains("No path to node"));
     assert!(run(&server, "node eligibility --disable web-03").ok().starts_with("Marked ineligible: node web-03"));
     assert!(run(&server, "node eligibility --disable web-03").ok().starts_with("Already ineligible"));

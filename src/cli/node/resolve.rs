@@ -88,6 +88,11 @@ fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<
     let filter = if is_plain { format!("Name == \"{name}\"") } else { String::new() };
     let mut nodes = list(context, QueryOptions { filter, ..query.clone() })?;
     nodes.retain(|node| node.name == name);
+    // A machine that was rebuilt leaves a dead node of its name behind. Only Nomad has the second status.
+    let is_alive = |node: &ListedNode| !matches!(node.status.as_str(), "down" | "disconnected");
+    if nodes.iter().any(is_alive) {
+        nodes.retain(is_alive);
+    }
     Ok(nodes)
 }
 

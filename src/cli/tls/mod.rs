@@ -70,8 +70,11 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     writeln!(out, "{}  its key: only the user that runs the program may read it", files.key())?;
     writeln!(out)?;
     let own = [(&ca_file, PUBLIC_MODE), (&files.cert_file, PUBLIC_MODE), (&files.key_file, KEY_MODE)];
-    let [ca, cert, key] =
-        if role == Role::Server { for_the_service(out, "server", own)? } else { own.map(|(file, _)| absolute(file)) };
+    let [ca, cert, key] = if role == Role::Server {
+        for_the_service(out, "server", "holdfast", own)?
+    } else {
+        own.map(|(file, _)| absolute(file))
+    };
     let three = format!("ca_file = {ca:?}\ncert_file = {cert:?}\nkey_file = {key:?}");
     match role {
         Role::Server => writeln!(
@@ -123,7 +126,7 @@ fn relay_certs(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Resul
         (&client.cert_file, PUBLIC_MODE),
         (&client.key_file, KEY_MODE),
     ];
-    let [ca, cert, key, client_cert, client_key] = for_the_service(out, "relay's machine", own)?;
+    let [ca, cert, key, client_cert, client_key] = for_the_service(out, "relay's machine", "holdfast-relay", own)?;
     writeln!(
         out,
         "In /etc/holdfast/relay.toml:\n\n[relay]\ncert_file = {client_cert:?}\nkey_file = {client_key:?}\n\n\
@@ -139,6 +142,7 @@ fn relay_certs(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Resul
 fn for_the_service<const N: usize>(
     out: &mut dyn Write,
     machine: &str,
+    group: &str,
     files_and_modes: [(&PathBuf, &str); N],
 ) -> Result<[PathBuf; N], Failure> {
     let files = files_and_modes.map(|(file, _)| absolute(file));
@@ -147,10 +151,10 @@ fn for_the_service<const N: usize>(
         return Ok(files);
     }
     writeln!(out, "On the {machine}, as root, where its service may read them:\n")?;
-    writeln!(out, "install -d -m 0750 -g holdfast {SERVICE_FOLDER}")?;
+    writeln!(out, "install -d -m 0755 {SERVICE_FOLDER}")?;
     let there = files.clone().map(|file| folder.join(file.file_name().unwrap_or_default()));
     for ((from, to), (_, mode)) in files.iter().zip(&there).zip(files_and_modes) {
-        writeln!(out, "install -m {mode} -g holdfast {} {}", quoted(from), to.display())?;
+        writeln!(out, "install -m {mode} -g {group} {} {}", quoted(from), to.display())?;
     }
     writeln!(out)?;
     Ok(there)

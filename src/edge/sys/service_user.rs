@@ -1,7 +1,7 @@
 //! Finds the user that runs the server and checks that user's file permissions, so that `-t` and `holdfast doctor`, run
 //! as root, report what the server would encounter.
 //!
-//! Only owner, group and mode are considered, not file system ACLs. Changes nothing.
+//! Only owner, group and mode are considered; a directory with an ACL counts as searchable. Changes nothing.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -50,7 +50,8 @@ impl ServiceUser {
     pub fn may_read(&self, file: &Path) -> bool {
         let whole = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         let may = |path: &Path, bits| fs::metadata(path).map_or(true, |meta| self.may(&meta, bits));
-        may(&whole, READ) && whole.ancestors().skip(1).all(|folder| may(folder, ENTER))
+        let has_acl = |path: &Path| rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
+        may(&whole, READ) && whole.ancestors().skip(1).all(|folder| may(folder, ENTER) || has_acl(folder))
     }
 
     /// Whether the user may read and write a file, or read, write and search a directory.

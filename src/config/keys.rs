@@ -287,6 +287,12 @@ pub const KEYS: &[Key] = &[
         "How long a new leader waits for each node's first heartbeat",
     ),
     key(
+        "heartbeat.purge_after",
+        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
+        "\"0s\"",
+        "How long a node may be down before it is removed; 0s for ever",
+    ),
+    key(
         "relay.servers",
         Kind::Addresses,
         "[]",

@@ -150,6 +150,8 @@ pub struct Config {
     pub heartbeat_max_per_second: f64,
     /// `heartbeat.failover_ttl`
     pub heartbeat_failover_ttl: Duration,
+    /// `heartbeat.purge_after`; zero if nodes are never purged.
+    pub heartbeat_purge_after: Duration,
     /// `telemetry.prometheus`
     pub prometheus: bool,
     /// `audit.file`; `None`: no audit log.
@@ -475,6 +477,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         heartbeat_grace: values.span("heartbeat.grace"),
         heartbeat_max_per_second: values.rate("heartbeat.max_per_second"),
         heartbeat_failover_ttl: values.span("heartbeat.failover_ttl"),
+        heartbeat_purge_after: values.span("heartbeat.purge_after"),
         prometheus: values.flag("telemetry.prometheus"),
         audit_file: values.path("audit.file"),
         backup_every: values.span("backup.every"),

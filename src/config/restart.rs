@@ -30,6 +30,7 @@ impl Config {
             "limits.new_nodes_per_client" new_nodes_per_client,
             "acl.enabled" acl_enabled, "acl.max_token_ttl" max_token_ttl,
             "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,
+            "heartbeat.purge_after" heartbeat_purge_after,
             "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());

@@ -175,7 +175,11 @@ impl Server {
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::new(settings.shares_log),
-            tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
+            tasks: LeaderTasks::new(
+                times,
+                Backups::new(settings.backup_every, settings.backup_keep),
+                settings.heartbeat_purge_after,
+            ),
             quotas: QuotaMonitor::default(),
             keys,
             restores: Restores::default(),

@@ -236,6 +236,7 @@ impl State {
                 self.nodes.update_status(at, node_id, &update)
             }
             Command::NodeDeregister { node_ids } => self.nodes.deregister(at, node_ids),
+            Command::NodesPurge { nodes } => self.purge_nodes(at, nodes),
             Command::NodeUpdateDrain { node_id, strategy, mark_eligible, meta, accessor_id } => {
                 let update =
                     DrainUpdate { strategy: strategy.as_ref(), mark_eligible: *mark_eligible, meta, accessor_id };

@@ -376,6 +376,11 @@ commands! {
         /// The roles. Those with a CreateIndex are updates.
         roles: Vec<AclRole>,
     },
+    /// Removes nodes that have been down for long. Skips those that were written meanwhile, are not down or are drained.
+    65 "NodeBatchDeregisterRequestType" NodesPurge {
+        /// The expected ModifyIndex of each node, by ID.
+        nodes: BTreeMap<String, u64>,
+    },
 }
 
 impl Command {

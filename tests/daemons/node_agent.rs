@@ -247,6 +247,31 @@ fn an_introduction_token_must_fit_until_it_expires() {
 }
 
 #[test]
+fn a_purged_machine_returns_with_a_used_or_an_expired_introduction_token() {
+    let server = Daemon::start(&format!("heartbeat.purge_after = '200ms'\n{ACLS}"));
+    let management = bootstrap(&server);
+    let introduce = |seconds: u64| {
+        let request = json!({ "NodeName": "n1", "NodePool": "default", "TTL": seconds * 1_000_000_000 });
+        text(&call(&server, &management, "ACL.CreateClientIntroductionToken", request).ok()["JWT"])
+    };
+    let (used, expired, made) = (introduce(300), introduce(1), std::time::Instant::now());
+    let token = secret_file(&server, "token", &management);
+    for introduction in [&used, &used, &expired] {
+        eventually("the expiry", || (*introduction == used || made.elapsed().as_secs() >= 2).then_some(()));
+        let file = secret_file(&server, "intro", introduction);
+        let files =
+            format!("relay.token_file = {token:?}\nnode.token_file = {token:?}\nnode.intro_token_file = {file:?}");
+        let mut agent = start_agent(&server, &format!("{files}\n{DB}"));
+        until_listed(&server, &management, "db", 1);
+        agent.stop();
+        let down = json!({ "NodeID": identity(&server, "id"), "Status": "down" });
+        call(&server, &identity(&server, "secret"), "Node.UpdateStatus", down).ok();
+        eventually("the purge", || (get(&server, &management, "/v1/nodes").json() == json!([])).then_some(()));
+        assert_eq!(server.holdfast_as(&management, &["service", "ls", "--json"]).json(), json!([]));
+    }
+}
+
+#[test]
 fn with_tls_the_relay_needs_the_certificate_of_a_node() {
     let (setup, authority) = (Setup::new(""), Authority::new());
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));

@@ -153,8 +153,8 @@ fn names(line: &str, last: &str) -> bool {
 fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     let sample = read("packaging/holdfastd.toml");
     let as_it_is = parse(&sample);
-    let data_dir_alone = parse("data_dir = \"/var/lib/holdfast\"");
-    assert_eq!(as_it_is, data_dir_alone);
+    let active = parse("data_dir = \"/var/lib/holdfast\"\nheartbeat.purge_after = \"72h\"");
+    assert_eq!(as_it_is, active);
     assert!(as_it_is.listen_rpc.ip().is_loopback() && as_it_is.listen_http.ip().is_loopback());
 
     let is_key = |line: &str| line.split_once(" = ").is_some_and(|(name, _)| !name.contains([' ', '#']));

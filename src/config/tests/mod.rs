@@ -116,6 +116,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         heartbeat_grace: secs(10),
         heartbeat_max_per_second: 50.0,
         heartbeat_failover_ttl: secs(300),
+        heartbeat_purge_after: secs(0),
         prometheus: true,
         audit_file: None,
         backup_every: Duration::ZERO,
@@ -213,6 +214,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         grace = "2s"
         max_per_second = 7
         failover_ttl = "3s"
+        purge_after = "4s"
         [telemetry]
         prometheus = false
         [audit]
@@ -292,6 +294,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         heartbeat_grace: secs(2),
         heartbeat_max_per_second: 7.0,
         heartbeat_failover_ttl: secs(3),
+        heartbeat_purge_after: secs(4),
         prometheus: false,
         audit_file: Some("/var/log/holdfast/audit.json".into()),
         backup_every: secs(6 * 3600),

@@ -30,6 +30,7 @@ pub(in crate::edge) fn config_json(config: &Config, rpc: &str, http: &str, acl_e
             "HeartbeatGrace": format_duration(config.heartbeat_grace),
             "MaxHeartbeatsPerSecond": config.heartbeat_max_per_second,
             "FailoverHeartbeatTTL": format_duration(config.heartbeat_failover_ttl),
+            "NodeGCThreshold": format_duration(config.heartbeat_purge_after),
         },
         "Client": { "Enabled": false },
         "ACL": { "Enabled": acl_enabled },

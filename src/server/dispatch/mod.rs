@@ -140,9 +140,9 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 24] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 25] {
         let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
-        let [heartbeats, ends, sessions, reencryption, backups] = self.tasks.deadlines();
+        let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
@@ -172,6 +172,7 @@ impl Server {
             ("health", self.health.next()),
             ("rules of the servers", server_rules),
             ("node agent", agent),
+            purge,
         ]
     }
 

@@ -151,6 +151,8 @@ pub struct Settings {
     pub heartbeat_max_per_second: f64,
     /// Heartbeat TTL that a new leader grants every node.
     pub heartbeat_failover_ttl: Duration,
+    /// `heartbeat.purge_after`; zero if nodes are never purged.
+    pub heartbeat_purge_after: Duration,
     /// Size of the event buffer, in bytes.
     pub events_buffer_bytes: usize,
     /// Whether metrics are served in Prometheus' form.
@@ -219,6 +221,7 @@ impl Settings {
             heartbeat_grace: config.heartbeat_grace,
             heartbeat_max_per_second: config.heartbeat_max_per_second,
             heartbeat_failover_ttl: config.heartbeat_failover_ttl,
+            heartbeat_purge_after: config.heartbeat_purge_after,
             events_buffer_bytes: config.events_buffer_bytes,
             prometheus: config.prometheus,
             seed,

@@ -10,6 +10,7 @@ pub(crate) mod expiry;
 pub(crate) mod heartbeat;
 mod heartbeat_expiry;
 mod orphans;
+mod purge;
 pub(crate) mod reencrypt;
 pub(crate) mod restore;
 mod sessions;
@@ -35,6 +36,7 @@ use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
 use self::orphans::OrphanedSessions;
+use self::purge::NodePurge;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
 use self::sessions::SessionExpiry;
 use self::tokens::TokenExpiry;
@@ -128,6 +130,8 @@ pub(super) enum WritePurpose {
     Reencrypt,
     /// Converts the stored secrets to digests.
     Conversion,
+    /// Removes nodes that have been down for long.
+    NodesPurged,
 }
 
 /// All leader tasks, and their pending actions.
@@ -137,6 +141,7 @@ pub(super) struct LeaderTasks {
     tokens: TokenExpiry,
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
+    purge: NodePurge,
     pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
     pub(super) backups: Backups,
@@ -144,13 +149,14 @@ pub(super) struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub(super) fn new(times: HeartbeatSettings, backups: Backups) -> LeaderTasks {
+    pub(super) fn new(times: HeartbeatSettings, backups: Backups, purge_after: Duration) -> LeaderTasks {
         LeaderTasks {
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
+            purge: NodePurge::new(purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
             backups,
@@ -161,6 +167,7 @@ impl LeaderTasks {
     /// Handles one input. Afterwards, call [`LeaderTasks::poll_action`] until it returns `None`.
     pub(super) fn handle_input(&mut self, at: &TaskContext<'_>, input: Input<'_>) {
         let actions = &mut self.actions;
+        self.purge.check(at, false, actions);
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
@@ -199,6 +206,7 @@ impl LeaderTasks {
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
+                WritePurpose::NodesPurged => self.purge.on_settled(at, resolution, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
@@ -228,13 +236,14 @@ impl LeaderTasks {
     }
 
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
-    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
+    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 6] {
         [
             ("heartbeats", self.heartbeat_expiry.next()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.reencryption.next()),
             ("backups", self.backups.next()),
+            ("nodes to purge", self.purge.next()),
         ]
     }
 

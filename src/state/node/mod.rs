@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/structs/structs.go`.
 
 pub(super) mod pools;
+mod purge;
 mod registration;
 pub(super) mod rows;
 pub(super) mod table;

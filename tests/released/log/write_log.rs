@@ -239,6 +239,12 @@ fn nodes(log: &mut Log) {
     log.push(Command::NodeEmitEvents { events: [("b".to_owned(), vec![event("one"), event("two")])].into() });
     log.push(Command::NodeDeregister { node_ids: names(&["b", "unknown"]) });
     log.push(Command::NodeDeregister { node_ids: names(&["b"]) });
+    let registered = log.push(register("b"));
+    let purge = |index| Command::NodesPurge { nodes: [("b".to_owned(), index), ("unknown".to_owned(), 1)].into() };
+    log.push(purge(registered));
+    let down = log.push(status("down", 0, None));
+    log.push(purge(registered));
+    log.push(purge(down));
 }
 
 fn variables(log: &mut Log) {

@@ -39,6 +39,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::ServiceDelete(_)
         | Command::FencesForget { .. }
         | Command::NodeDeregister { .. }
+        | Command::NodesPurge { .. }
         | Command::NodePoolDelete { .. }
         | Command::NamespaceDelete { .. }
         | Command::AclDeleteTokens { .. }

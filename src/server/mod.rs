@@ -77,8 +77,6 @@ use self::streams::ServedStreams;
 use self::streams::events::EventBuffer;
 use self::tables::calls::Calls;
 use self::tasks::LeaderTasks;
-use self::tasks::backups::Backups;
-use self::tasks::heartbeat::HeartbeatSettings;
 use self::tasks::restore::Restores;
 use self::waiting::lock_queue::LockQueue;
 use self::waiting::parking::Parking;
@@ -140,14 +138,6 @@ impl Server {
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index);
         // A raise of the index that follows the last event may hide lost writes.
         events.skip_indexes(events_index + 1..index_offset);
-        let times = HeartbeatSettings {
-            min_ttl: settings.heartbeat_min_ttl,
-            grace: settings.heartbeat_grace,
-            max_per_second: settings.heartbeat_max_per_second,
-            failover_ttl: settings.heartbeat_failover_ttl,
-        };
-        let liveness =
-            tasks::liveness::LivenessWatch::new(settings.heartbeat_unlist_after, settings.heartbeat_keep_for);
         let agent = ConsulAgent { name: settings.name.clone(), datacenter: settings.datacenter.clone() };
         let relay = RelayRole::new(now, &settings);
         let visitors = OriginPolicy {
@@ -177,7 +167,7 @@ impl Server {
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::new(settings.shares_log),
-            tasks: LeaderTasks::new(times, liveness, Backups::new(settings.backup_every, settings.backup_keep)),
+            tasks: LeaderTasks::new(&settings),
             quotas: QuotaMonitor::default(),
             keys,
             restores: Restores::default(),

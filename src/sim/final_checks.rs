@@ -93,7 +93,9 @@ impl World {
         if !several && (process.socket_count() > 0 || open > 0) {
             text(format!("at rest {} sockets are open", process.socket_count()));
         }
-        if sum(process, Id::Health) > 0.0 {
+        // All machines with agents have been powered off together.
+        let expected = f64::from(process.current_state.load().has_mass_silence());
+        if sum(process, Id::HealthCondition) != expected {
             text(format!("at rest it reports a health condition: {}", process.status));
         }
         if is_relay {

@@ -382,6 +382,11 @@ commands! {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
     },
+    /// Removes nodes that have been down for long. Skips those that were written meanwhile, are not down or are drained.
+    66 "NodeBatchDeregisterRequestType" NodesPurge {
+        /// The expected ModifyIndex of each node, by ID.
+        nodes: BTreeMap<String, u64>,
+    },
 }
 
 impl Command {

@@ -24,6 +24,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-59", 59),
     ("command-63", 63),
     ("command-64", 64),
+    ("command-66", 66),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -118,6 +118,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         heartbeat_unlist_after: secs(4),
         heartbeat_keep_for: secs(3600),
         heartbeat_failover_ttl: secs(300),
+        heartbeat_purge_after: secs(0),
         prometheus: true,
         audit_file: None,
         backup_every: Duration::ZERO,
@@ -217,6 +218,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         unlist_after = "9s"
         keep_for = "0s"
         failover_ttl = "3s"
+        purge_after = "4s"
         [telemetry]
         prometheus = false
         [audit]
@@ -298,6 +300,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         heartbeat_unlist_after: secs(9),
         heartbeat_keep_for: secs(0),
         heartbeat_failover_ttl: secs(3),
+        heartbeat_purge_after: secs(4),
         prometheus: false,
         audit_file: Some("/var/log/holdfast/audit.json".into()),
         backup_every: secs(6 * 3600),

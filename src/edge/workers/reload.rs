@@ -237,11 +237,6 @@ impl Reloader {
         std::mem::take(&mut self.again)
     }
 
-    /// Returns the `node.state_dir` that is in force.
-    pub(in crate::edge) fn state_dir(&self) -> &Path {
-        &self.in_force.config.node.state_dir
-    }
-
     /// Returns the keys whose values in `wanted` are not in force.
     pub(in crate::edge) fn unapplied(&self, wanted: &Config) -> Vec<&'static str> {
         self.in_force.config.keys_needing_restart(wanted)

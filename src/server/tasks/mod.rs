@@ -1,5 +1,5 @@
-//! The leader's background tasks: marking silent nodes down, expiring locks, tokens and sessions, re-encrypting
-//! variables under the newest key, and scheduling backups.
+//! The leader's background tasks: unlisting silent nodes, marking them down and purging them, expiring locks, tokens
+//! and sessions, re-encrypting variables under the newest key, and scheduling backups.
 //!
 //! Each task is a state machine that reads a [`TaskContext`] and emits actions. The result of a proposed write comes back
 //! with the write's purpose. No task knows the server, calls or connections.
@@ -11,6 +11,7 @@ pub(crate) mod heartbeat;
 mod heartbeat_expiry;
 pub(super) mod liveness;
 mod orphans;
+mod purge;
 pub(crate) mod reencrypt;
 pub(crate) mod restore;
 mod sessions;
@@ -25,6 +26,7 @@ use log::Level;
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
+use crate::server::io::Settings;
 use crate::state::State;
 use crate::state::kv::KvSession;
 use crate::wire::entry::Command;
@@ -37,6 +39,7 @@ use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
 use self::liveness::LivenessWatch;
 use self::orphans::OrphanedSessions;
+use self::purge::NodePurge;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
 use self::sessions::SessionExpiry;
 use self::tokens::TokenExpiry;
@@ -134,6 +137,8 @@ pub(super) enum WritePurpose {
     Reencrypt,
     /// Converts the stored secrets to digests.
     Conversion,
+    /// Removes nodes that have been down for long.
+    NodesPurged,
 }
 
 /// All leader tasks, and their pending actions.
@@ -144,6 +149,7 @@ pub(super) struct LeaderTasks {
     tokens: TokenExpiry,
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
+    purge: NodePurge,
     pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
     pub(super) backups: Backups,
@@ -151,17 +157,24 @@ pub(super) struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub(super) fn new(times: HeartbeatSettings, liveness: LivenessWatch, backups: Backups) -> LeaderTasks {
+    pub(super) fn new(settings: &Settings) -> LeaderTasks {
+        let times = HeartbeatSettings {
+            min_ttl: settings.heartbeat_min_ttl,
+            grace: settings.heartbeat_grace,
+            max_per_second: settings.heartbeat_max_per_second,
+            failover_ttl: settings.heartbeat_failover_ttl,
+        };
         LeaderTasks {
-            liveness,
+            liveness: LivenessWatch::new(settings.heartbeat_unlist_after, settings.heartbeat_keep_for),
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
+            purge: NodePurge::new(settings.heartbeat_purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
-            backups,
+            backups: Backups::new(settings.backup_every, settings.backup_keep),
             actions: TaskActions::new(),
         }
     }
@@ -169,6 +182,7 @@ impl LeaderTasks {
     /// Handles one input. Afterwards, call [`LeaderTasks::poll_action`] until it returns `None`.
     pub(super) fn handle_input(&mut self, at: &TaskContext<'_>, input: Input<'_>) {
         let actions = &mut self.actions;
+        self.purge.check(at, at.state.has_mass_silence(), actions);
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
@@ -210,6 +224,7 @@ impl LeaderTasks {
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
+                WritePurpose::NodesPurged => self.purge.on_settled(at, resolution, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
@@ -240,13 +255,14 @@ impl LeaderTasks {
     }
 
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
-    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
+    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 6] {
         [
             ("heartbeats", self.heartbeat_expiry.next().into_iter().chain(self.liveness.next()).min()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.reencryption.next()),
             ("backups", self.backups.next()),
+            ("nodes to purge", self.purge.next()),
         ]
     }
 

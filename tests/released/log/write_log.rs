@@ -143,6 +143,7 @@ pub fn entries() -> Vec<Entry> {
         log.push(Command::AclWriteRoles { roles: vec![role] });
     }
     liveness(&mut log);
+    purge_nodes(&mut log);
     log.entries
 }
 
@@ -241,12 +242,6 @@ fn nodes(log: &mut Log) {
     log.push(Command::NodeEmitEvents { events: [("b".to_owned(), vec![event("one"), event("two")])].into() });
     log.push(Command::NodeDeregister { node_ids: names(&["b", "unknown"]) });
     log.push(Command::NodeDeregister { node_ids: names(&["b"]) });
-    let registered = log.push(register("b"));
-    let purge = |index| Command::NodesPurge { nodes: [("b".to_owned(), index), ("unknown".to_owned(), 1)].into() };
-    log.push(purge(registered));
-    let down = log.push(status("down", 0, None));
-    log.push(purge(registered));
-    log.push(purge(down));
 }
 
 fn variables(log: &mut Log) {
@@ -576,6 +571,24 @@ fn secrets(log: &mut Log) {
     log.push(Command::RestoreChunk(RestoreChunk { id: 60, offset: 0, bytes: Bytes(unconverted) }));
     log.push(Command::RestoreFinish { end: RestoreEnd { id: 60, sha256 }, min_index: 0 });
     log.push(Command::LockBreak { namespace: "default".into(), path: "new".into() });
+}
+
+fn purge_nodes(log: &mut Log) {
+    let purge = |index| Command::NodesPurge { nodes: [("gone".to_owned(), index), ("unknown".to_owned(), 1)].into() };
+    log.push(register("gone"));
+    let registered = log.state.api_index().0;
+    log.push(purge(registered));
+    log.push(Command::NodeUpdateStatus {
+        node_id: "gone".into(),
+        status: "down".into(),
+        event: None,
+        updated_at: 0,
+        identity_signing_key_id: String::new(),
+        expected_modify_index: None,
+    });
+    let down = log.state.api_index().0;
+    log.push(purge(registered));
+    log.push(purge(down));
 }
 
 fn names(names: &[&str]) -> Vec<String> {

@@ -301,13 +301,15 @@ class Process:
 
         in_parallel(count, write)
 
-    def metric(self, name: str) -> float:
-        """Returns the sum of all series of one of holdfast's metrics."""
+    def metric(self, name: str, default: float | None = None) -> float:
+        """Returns the sum of all series of one of holdfast's metrics. Without a `default`, it must exist."""
         with closing(self.connect()) as conn:
             text = self.send(conn, "GET", "/v1/metrics?format=prometheus")[0].decode()
         values = re.findall(rf"^holdfast_{name}(?:{{.*}})? (\S+)", text, re.MULTILINE)
         if not values:
-            sys.exit(f"{self.name} has no metric holdfast_{name}")
+            if default is None:
+                sys.exit(f"{self.name} has no metric holdfast_{name}")
+            return default
         return sum(map(float, values))
 
     def cpu_seconds(self) -> float:

@@ -16,6 +16,12 @@ HUB = "10.54.0.1"
 # Runs a command in a new hub. All processes that the command starts end with it.
 ISOLATE = ["unshare", "--net", "--pid", "--fork", "--kill-child=SIGTERM", "--mount-proc"]
 ISOLATE += ["--map-root-user"] if os.getuid() else []
+# The DSCP value of the packets that machines drop.
+DOOMED = 3
+
+
+def chain(hook: str, rule: str) -> str:
+    return f"chain {hook} {{ type filter hook {hook} priority 0; {rule}; }};"
 
 
 class Machine:
@@ -31,6 +37,7 @@ class Machine:
         rig.run(*f"ip link add name m{number} up master lan type veth peer name eth0 netns {holder.pid}".split())
         for words in (f"address add {self.address}/16 dev eth0", "link set eth0 up", "link set lo up"):
             rig.run(*self.enter, "ip", *words.split())
+        rig.run(*self.enter, "nft", f"table ip fault {{ {chain('input', f'ip dscp {DOOMED} drop')} }}")
 
     def connections(self) -> list[str]:
         """Returns the connections to the hub, each as "own port . server's port"."""
@@ -59,15 +66,15 @@ class Lan:
 def dropping(machines: Sequence[Machine], sent: str = "", received: str = "") -> Iterator[None]:
     """Drops the packets from these machines to the hub, and those to the machines, that match nft's expressions."""
     sources = ", ".join(machine.address for machine in machines)
-    rules = [([], f"ip saddr {{ {sources} }} {sent}")] + [(each.enter, f"iif eth0 {received}") for each in machines]
-    with ExitStack() as stack:
-        for enter, rule in rules:
-            chain = f"chain input {{ type filter hook input priority 0; {rule} counter drop; }}"
-            rig.run(*enter, "nft", f"table ip fault {{ {chain}; }}")
-            stack.callback(rig.run, *enter, "nft", "delete table ip fault")
-        yield
-        if "packets 0 " in rig.run("nft", "list table ip fault"):
-            raise rig.Failed("the fault has dropped no packet")
+    # One change at the hub starts the fault for all machines at once. The hub marks the packets that they must drop.
+    inward = chain("input", f"ip saddr {{ {sources} }} {sent} counter drop")
+    outward = chain("output", f"ip daddr {{ {sources} }} {received} ip dscp set {DOOMED}")
+    rig.run("nft", f"table ip fault {{ {inward} {outward} }}")
+    yield
+    table = rig.run("nft", "list table ip fault")
+    rig.run("nft", "delete table ip fault")
+    if "packets 0 " in table:
+        raise rig.Failed("the fault has dropped no packet")
 
 
 @contextmanager

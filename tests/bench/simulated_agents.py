@@ -32,6 +32,8 @@ GREETING_SPREAD, EARLY_MAX, AFTER_NEWS = 5, 2, 0.02
 # Seconds after which a call is repeated that has got no answer, and a call or dial that has failed.
 CALL_LIMIT, RETRY = 10, 1
 SERVICES = 100
+# Number of handshakes in progress with one server.
+DIALS_MAX = 8
 
 
 class Alarm:
@@ -196,16 +198,21 @@ class Fleet:
         self.watch_prefix = request("Holdfast.Servers", {"AllowStale": True, "Known": 0})[:-9]
         self.dials: dict[str, deque[Callable[[Link], None]]] = {server: deque() for server in servers}
         self.failed_at = dict.fromkeys(servers, -math.inf)
+        self.dialling: Counter[str] = Counter()
         self.counts = Counter(answered=0, repeated=0, unconnected=count * (len(servers) + 1))
         self.agents = [Agent(self, number) for number in range(first, first + count)]
 
     def dial(self) -> None:
         due = [each for each in self.servers if self.dials[each] and self.failed_at[each] + RETRY <= self.loop.now]
+        due = [each for each in due if self.dialling[each] < DIALS_MAX]
         for server in due:
+            self.dialling[server] += 1
             Link(self.loop, self.tls, server, partial(self.on_change, self.dials[server].popleft()))
-        self.loop.after(len(due) * self.dial_pause or 0.1, self.dial)
+        self.loop.after(len(due) * self.dial_pause or 0.02, self.dial)
 
     def on_change(self, owner: Callable[[Link], None], link: Link) -> None:
+        if link.is_open or not link.has_opened:
+            self.dialling[link.server] -= 1
         if link.has_opened:
             self.counts["unconnected"] += -1 if link.is_open else 1
         else:

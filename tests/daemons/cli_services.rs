@@ -95,6 +95,7 @@ fn a_node_is_found_by_name_and_a_change_never_guesses() {
     for line in ["node status --json twin", "node drain --json twin"] {
         assert_eq!(run(&server, line).json()["id"], twins[1].id);
     }
+    assert!(run(&server, "node purge twin").failed(1).contains("2 nodes match"));
     mark_down(&twins[1]);
     assert!(run(&server, "node status twin").failed(1).contains("2 nodes match"));
 

@@ -56,7 +56,7 @@ pub(super) fn eligibility(context: &Context, out: &mut dyn Write, node: &str, en
 }
 
 pub(super) fn purge(context: &Context, out: &mut dyn Write, node: &str) -> Result<Exit, Failure> {
-    let target = resolve(context, out, node, Purpose::Change)?;
+    let target = resolve(context, out, node, Purpose::Remove)?;
     let request = NodeDeregisterRequest { node_id: target.id.clone(), write: context.write() };
     let reply: GenericResponse = context.client().call("Node.Deregister", &request)?;
     let note = "If the node's agent is still running, it registers again.";

@@ -15,6 +15,8 @@ pub(crate) enum Purpose {
     Read,
     /// The leader answers, and a name that also begins another node's ID is ambiguous.
     Change,
+    /// Like a change, but a name that a dead node shares is ambiguous too, since that node may be the one to remove.
+    Remove,
 }
 
 /// The node that was meant.
@@ -29,10 +31,10 @@ pub(crate) struct Target {
 /// # Errors
 /// Fails if a call fails or no node matches. If several match, prints them to `out` and fails.
 pub(crate) fn resolve(context: &Context, out: &mut dyn Write, text: &str, purpose: Purpose) -> Result<Target, Failure> {
-    if text.is_empty() && purpose == Purpose::Change {
+    if text.is_empty() && purpose != Purpose::Read {
         return Err(Failure::Usage("NODE is empty: give a node's name or ID".to_owned()));
     }
-    let query = if purpose == Purpose::Change { context.fresh_query() } else { context.query() };
+    let query = if purpose != Purpose::Read { context.fresh_query() } else { context.query() };
     let may_be_id = text.chars().all(is_id_char);
     let is_whole_id = text.len() == UUID_BYTES;
     let unlisted = || Target { id: text.to_ascii_lowercase(), name: String::new() };
@@ -42,9 +44,14 @@ pub(crate) fn resolve(context: &Context, out: &mut dyn Write, text: &str, purpos
         Some(listed) => listed?,
         None => Vec::new(),
     };
-    let named = if is_whole_id && !found.is_empty() { Vec::new() } else { with_name(context, &query, text)? };
+    let mut named = if is_whole_id && !found.is_empty() { Vec::new() } else { with_name(context, &query, text)? };
+    // A machine that was rebuilt leaves a dead node of its name behind. Only Nomad has the second status.
+    let is_alive = |node: &ListedNode| !matches!(node.status.as_str(), "down" | "disconnected");
+    if purpose != Purpose::Remove && named.iter().any(is_alive) {
+        named.retain(is_alive);
+    }
     let has_names = !named.is_empty();
-    found.retain(|node| !has_names || (purpose == Purpose::Change && node.name != text));
+    found.retain(|node| !has_names || (purpose != Purpose::Read && node.name != text));
     found.extend(named);
     found.sort_by(|a, b| a.id.cmp(&b.id));
     match found.as_slice() {
@@ -88,11 +95,6 @@ fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<
     let filter = if is_plain { format!("Name == \"{name}\"") } else { String::new() };
     let mut nodes = list(context, QueryOptions { filter, ..query.clone() })?;
     nodes.retain(|node| node.name == name);
-    // A machine that was rebuilt leaves a dead node of its name behind. Only Nomad has the second status.
-    let is_alive = |node: &ListedNode| !matches!(node.status.as_str(), "down" | "disconnected");
-    if nodes.iter().any(is_alive) {
-        nodes.retain(is_alive);
-    }
     Ok(nodes)
 }
 

@@ -214,13 +214,13 @@ pub trait Log {
     /// Returns the I/O error with its path. The log must not be used again in this process.
     fn compact(&mut self, up_to: Index) -> Result<(), String>;
 
-    /// Removes from the disk the bytes of the entries up to an index, which [`Log::compact`] has dropped. The default
-    /// suits a log whose compaction leaves none.
+    /// Removes from the disk the bytes of the entries up to an index, which [`Log::compact`] has dropped. Returns
+    /// `false` if the disk has no room for that. The default suits a log whose compaction leaves no bytes.
     ///
     /// # Errors
     /// As [`Log::compact`].
-    fn erase(&mut self, _up_to: Index) -> Result<(), String> {
-        Ok(())
+    fn erase(&mut self, _up_to: Index) -> Result<bool, String> {
+        Ok(true)
     }
 
     /// Drops all entries and stores `hard_state`, restarting the log after a snapshot that is already on disk.

@@ -12,6 +12,8 @@ use crate::base::id::Index;
 pub(super) struct Purge {
     /// While the disk may have secrets: the least index of a snapshot that can replace them all.
     clean_from: Option<Index>,
+    /// The only snapshot that the last erasure has left. Another follows, in case that one gets damaged.
+    left: Option<Index>,
 }
 
 impl RaftReplica {
@@ -36,7 +38,7 @@ impl RaftReplica {
         // A snapshot that is being written may be older than one that was installed meanwhile.
         let is_busy = self.applier.is_writing_snapshot() || self.disk.is_installing() || self.failed;
         if snapshot >= *clean_from && !is_busy && self.space.fits(self.applier.bytes_since_snapshot()) {
-            self.purge.clean_from = None;
+            self.purge = Purge { clean_from: None, left: Some(snapshot) };
             self.compact(snapshot);
             self.outputs.push_back(io::Output::EraseSecrets(snapshot).into());
         }
@@ -44,6 +46,8 @@ impl RaftReplica {
 
     /// Whether the removal waits for a snapshot of the current state.
     pub(super) fn is_purge_snapshot_due(&self) -> bool {
-        self.purge.clean_from.is_some_and(|from| self.applier.last_snapshot() < from && from <= self.applier.index())
+        let last = self.applier.last_snapshot();
+        self.purge.left == Some(last)
+            || self.purge.clean_from.is_some_and(|from| last < from && from <= self.applier.index())
     }
 }

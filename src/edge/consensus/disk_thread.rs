@@ -183,7 +183,7 @@ impl Store {
         let result = match job {
             Job::Persist(persist) => log.persist(&persist),
             Job::Compact(index) => log.compact(index).map_err(AppendError::Broken),
-            Job::Erase(index) => log.erase(index).map_err(AppendError::Broken),
+            Job::Erase(index) => log.erase(index).map(drop).map_err(AppendError::Broken),
             Job::Install(_, meta, state, hard_state) => {
                 // The snapshot first: a crash between finds it whole, and drops what the old log holds behind it.
                 let written = (self.write_snapshot)(&meta, &state).and_then(|()| log.begin_anew(hard_state));

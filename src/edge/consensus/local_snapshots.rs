@@ -54,12 +54,15 @@ impl Log for LogWithSnapshots {
         self.0.compact(up_to)
     }
 
-    fn erase(&mut self, up_to: Index) -> Result<(), String> {
+    fn erase(&mut self, up_to: Index) -> Result<bool, String> {
         self.1.erase_before(up_to)?;
-        self.0.erase(up_to)?;
+        if !self.0.erase(up_to)? {
+            log::error!(target: LOG_TARGET, "no room to remove readable secrets from the log: free some space and restart");
+            return Ok(false);
+        }
         secret_markers::remove_up_to(self.1.data_dir(), up_to)?;
         log::info!(target: LOG_TARGET, "readable secrets removed from the log and the snapshots: index={up_to}");
-        Ok(())
+        Ok(true)
     }
 
     fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {

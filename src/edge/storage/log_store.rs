@@ -18,10 +18,12 @@ use crate::base::id::{Index, Term};
 use crate::consensus::raft::log::{from_raft, to_raft};
 use crate::consensus::raft::{HardState, Log, Persist};
 use crate::consensus::{AppendError, LogEntry};
-use crate::edge::storage::files::{START_ANEW, make_private_folder, remove_durably, sync_folder, unusable};
+use crate::edge::storage::files::{START_ANEW, free_bytes, make_private_folder, remove_durably, sync_folder, unusable};
 use crate::edge::storage::log_files::{LogFiles, Stamp, log_files_in};
 use crate::edge::sys::panics::catch_panic;
 
+/// Free space that an erasure needs beyond twice the entries that it copies, for a new file and its preallocation.
+const ERASE_MARGIN_BYTES: u64 = 4 << 20;
 /// Name of the log's directory within the data directory.
 pub(crate) const FOLDER: &str = "raft";
 
@@ -229,10 +231,14 @@ impl Log for RaftEngineLog {
         guarded(|| engine.purge_expired_files()).map(drop).map_err(|why| self.fail(why))
     }
 
-    fn erase(&mut self, up_to: Index) -> Result<(), String> {
+    fn erase(&mut self, up_to: Index) -> Result<bool, String> {
+        let tail_bytes: u64 = self.entries_after(up_to)?.iter().map(|entry| entry.data.len() as u64).sum();
+        if free_bytes(&self.folder).is_some_and(|free| free < 2 * tail_bytes + ERASE_MARGIN_BYTES) {
+            return Ok(false);
+        }
         self.move_to_new_file(up_to)?.iter().try_for_each(|path| remove_durably(path))?;
         *self = RaftEngineLog::open_folder(self.folder.clone(), FILE_BYTES)?;
-        Ok(())
+        Ok(true)
     }
 
     fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {

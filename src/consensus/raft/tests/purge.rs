@@ -31,6 +31,10 @@ fn secrets_are_erased_after_a_snapshot_that_follows_the_last_of_them() {
     assert!(rig.snapshot());
     assert_eq!(rig.purge_steps, ["mark", "erase"]);
     assert!(rig.disk.entries.is_empty() && !rig.snapshot());
+    for is_spare_due in [true, false] {
+        write(&mut rig, Command::Noop);
+        assert_eq!(rig.snapshot(), is_spare_due);
+    }
 }
 
 #[test]

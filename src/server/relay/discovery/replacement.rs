@@ -101,6 +101,7 @@ impl Discovery {
             // Terms of different clusters cannot be compared.
             (self.term, self.leader, self.replacement) = (0, "".into(), Replacement::default());
         }
+        self.replacement.reached_at.retain(|address| self.configured.contains(address));
         if self.configured.contains(to) {
             self.replacement.reached_at.insert(Arc::clone(to));
         }

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use crate::state::State;
 use crate::state::node::Node;
+use crate::wire::body::node_agent::AGENT_VERSION;
 use crate::wire::body::node_call::{AllocTarget, NodeTarget};
 use crate::wire::class::{ErrorKind, with_status};
+use crate::wire::patch::{Patch, patched, text_at};
 
 use super::version;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, namespace_or_default};
@@ -85,7 +87,11 @@ pub(in crate::api) fn call(node: &Node, request: &Request<'_>, no_path: String) 
         Some(name) => format!("Allocations.{name}"),
         None => request.method.to_owned(),
     };
-    ToNode { node_id: node.id.clone(), method, body: request.body.into(), no_path }
+    // Nomad's agents check the caller's token again. holdfast's rely on the servers, and need not learn it.
+    let is_own_agent = node.field("Attributes").and_then(|all| text_at(all, &[AGENT_VERSION])).is_some();
+    let blank = Patch { auth_token: Some(""), ..Patch::default() };
+    let blanked = (is_own_agent || method.starts_with("Holdfast.")).then(|| patched(request.body, &blank)).flatten();
+    ToNode { node_id: node.id.clone(), method, body: blanked.as_deref().unwrap_or(request.body).into(), no_path }
 }
 
 /// Checks that a node's agent is recent enough to accept calls.

@@ -67,5 +67,6 @@ fn only_a_machine_with_the_secret_may_ask_for_the_holder() {
     let mut ask = |token| world.call("Holdfast.NodeHolder", &[("NodeID", text(NODE)), ("AuthToken", text(token))]);
     assert_eq!(ask("").error(), "node not found");
     assert_eq!(ask("another secret").error(), "Permission denied");
-    assert!(matches!(ask(SECRET), CallResult::ToNode(_)));
+    let CallResult::ToNode(call) = ask(SECRET) else { panic!("not passed on") };
+    assert_eq!(crate::wire::patch::text_at(&call.body, &["AuthToken"]), Some(""), "the agent gets no caller's token");
 }

@@ -56,13 +56,19 @@ impl LivenessWatch {
     pub(super) fn detect_mass(&mut self, at: &TaskContext<'_>) -> bool {
         let (mut silent, mut missing, mut heard) = (Vec::new(), 0, 0);
         for (row, agent) in self.rows(at).filter(|(_, agent)| agent.left_at.is_none()) {
-            let is_recent = match agent.heard {
-                Some(heard) => at.now.since(heard) < self.unlist_after + TOGETHER_WITHIN,
-                None => Duration::from_nanos(at.wall.unix_nanos().abs_diff(row.since)) < TOGETHER_WITHIN,
+            let unlisted_for = match agent.heard {
+                Some(heard) => at.now.since(heard + self.unlist_after),
+                None => Duration::from_nanos(at.wall.unix_nanos().abs_diff(row.since)),
+            };
+            let is_recent = match row.contact {
+                Contact::Heard => true,
+                Contact::Silent => unlisted_for < TOGETHER_WITHIN,
+                Contact::MassSilent => unlisted_for < self.keep_for.max(TOGETHER_WITHIN),
+                Contact::Stopped => false,
             };
             if !self.is_missing(at, agent) {
                 heard += 1;
-            } else if row.contact != Contact::Stopped && (row.contact != Contact::Silent || is_recent) {
+            } else if is_recent {
                 missing += usize::from(row.contact != Contact::Silent);
                 silent.push(Arc::clone(&row.node_id));
             }

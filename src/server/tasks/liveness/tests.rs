@@ -327,6 +327,7 @@ fn a_check_that_begins_to_pass_takes_a_role_but_no_common_tag() {
 fn the_last_agent_of_a_slow_rollout_joins_the_mass_silence() {
     let mut fleet = Fleet::of(&["web"; 6]);
     assert_eq!([fleet.hear("a", 120.0), fleet.hear("", 10.0)], ["a", "a"]);
+    assert_eq!([fleet.hear("a", 120.0), fleet.hear("", 5.0)], ["a", ""], "a much later death is its own");
 }
 
 #[test]

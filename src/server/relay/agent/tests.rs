@@ -305,16 +305,22 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
 }
 
 #[test]
-fn with_older_servers_a_new_token_waits_until_the_previous_one_is_refused() {
+fn with_older_servers_a_new_token_is_tried_and_given_up_if_refused() {
     let mut rig = Rig::settled();
     let last_token = |rig: &Rig| rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().service_token;
     rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("new".into())), ..setup() }));
     rig.run(seconds(600));
-    assert_eq!(last_token(&rig), SERVICE_TOKEN);
-    let refused = vec![RefusedService::default()];
-    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
-    rig.run(seconds(600));
     assert_eq!(last_token(&rig), "new");
+    rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("typo".into())), ..setup() }));
+    rig.run(Duration::ZERO);
+    rig.answers.insert(PUBLISH, None);
+    rig.run(seconds(1));
+    assert_eq!(last_token(&rig), "typo");
+    rig.recover();
+    let refused = vec![RefusedService::default()];
+    rig.answer(Channel::Services, Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
+    rig.run(seconds(1));
+    assert_eq!((last_token(&rig), rig.conditions()), ("new".into(), vec!["node_token_refused"]));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Replaces the service token after a reload, unless the servers refuse the new one.
 //!
-//! A publication carries both tokens and the servers choose, so that no instance is unlisted for a trial.
+//! A publication carries both tokens and the servers choose, so that no instance is unlisted for a trial. Older
+//! servers see only one token, so with them the new one is tried in a publication of its own.
 
 use log::Level;
 
@@ -21,6 +22,8 @@ pub(super) struct ServiceToken {
     new: Option<Token>,
     /// The reason why the servers refuse the new token.
     refusal: Option<String>,
+    /// During a trial at older servers: the number of instances that they refuse with the token in use.
+    trial: Option<usize>,
 }
 
 impl ServiceToken {
@@ -30,29 +33,33 @@ impl ServiceToken {
         let in_use = self.in_use.get_or_insert_with(|| configured.clone());
         let new = (configured != *in_use).then_some(configured);
         if new != self.new {
-            (self.new, self.refusal) = (new, None);
+            (self.new, self.refusal, self.trial) = (new, None, None);
         }
-        (in_use.0.clone(), self.new.as_ref().map(|new| new.0.clone()))
+        let first = self.new.as_ref().filter(|_| self.trial.is_some()).unwrap_or(in_use);
+        (first.0.clone(), self.new.as_ref().map(|new| new.0.clone()))
     }
 
     /// Handles the servers' verdict. Returns whether the set must be published again at once.
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, reply: &AgentPublicationReply) -> bool {
-        match reply.token_refusal.as_deref() {
-            _ if self.new.is_none() => false,
-            // Older servers cannot try a token, so the one in use stays for as long as it works.
-            None if reply.reply.refused.is_empty() => false,
-            None | Some("") => {
-                step.log(Level::Info, "the new token of node.token_file is in use".to_owned());
-                (self.in_use, self.refusal) = (self.new.take(), None);
-                reply.token_refusal.is_none()
+        let (refused, trial) = (&reply.reply.refused, self.trial.take());
+        let reason = match (reply.token_refusal.as_deref(), trial) {
+            _ if self.new.is_none() => return false,
+            (_, Some(before)) => refused.get(before).map(|one| one.reason.as_str()),
+            (Some(verdict), None) => Some(verdict).filter(|reason| !reason.is_empty()),
+            (None, None) => {
+                self.trial = self.refusal.is_none().then_some(refused.len());
+                return self.trial.is_some();
             }
-            Some(reason) => {
-                if self.refusal.replace(reason.to_owned()).as_deref() != Some(reason) {
-                    step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
-                }
-                false
-            }
+        };
+        let Some(reason) = reason else {
+            step.log(Level::Info, "the new token of node.token_file is in use".to_owned());
+            (self.in_use, self.refusal) = (self.new.take(), None);
+            return false;
+        };
+        if self.refusal.replace(reason.to_owned()).as_deref() != Some(reason) {
+            step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
         }
+        trial.is_some()
     }
 
     /// Returns the condition while the servers refuse the new token.

@@ -109,6 +109,7 @@ impl Server {
         self.process_all_conn_events(now);
         // Unlike a server's sessions, those of a relay count towards the limits of clients until they expire.
         if self.relay.is_some() && self.shutdown.is_draining() {
+            self.stop_agent_if_deserted(now);
             self.forwarding.stamps.close_idle();
         }
         // The key of a session that is opened now would follow the conversion of secrets in the log.

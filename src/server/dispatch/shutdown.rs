@@ -14,10 +14,19 @@ use crate::server::streams::ServedStreams;
 impl Server {
     /// Begins a graceful shutdown: stops accepting, answers waiting calls and exits. A second request exits at once.
     pub(super) fn on_stop(&mut self, now: Instant) {
-        self.with_agent(now, |agent, cx, links| agent.stop(cx, links, true));
+        self.stop_agent_if_deserted(now);
         let has_heir = !self.shutdown.is_stopping() && self.peers.hand_over(context!(self, now));
         let action = self.shutdown.on_stop(now, has_heir);
         self.apply_shutdown_action(now, action);
+    }
+
+    /// Stops the agent of a relay that is shutting down, once it has no clients. Until then no other process can take
+    /// its place, so it goes on checking and pinging.
+    pub(super) fn stop_agent_if_deserted(&mut self, now: Instant) {
+        if self.relay.as_ref().is_some_and(|relay| relay.agent.is_active()) && self.conns.accepted() == 0 {
+            self.with_agent(now, |agent, cx, links| agent.stop(cx, links, true));
+            self.process_all_conn_events(now);
+        }
     }
 
     /// Advances the shutdown from handover to draining, if another server has become leader.
@@ -27,10 +36,9 @@ impl Server {
     }
 
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
-        let is_leaving = || {
-            self.relay.as_ref().is_some_and(|relay| relay.agent.is_leaving() || self.forwarding.is_closing_session())
-        };
-        let is_deserted = || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_leaving();
+        let is_active =
+            || self.relay.as_ref().is_some_and(|relay| relay.agent.is_active() || self.forwarding.is_closing_session());
+        let is_deserted = || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_active();
         let action = self.shutdown.poll_exit(now, is_deserted);
         self.apply_shutdown_action(now, action);
     }

@@ -108,7 +108,7 @@ impl Agent {
             region: settings.region.clone(),
             auth_token: setup.secret.0.clone(),
             forwarded: true,
-            has_published: self.may_be_listed() && !leaving,
+            has_published: self.may_be_listed(),
             agent: AgentFields { boot_id: setup.boot_id.clone(), leaving, ..AgentFields::default() },
             ..NodePingRequest::default()
         }

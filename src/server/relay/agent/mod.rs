@@ -77,8 +77,6 @@ pub(in crate::server) struct NodeAgent {
     calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
     pings: Pings,
-    /// The ping of an agent that has stopped. It is sent until the process ends, since the next can start only then.
-    last_ping: Option<NodePingRequest>,
     maintenance: MaintenanceCalls,
 }
 
@@ -114,7 +112,7 @@ impl NodeAgent {
     }
 
     fn next_ping(&self, forwarding: &Forwarding) -> Option<Instant> {
-        let is_wanted = self.agent.as_ref().map_or(self.last_ping.is_some(), Agent::sends_pings);
+        let is_wanted = self.agent.as_ref().is_some_and(Agent::sends_pings);
         let has_servers = !forwarding.servers.neighbours().is_empty() && !forwarding.fronts_nomad();
         (is_wanted && has_servers).then(|| self.pings.due())
     }
@@ -124,9 +122,9 @@ impl NodeAgent {
         self.pings.accepted_at
     }
 
-    /// Whether the agent has stopped, and its last heartbeat has not been answered yet.
-    pub(in crate::server) fn is_leaving(&self) -> bool {
-        self.agent.is_none() && !self.calls.is_empty()
+    /// Whether the agent has yet to stop, or its last heartbeat has not been answered.
+    pub(in crate::server) fn is_active(&self) -> bool {
+        self.agent.is_some() || !self.calls.is_empty()
     }
 
     /// Passes an event to the agent, and performs the resulting actions.
@@ -190,7 +188,7 @@ impl NodeAgent {
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
         if self.next_ping(links.forwarding).is_some_and(|at| at <= cx.now)
-            && let Some(ping) = self.agent.as_ref().map(|agent| agent.ping(false)).or_else(|| self.last_ping.clone())
+            && let Some(ping) = self.agent.as_ref().map(|agent| agent.ping(cx.shutdown.is_stopping()))
         {
             self.pings.on_due(cx, links.forwarding, ping);
         }
@@ -281,11 +279,7 @@ impl NodeAgent {
     /// Adopts the reloaded settings, which may also start or stop the agent.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         let setup = cx.settings.relay.as_ref().and_then(|relay| relay.node.clone());
-        let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else {
-            self.stop(cx, links, true);
-            self.last_ping.take_if(|_| !cx.shutdown.is_stopping());
-            return;
-        };
+        let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else { return self.stop(cx, links, true) };
         if let Some(agent) = self.agent.as_mut().filter(|agent| agent.setup().id == setup.id) {
             return agent.configure(cx.now, setup);
         }
@@ -299,7 +293,6 @@ impl NodeAgent {
     /// are asked to mark the node down unless another process sends a heartbeat soon.
     pub(in crate::server) fn stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, leaves: bool) {
         let Some(agent) = self.agent.take() else { return };
-        self.last_ping = agent.is_holder().then(|| agent.ping(leaves));
         self.give_up(cx, links, Channel::Node);
         self.give_up(cx, links, Channel::Services);
         links.sessions.close_own(cx);

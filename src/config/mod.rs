@@ -352,6 +352,8 @@ impl Config {
         json!({
             "Version": env!("CARGO_PKG_VERSION"),
             "HoldTimeout": format_duration(self.hold_timeout),
+            "UnlistAfter": format_duration(self.heartbeat_unlist_after),
+            "KeepFor": format_duration(self.heartbeat_keep_for),
             "MaxQueryTime": format_duration(self.max_query_time),
             "DefaultQueryTime": format_duration(self.default_query_time),
             "ProxyProtocolFrom": self.proxy_protocol_from.iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -77,6 +77,9 @@ use self::streams::ServedStreams;
 use self::streams::events::EventBuffer;
 use self::tables::calls::Calls;
 use self::tasks::LeaderTasks;
+use self::tasks::backups::Backups;
+use self::tasks::heartbeat::HeartbeatSettings;
+use self::tasks::liveness::LivenessWatch;
 use self::tasks::restore::Restores;
 use self::waiting::lock_queue::LockQueue;
 use self::waiting::parking::Parking;
@@ -167,7 +170,7 @@ impl Server {
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             leader: Leader::new(settings.shares_log),
-            tasks: LeaderTasks::new(&settings),
+            tasks: leader_tasks(&settings),
             quotas: QuotaMonitor::default(),
             keys,
             restores: Restores::default(),
@@ -183,4 +186,16 @@ impl Server {
             settings,
         }
     }
+}
+
+fn leader_tasks(settings: &Settings) -> LeaderTasks {
+    let times = HeartbeatSettings {
+        min_ttl: settings.heartbeat_min_ttl,
+        grace: settings.heartbeat_grace,
+        max_per_second: settings.heartbeat_max_per_second,
+        failover_ttl: settings.heartbeat_failover_ttl,
+    };
+    let liveness = LivenessWatch::new(settings.heartbeat_unlist_after, settings.heartbeat_keep_for);
+    let backups = Backups::new(settings.backup_every, settings.backup_keep);
+    LeaderTasks::new(times, liveness, settings.heartbeat_purge_after, backups)
 }

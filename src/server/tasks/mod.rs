@@ -26,7 +26,6 @@ use log::Level;
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
-use crate::server::io::Settings;
 use crate::state::State;
 use crate::state::kv::KvSession;
 use crate::wire::entry::Command;
@@ -157,24 +156,23 @@ pub(super) struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub(super) fn new(settings: &Settings) -> LeaderTasks {
-        let times = HeartbeatSettings {
-            min_ttl: settings.heartbeat_min_ttl,
-            grace: settings.heartbeat_grace,
-            max_per_second: settings.heartbeat_max_per_second,
-            failover_ttl: settings.heartbeat_failover_ttl,
-        };
+    pub(super) fn new(
+        times: HeartbeatSettings,
+        liveness: LivenessWatch,
+        purge_after: Duration,
+        backups: Backups,
+    ) -> LeaderTasks {
         LeaderTasks {
-            liveness: LivenessWatch::new(settings.heartbeat_unlist_after, settings.heartbeat_keep_for),
+            liveness,
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
-            purge: NodePurge::new(settings.heartbeat_purge_after),
+            purge: NodePurge::new(purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
-            backups: Backups::new(settings.backup_every, settings.backup_keep),
+            backups,
             actions: TaskActions::new(),
         }
     }

@@ -35,7 +35,7 @@ use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{NodeInput, NodeOutput, Output, Settings};
-use crate::wire::body::node_agent::{NodeHolderRequest, NodePingRequest};
+use crate::wire::body::node_agent::NodeHolderRequest;
 use crate::wire::class::Class;
 use crate::wire::msgpack::Msg;
 

@@ -95,7 +95,15 @@ impl Fleet {
 
     fn register(&mut self, agent: char, attribute: &str) {
         let (id, attributes) = (agent.to_string(), BTreeMap::from([(attribute.to_owned(), "true".to_owned())]));
-        let node = NodeHead { secret_id: id.clone(), id, attributes, status: "ready".into(), ..NodeHead::default() };
+        let node = NodeHead {
+            secret_id: id.clone(),
+            name: id.clone(),
+            datacenter: "dc1".into(),
+            id,
+            attributes,
+            status: "ready".into(),
+            ..NodeHead::default()
+        };
         self.apply(Command::NodeRegister { node: Raw(node.to_shared()) });
         self.heard.insert(agent);
     }

@@ -92,6 +92,13 @@ impl PingSchedule {
         }
     }
 
+    /// Notes that a ping has lost its connection or got none. If it began the round, its server has probably ended.
+    pub(super) fn on_failed(&mut self, sent_at: Instant) {
+        if self.round.is_some_and(|round| round.since == sent_at) {
+            self.on_refused();
+        }
+    }
+
     /// Notes that a server does not know pings. No agent is unlisted for its silence while that server is a member.
     pub(super) fn on_unsupported(&mut self, now: Instant) {
         (self.round, self.next_at) = (None, now + UNSUPPORTED_PAUSE);
@@ -133,6 +140,19 @@ mod tests {
         assert!(slack_after(&[1, 620, 210, 1, 1400, 510]) > 7000);
         assert_eq!(slack_after(&[1, 3000].repeat(9)), SLACK_MAX.as_millis());
         assert_eq!(slack_after(&[[3000; 32], [1; 32]].concat()), 8);
+    }
+
+    #[test]
+    fn rounds_that_begin_at_a_dead_server_earn_no_slack() {
+        let mut schedule = PingSchedule::default();
+        for length in [0, 0, 3, 3, 3].map(Duration::from_secs) {
+            let sent_at = schedule.attempt(schedule.due()).since;
+            if !length.is_zero() {
+                schedule.on_failed(sent_at);
+            }
+            schedule.on_answered(sent_at + length, sent_at + length);
+        }
+        assert_eq!(schedule.slack(schedule.due()), Duration::ZERO);
     }
 
     #[test]

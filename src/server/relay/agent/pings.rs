@@ -133,6 +133,10 @@ impl Pings {
                     return false;
                 }
             },
+            OutboundResult::Lost | OutboundResult::Unsent { .. } => {
+                self.schedule.on_failed(sent_at);
+                return false;
+            }
             _ => return false,
         };
         self.accepted_at = self.accepted_at.max(is_ready.then_some(sent_at));

@@ -47,3 +47,16 @@ fn a_machine_that_dies_with_the_leader_is_unlisted_but_a_silent_fleet_is_kept() 
     agents[..2].iter_mut().for_each(Daemon::stop);
     until_listed(server, 0);
 }
+
+#[test]
+fn an_agent_learns_of_a_new_member_at_once() {
+    let mut cluster = Cluster::start(Shape::of(1).direct());
+    let _agent = start_agent(&cluster, "n1");
+    until_listed(cluster.daemon(0), 1);
+    let new = cluster.more();
+    cluster.run(new);
+    until("the remembered servers", || {
+        let known = std::fs::read_to_string(cluster.daemon(0).setup.folder().join("n1/servers")).unwrap_or_default();
+        require(known.contains(&cluster.address(new).to_string()), &known)
+    });
+}

@@ -67,8 +67,9 @@ impl Server {
         let mut entries = self.peers.entries(context!(self, now));
         let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
         self.note_own_rules(now, lax, is_barred);
-        if !entries.iter().map(ServerEntry::lacks_database).eq(self.ctx.servers.iter().map(ServerEntry::lacks_database))
-        {
+        // The table that relays watch also depends on these fields, which the routes do not.
+        let shown = |one: &ServerEntry| (one.lacks_database(), one.is_member || one.voter, one.may_be_foreign);
+        if !entries.iter().map(shown).eq(self.ctx.servers.iter().map(shown)) {
             self.parking.wake_relays();
         }
         self.ctx.servers = entries.into();

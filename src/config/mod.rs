@@ -15,17 +15,15 @@
 //! the key takes effect after a restart, unless `Reloader::take` passes it on; if not, name it in `restart.rs`. A key
 //! that must be equal on all servers also belongs in `server/peers/rules.rs`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 mod assignment;
 mod check;
 mod compat;
+mod json;
 pub mod keys;
 pub(crate) mod node;
 mod placeholder;
@@ -37,7 +35,6 @@ pub(crate) mod tests;
 
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
-use crate::base::time::format_duration;
 pub use assignment::Assignment;
 use node::NodeConfig;
 use reader::{Reader, Values};
@@ -345,49 +342,6 @@ impl Config {
         .chain(relay::warnings(self))
         .chain(self.node.warning())
         .collect()
-    }
-
-    /// Returns the `Holdfast` object of `/v1/agent/self`: the settings that Nomad does not have, without secrets.
-    pub(crate) fn holdfast_json(&self) -> Value {
-        json!({
-            "Version": env!("CARGO_PKG_VERSION"),
-            "HoldTimeout": format_duration(self.hold_timeout),
-            "UnlistAfter": format_duration(self.heartbeat_unlist_after),
-            "KeepFor": format_duration(self.heartbeat_keep_for),
-            "MaxQueryTime": format_duration(self.max_query_time),
-            "DefaultQueryTime": format_duration(self.default_query_time),
-            "ProxyProtocolFrom": self.proxy_protocol_from.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "HTTPOrigins": self.http_origins.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "UI": self.ui,
-            "HandshakeTimeout": format_duration(self.handshake_timeout),
-            "HandlerThreads": self.handler_threads,
-            "MaxMessageBytes": self.max_message_bytes,
-            "DrainTimeout": format_duration(self.drain_timeout),
-            "VariablesMaxBytes": self.variables_max_size_bytes,
-            "LocksMinTTL": format_duration(self.locks_min_ttl),
-            "MaxTokenTTL": format_duration(self.max_token_ttl),
-            "ConsulAddress": self.listen_consul.map(|address| address.to_string()),
-            "ConsulMaxConnsPerClient": self.consul_max_conns_per_client,
-            "ConsulNamespace": self.consul_namespace,
-            "VariablesPerNamespace": self.variables_per_namespace,
-            "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
-            "NewNodesPerClient": self.new_nodes_per_client,
-            "EventsBufferBytes": self.events_buffer_bytes,
-            "CRLFile": path_text(&self.tls.crl_file),
-            "VerifyHTTPSClient": self.tls.verify_https_client,
-            "TrustedRelays": self.tls.trusted_relays,
-            "ElectionTimeout": format_duration(self.election_timeout),
-            "DeadServerAfter": format_duration(self.dead_server_after),
-            "StalledSync": format_duration(self.stalled_sync),
-            "MinFreeBytes": self.min_free_bytes,
-            "DigestEntries": self.digest_entries,
-            "PoolIdleTimeout": format_duration(self.pool_idle_timeout),
-            "BackupEvery": format_duration(self.backup_every),
-            "BackupKeep": self.backup_keep,
-            "BackupDir": path_text(&self.backup_dir),
-            "Node": self.node.to_json(),
-            "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
-        })
     }
 }
 

@@ -1,0 +1,68 @@
+//! The facts about this server that handlers read from their context.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{auth, quotas};
+use crate::base::network::Network;
+use crate::base::time::WallTime;
+
+/// The status of the local raft replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// The last term.
+    pub last_term: u64,
+    /// The last index in the log.
+    pub last_index: u64,
+    /// Time since which this server has known the leader.
+    pub stable_since: Option<WallTime>,
+    /// The last index that is applied here, and so known to be committed.
+    pub applied: u64,
+    /// Members with a vote.
+    pub voters: u64,
+    /// Members without a vote.
+    pub learners: u64,
+    /// Whether the log is in a shared database, so that no quorum of servers is needed.
+    pub shares_log: bool,
+}
+
+/// A server's identity and settings. They change only on a reload, or when another region becomes known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerInfo {
+    /// Name without the region.
+    pub name: String,
+    /// A UUID.
+    pub id: String,
+    /// The region.
+    pub region: String,
+    /// The datacenter.
+    pub datacenter: String,
+    /// All known regions, sorted.
+    pub regions: Vec<String>,
+    /// This server's advertised `ip:port`.
+    pub rpc_addr: String,
+    /// Number of servers that the cluster was bootstrapped with.
+    pub bootstrap_expect: u64,
+    /// Whether certificates' names are to be checked (TLS and `tls.verify_server_hostname`).
+    pub verify_tls_names: bool,
+    /// Networks of the load balancers and relays that are trusted to name the original caller.
+    pub proxies: Arc<[Network]>,
+    /// Whether callers need a token.
+    pub acl_enabled: bool,
+    /// Maximum size of a variable's item names and values, combined, in bytes.
+    pub variables_max_bytes: usize,
+    /// The shortest TTL of a lock.
+    pub locks_min_ttl: Duration,
+    /// The longest lifetime of a new token that expires.
+    pub max_token_ttl: Duration,
+    /// The namespace whose policies and quotas apply to Consul's keys.
+    pub consul_namespace: String,
+    /// Whether the log is in a database, so that the leader needs no majority of the servers.
+    pub shares_log: bool,
+    /// Quotas per namespace and per client address.
+    pub shares: quotas::Quotas,
+    /// Key material for the secrets that this server generates.
+    pub entropy: auth::secrets::Entropy,
+    /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.
+    pub config_json: Arc<str>,
+}

@@ -27,9 +27,7 @@ pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
         // The error of a stream.
         Failure::Other(_) => failure.kind() == ErrorKind::NoLeader,
         // A read whose time ran out while the server was waiting for a leader.
-        Failure::Call(Error::Deadline { sent: true }) => {
-            call::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
-        }
+        Failure::Call(Error::Deadline { sent: true }) => lacks_leader(context),
         _ => false,
     };
     if is_leaderless { Failure::Call(Error::answered(NO_LEADER)) } else { failure }
@@ -71,6 +69,17 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
         Err(_) => return needs,
     };
     Some(needs.map_or_else(|| holder.clone(), |needs| format!("{needs}; {holder}")))
+}
+
+fn lacks_leader(context: &Context) -> bool {
+    call::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
+}
+
+/// Warns if there is no leader, for a command that has shown the health of nodes or services.
+pub(super) fn warn_if_leaderless(context: &Context) {
+    if lacks_leader(context) {
+        log_line("warning: the server knows no leader, so these statuses may be out of date");
+    }
 }
 
 /// Warns if the servers require tokens and none was given. For an empty list, which servers return instead of a denial.

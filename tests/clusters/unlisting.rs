@@ -46,11 +46,17 @@ fn a_machine_that_dies_with_the_leader_is_unlisted_but_a_silent_fleet_is_kept() 
 
     agents[..2].iter_mut().for_each(Daemon::stop);
     until_listed(server, 0);
+
+    cluster.kill((leader + 2) % 3);
+    until("a warning", || {
+        let ran = cluster.daemon(follower).holdfast(&["service", "list"]);
+        require(ran.out.contains("web") && ran.err.contains("may be out of date"), &ran)
+    });
 }
 
 #[test]
 fn an_agent_learns_of_a_new_member_at_once() {
-    let mut cluster = Cluster::start(Shape::of(1).direct());
+    let mut cluster = Cluster::start(Shape::of(3).direct());
     let _agent = start_agent(&cluster, "n1");
     until_listed(cluster.daemon(0), 1);
     let new = cluster.more();

@@ -36,9 +36,7 @@ fn are_all(silent: usize, heard: usize) -> bool {
 /// Returns the health condition of a cluster with a mass silence.
 pub(in crate::server) fn condition(state: &State) -> Option<Condition> {
     state.has_mass_silence().then(|| {
-        let silent = state.agent_count(Contact::MassSilent);
-        let all = silent + state.agent_count(Contact::Heard);
-        let cause = format!("{silent} of {all} node agents have fallen silent together, so lists may be out of date");
+        let cause = "many node agents have fallen silent together and not all are back, so lists may be out of date";
         let remedy = "check the network, the firewall and the agents' certificates; purge nodes that are gone for good";
         Condition::degraded("agents_silent", cause, remedy)
     })

@@ -21,6 +21,7 @@ use crate::base::time::Instant;
 use crate::base::unordered_map::UnorderedMap;
 use crate::consensus::Resolution;
 use crate::state::liveness::AgentLiveness;
+use crate::state::node::Node;
 use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -87,7 +88,7 @@ pub(in crate::server) struct LivenessWatch {
     remnant: Option<(usize, Instant)>,
     sweep_at: Option<Instant>,
     /// The changes of contact in the entry in flight.
-    in_flight: Option<Vec<(Arc<str>, Contact)>>,
+    in_flight: Option<Vec<(Arc<Node>, Contact)>>,
 }
 
 impl LivenessWatch {
@@ -285,7 +286,7 @@ impl LivenessWatch {
                 agent.keep_until = Some(at.now + self.keep_for);
             }
             if (before == Contact::Heard) != (contact == Contact::Heard) {
-                news.push((Arc::clone(&node_id), contact));
+                news.push((Arc::clone(node), contact));
             }
             size += 1 + at.state.instances_on(&node_id).count();
             let (node_index, slack_secs, heard_index) = (node.create_index, agent.recorded_slack.0, agent.heard_index);
@@ -311,8 +312,8 @@ impl LivenessWatch {
                 Contact::MassSilent => (Level::Warn, "node agent is silent together with many others"),
             };
             let nodes: Vec<_> = news.iter().filter(|(_, its)| *its == contact).collect();
-            for (node_id, _) in nodes.iter().take(LOGGED_MAX) {
-                actions.push_back(TaskAction::Log(level, format!("{text}: node_id={node_id}")));
+            for (node, _) in nodes.iter().take(LOGGED_MAX) {
+                actions.push_back(TaskAction::Log(level, format!("{text}: node_id={} name={:?}", node.id, node.name)));
             }
             if nodes.len() > LOGGED_MAX {
                 actions.push_back(TaskAction::Log(level, format!("{text}: more_nodes={}", nodes.len() - LOGGED_MAX)));

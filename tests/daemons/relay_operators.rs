@@ -165,6 +165,9 @@ fn a_missing_or_refused_token_is_reported_and_a_reload_mends_it() {
     fs::write(&file, &management).unwrap();
     relay.reload();
     until_conditions(&relay, &[]);
+    fs::write(&file, "mistyped").unwrap();
+    relay.reload();
+    until_conditions(&relay, &["the previous one stays in use"]);
     relay.holdfast_as(&management, &["namespace", "apply", "one"]).ok();
     assert_eq!(call(&server, &management, "Session.List", json!({})).ok()["Sessions"].as_array().unwrap().len(), 1);
     assert_eq!(relay.log.count("need a restart"), 0);

@@ -306,7 +306,7 @@ impl Server {
         self.with_streams(now, ServedStreams::end_revoked);
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
-            if old.token != new.token {
+            if old.token != new.token && self.forwarding.accepted_token.is_none() {
                 self.forwarding.stamps.token_changed();
             }
             *old = new;

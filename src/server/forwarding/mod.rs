@@ -34,7 +34,7 @@ use self::node_search::NodeSearches;
 use self::query_moves::QueryMoves;
 use self::streams::PendingStreams;
 use super::context::ServerContext;
-use super::io::Settings;
+use super::io::{Settings, Token};
 
 pub(super) use self::callers::with_shown_secret;
 pub(super) use self::calls::is_repeatable;
@@ -58,6 +58,8 @@ pub(super) struct Forwarding {
     streams: PendingStreams,
     queries: QueryMoves,
     pub(super) stamps: OwnSessions,
+    /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
+    pub(super) accepted_token: Option<Token>,
     refresh_at: Option<Instant>,
     /// Time since which this region is known to have no leader.
     pub(super) leaderless_since: Option<Instant>,
@@ -113,6 +115,7 @@ impl Forwarding {
             streams: PendingStreams::default(),
             queries: QueryMoves::default(),
             stamps: OwnSessions::default(),
+            accepted_token: None,
             refresh_at,
             leaderless_since: None,
         }

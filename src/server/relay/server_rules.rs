@@ -21,7 +21,7 @@ use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::{Output, Settings};
+use crate::server::io::{Output, Settings, Token};
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::relay::ProcessHealth;
@@ -75,6 +75,8 @@ pub(in crate::server) struct ServerRules {
     is_asking: bool,
     /// The call in flight, or else the next one.
     question: Question,
+    /// The token of the last call.
+    token: Token,
     /// Time of the next inquiry, and the earliest to which a change may advance it.
     due: Instant,
     not_before: Instant,
@@ -129,7 +131,8 @@ impl ServerRules {
         let alive: Vec<Arc<str>> = forwarding.servers.alive().cloned().collect();
         let Some(to) = alive.get(self.turn % alive.len().max(1)) else { return };
         self.turn = self.turn.wrapping_add(1);
-        let auth_token = cx.settings.relay.as_ref().map(|relay| relay.token.0.clone()).unwrap_or_default();
+        self.token = cx.settings.relay.as_ref().map(|relay| relay.token.clone()).unwrap_or_default();
+        let auth_token = self.token.0.clone();
         let (method, region) = match self.question {
             Question::Token => (WHO_AM_I, cx.settings.region.clone()),
             Question::Origins => ("Holdfast.AgentSelf", cx.settings.region.clone()),
@@ -149,7 +152,7 @@ impl ServerRules {
     pub(in crate::server) fn on_answer(
         &mut self,
         cx: &mut ServerContext<'_>,
-        forwarding: &Forwarding,
+        forwarding: &mut Forwarding,
         result: Result<Box<[u8]>, Refusal>,
     ) {
         self.is_asking = false;
@@ -191,10 +194,23 @@ impl ServerRules {
             }
         };
         (self.acls, self.other_regions) = (Some(acls), None);
+        self.adopt_token(acls, forwarding);
         if acls == Acls::Off && !forwarding.fronts_nomad() {
             self.ask_next(cx.now, Question::Origins);
         } else {
             (self.has_inquired, self.backoff) = (true, Backoff::default());
+        }
+    }
+
+    /// Lets the sessions use the token that the servers have judged, unless they refuse it and have accepted another.
+    fn adopt_token(&self, verdict: Acls, forwarding: &mut Forwarding) {
+        let is_new = forwarding.accepted_token.as_ref().is_some_and(|accepted| *accepted != self.token);
+        if is_new && verdict == Acls::Refused {
+            return;
+        }
+        forwarding.accepted_token = (verdict == Acls::Accepted).then(|| self.token.clone());
+        if is_new {
+            forwarding.stamps.token_changed();
         }
     }
 
@@ -231,6 +247,10 @@ impl ServerRules {
             // Nomad servers have no sessions, so the token is of no use there.
             _ if forwarding.fronts_nomad() => return None,
             Some(Acls::Missing) => ("the servers have ACLs and the relay has no token", give_token),
+            Some(Acls::Refused) if forwarding.accepted_token.is_some() && !forwarding.stamps.is_denied => {
+                let cause = "the servers refuse the new token of relay.token_file, so the previous one stays in use";
+                return Some(Condition::degraded("relay_token_refused", cause, give_token));
+            }
             Some(Acls::Refused) => ("the servers refuse the relay's token", give_token),
             _ if forwarding.stamps.is_denied => (
                 "the servers refuse to open a session for the relay",

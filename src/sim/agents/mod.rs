@@ -172,6 +172,8 @@ pub(super) struct Machines {
     pub(super) only_loses_servers: bool,
     /// Whether the clients connect through a relay.
     pub(super) is_relayed: bool,
+    /// The first time that a leader found an agent silent although it had been heard in time.
+    pub(super) early_verdict: Option<String>,
 }
 
 impl Machines {
@@ -183,6 +185,7 @@ impl Machines {
             has_restores: options.restores,
             only_loses_servers: options.only_loses_servers(),
             is_relayed: options.relays > 0,
+            early_verdict: None,
         }
     }
 

@@ -27,7 +27,8 @@ impl Process {
                 cx.history.machines.all.iter().find(|one| Some(one.node) == node).and_then(|one| one.heard_at);
             // Clocks drift by less than one part in a hundred.
             if let Some(at) = heard_at.filter(|at| cx.now.since(*at) < UNLIST_AFTER * 99 / 100) {
-                cx.wrong(format!("an agent that was heard at t={at} is unlisted: {update:?}"));
+                let text = format!("an agent that was heard at t={at} is unlisted at t={}: {update:?}", cx.now);
+                cx.history.machines.early_verdict.get_or_insert(text);
             }
         }
     }

@@ -49,6 +49,7 @@ pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<Strin
     }
     let checks: [Check; 9] =
         [nodes, events, replies, streams, steady_instances, deaths, dead_machines, convergence, silence];
+    violations.extend(case.history.machines.early_verdict.clone());
     let versions = versions(case, oracle);
     violations.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
 }

@@ -321,6 +321,10 @@ fn with_older_servers_a_new_token_is_tried_and_given_up_if_refused() {
     rig.answer(Channel::Services, Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
     rig.run(seconds(1));
     assert_eq!((last_token(&rig), rig.conditions()), ("new".into(), vec!["node_token_refused"]));
+    let refused = vec![RefusedService::default()];
+    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
+    rig.run(seconds(60));
+    assert_eq!(last_token(&rig), "typo", "the previous token has stopped working");
 }
 
 #[test]

@@ -22,8 +22,10 @@ pub(super) struct ServiceToken {
     new: Option<Token>,
     /// The reason why the servers refuse the new token.
     refusal: Option<String>,
-    /// During a trial at older servers: the number of instances that they refuse with the token in use.
-    trial: Option<usize>,
+    /// Whether the next reply is that of older servers to the new token.
+    is_on_trial: bool,
+    /// The positions of the instances that they refused with the token in use, before the last trial.
+    refused_before: Vec<u64>,
 }
 
 impl ServiceToken {
@@ -33,22 +35,25 @@ impl ServiceToken {
         let in_use = self.in_use.get_or_insert_with(|| configured.clone());
         let new = (configured != *in_use).then_some(configured);
         if new != self.new {
-            (self.new, self.refusal, self.trial) = (new, None, None);
+            (self.new, self.refusal, self.is_on_trial) = (new, None, false);
         }
-        let first = self.new.as_ref().filter(|_| self.trial.is_some()).unwrap_or(in_use);
+        let first = self.new.as_ref().filter(|_| self.is_on_trial).unwrap_or(in_use);
         (first.0.clone(), self.new.as_ref().map(|new| new.0.clone()))
     }
 
     /// Handles the servers' verdict. Returns whether the set must be published again at once.
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, reply: &AgentPublicationReply) -> bool {
-        let (refused, trial) = (&reply.reply.refused, self.trial.take());
-        let reason = match (reply.token_refusal.as_deref(), trial) {
+        let (refused, was_on_trial) = (&reply.reply.refused, std::mem::take(&mut self.is_on_trial));
+        let lost = refused.iter().find(|one| !self.refused_before.contains(&one.position));
+        let reason = match reply.token_refusal.as_deref() {
             _ if self.new.is_none() => return false,
-            (_, Some(before)) => refused.get(before).map(|one| one.reason.as_str()),
-            (Some(verdict), None) => Some(verdict).filter(|reason| !reason.is_empty()),
-            (None, None) => {
-                self.trial = self.refusal.is_none().then_some(refused.len());
-                return self.trial.is_some();
+            _ if was_on_trial => lost.map(|one| one.reason.as_str()),
+            Some(verdict) => Some(verdict).filter(|reason| !reason.is_empty()),
+            // A trial that fails removes instances for a moment, so it is repeated only if the old token loses some.
+            None => {
+                self.is_on_trial = self.refusal.is_none() || lost.is_some();
+                self.refused_before = refused.iter().map(|one| one.position).collect();
+                return self.is_on_trial;
             }
         };
         let Some(reason) = reason else {
@@ -59,7 +64,7 @@ impl ServiceToken {
         if self.refusal.replace(reason.to_owned()).as_deref() != Some(reason) {
             step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
         }
-        trial.is_some()
+        was_on_trial
     }
 
     /// Returns the condition while the servers refuse the new token.

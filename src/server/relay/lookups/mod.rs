@@ -66,8 +66,6 @@ struct Lookup {
     unserved_since: Option<Instant>,
     /// The servers that the current round of stale reads has yet to ask, the next one last.
     unasked: Vec<Arc<str>>,
-    /// The server that was asked last, and the time.
-    asked: (Arc<str>, Instant),
     /// Times of the next stale read, and of the next round.
     read_at: Instant,
     round_at: Instant,
@@ -120,7 +118,6 @@ impl Lookups {
             failed_at: None,
             unserved_since: None,
             unasked: Vec::new(),
-            asked: Default::default(),
             read_at: now,
             round_at: now,
             result: None,
@@ -368,11 +365,11 @@ impl Lookup {
             self.unasked.sort_by_key(|address| Some(address) != late);
         }
         // A server that sends anything is only slow, and more reads would add to the load.
-        let is_silent = || cx.conns.received_at(&self.asked.0) <= self.asked.1;
+        let is_silent = || reads.are_all_silent(cx, self.request.key);
         if ((self.read_at <= now && is_silent()) || !reads.is_reading(self.request.key))
             && let Some(to) = self.unasked.pop()
         {
-            (self.read_at, self.asked) = (now + READ_STAGGER, (Arc::clone(&to), now));
+            self.read_at = now + READ_STAGGER;
             reads.read(cx, forwarding, &self.request, to);
         }
     }

@@ -3,10 +3,11 @@
 //! Equal lookups share a stale read, and it outlives them. On a link that is too slow for any answer to arrive in time,
 //! it is what refreshes the cache.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::forward::retry::told;
@@ -44,15 +45,21 @@ enum Call {
 pub(super) struct Reads {
     pub(super) cache: Cache,
     calls: BTreeMap<Ticket, Call>,
-    /// The stale reads, with their servers.
-    reading: BTreeSet<(Key, Arc<str>)>,
+    /// The stale reads, with their servers and the time of sending.
+    reading: BTreeMap<(Key, Arc<str>), Instant>,
     /// The credentials whose expiry is being asked for.
     verifying: BTreeMap<Credentials, Ticket>,
 }
 
 impl Reads {
     pub(super) fn is_reading(&self, key: Key) -> bool {
-        self.reading.range((key, Arc::default())..).next().is_some_and(|(other, _)| *other == key)
+        self.reading.range((key, Arc::default())..).next().is_some_and(|((other, _), _)| *other == key)
+    }
+
+    /// Whether no server that has a stale read for this key has sent a byte since.
+    pub(super) fn are_all_silent(&self, cx: &ServerContext<'_>, key: Key) -> bool {
+        let mut reads = self.reading.range((key, Arc::default())..).take_while(|((other, _), _)| *other == key);
+        reads.all(|((_, to), sent_at)| cx.conns.received_at(to) <= *sent_at)
     }
 
     /// Sends a stale read to the server `to`, unless it has that one already.
@@ -64,11 +71,11 @@ impl Reads {
         to: Arc<str>,
     ) {
         let (row, call) = ((request.key, to), (request.stale.method.name, &*request.stale.body));
-        if !self.reading.contains(&row)
+        if !self.reading.contains_key(&row)
             && let Some(ticket) = self.send(cx, forwarding, &row.1, request, call)
         {
             self.calls.insert(ticket, Call::Read(Arc::clone(request)));
-            self.reading.insert(row);
+            self.reading.insert(row, cx.now);
         }
     }
 

@@ -165,6 +165,19 @@ fn the_maintenance_of_one_service_survives_a_reload_and_a_crash() {
     assert_eq!(listed(), 2);
 }
 
+#[test]
+fn a_stop_is_announced_although_a_client_outlasts_the_drain() {
+    let server = Daemon::start("heartbeat.unlist_after = '2s'");
+    let mut agent = start_agent(&server, &format!("rpc.drain_timeout = '100ms'\n{DB}"));
+    server.until_metric("holdfast.heartbeat.agents", 1.0);
+    let mut client = rig::Peer::dial(agent.http);
+    client.write(b"PUT /v1/var/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n");
+    until_listed(&agent, "", "db", 1);
+    agent.stop();
+    agent.log.until("drain timeout");
+    server.log.until("node agent has stopped");
+}
+
 /// A process that the relay has started, which is killed when the test ends.
 struct Successor(Pid);
 

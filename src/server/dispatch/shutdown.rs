@@ -15,6 +15,7 @@ impl Server {
     /// Begins a graceful shutdown: stops accepting, answers waiting calls and exits. A second request exits at once.
     pub(super) fn on_stop(&mut self, now: Instant) {
         self.stop_agent_if_deserted(now);
+        self.with_agent(now, |agent, cx, links| agent.announce_stop(cx, links));
         let has_heir = !self.shutdown.is_stopping() && self.peers.hand_over(context!(self, now));
         let action = self.shutdown.on_stop(now, has_heir);
         self.apply_shutdown_action(now, action);

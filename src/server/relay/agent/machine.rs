@@ -216,6 +216,7 @@ impl Agent {
                     self.publisher.publish_now(step.now, registered.is_health_stale);
                 }
             }
+            Channel::Leave => {}
             Channel::Services => {
                 self.publisher.on_answer(step, result);
                 self.registration.on_published(step, result.map(drop));
@@ -230,11 +231,18 @@ impl Agent {
         Some(info.claimant())
     }
 
+    /// Tells the servers that the agent is stopping.
+    pub(super) fn announce_stop(&self, step: &mut Step<'_>) {
+        if let Some(info) = self.host.info() {
+            self.registration.leave(step, info);
+        }
+    }
+
     /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the
     /// checks, without instances.
     pub(super) fn stop(mut self, step: &mut Step<'_>, leaves: bool) -> Checks {
-        if let Some(info) = self.host.info().filter(|_| leaves) {
-            self.registration.leave(step, info);
+        if leaves {
+            self.announce_stop(step);
         }
         self.checks.configure(step.now, &[]);
         self.checks

@@ -284,9 +284,14 @@ impl NodeAgent {
             return agent.configure(cx.now, setup);
         }
         self.stop(cx, links, false);
-        self.give_up(cx, links, Channel::Node);
+        self.give_up(cx, links, Channel::Leave);
         let checks = std::mem::take(&mut self.idle_checks);
         self.agent = Some(Agent::new(cx.now, HostSettings::of(cx.settings), setup, checks));
+    }
+
+    /// Tells the servers that the relay is shutting down, since a drain that times out leaves no time for that.
+    pub(in crate::server) fn announce_stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        self.step(cx, links, |agent, step| agent.announce_stop(step));
     }
 
     /// Ends the heartbeats, probes and publications. The services are not withdrawn. If `leaves` is true, the servers

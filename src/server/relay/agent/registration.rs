@@ -193,7 +193,7 @@ impl Registration {
         if self.is_holder() {
             let body = info.heartbeat(true);
             step.actions.push(Action::Call {
-                channel: Channel::Node,
+                channel: Channel::Leave,
                 method: "Node.UpdateStatus",
                 body,
                 limit: LEAVE_LIMIT,

@@ -17,6 +17,8 @@ pub(super) enum Channel {
     Node,
     /// Publications of the services.
     Services,
+    /// The heartbeat that says that the agent is stopping. A later one supersedes it.
+    Leave,
 }
 
 /// An action that the agent asks its owner to perform.

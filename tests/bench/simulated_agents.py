@@ -27,8 +27,8 @@ from yamux import Link, Loop, request
 
 # The constants of the real agent; times are in seconds.
 PING_INTERVAL, HEDGE_AFTER, PING_LIMIT, QUICK_ATTEMPTS, HOLD_NANOS = 1, 0.5, 4, 20, 200_000_000
-ROUNDS_KEPT, DELAY_IGNORED, DELAY_MAX, SLACK_FACTOR, SLACK_MAX = 32, 0.12, 2, 8, 60
-GREETING_SPREAD, EARLY_MAX, AFTER_NEWS = 5, 2, 0.02
+ROUNDS_KEPT, DELAY_OF_LOSS, DELAY_IGNORED, DELAY_MAX, SLACK_FACTOR, SLACK_MAX = 32, 0.19, 0.12, 2, 8, 60
+EARLY_MAX, AFTER_NEWS = 2, 0.02
 # Seconds after which a call is repeated that has got no answer, and a call or dial that has failed.
 CALL_LIMIT, RETRY = 10, 1
 SERVICES = 100
@@ -73,9 +73,9 @@ class Pings:
         if len(lengths) < 2:
             return 0
         total, usual = min(lengths[0], DELAY_MAX), lengths[0] + DELAY_IGNORED
-        if lengths[-1] > usual:
+        if lengths[-1] >= (lossy := lengths[0] + DELAY_OF_LOSS):
             lengths.append(0 if self.is_excused else self.loop.now - self.since)
-            delays = [min(length - usual, DELAY_MAX) for length in lengths if length > usual]
+            delays = [min(length - usual, DELAY_MAX) for length in lengths if length >= lossy]
             total += sum(delays) - max(delays)
         return min(total * SLACK_FACTOR, SLACK_MAX)
 
@@ -97,7 +97,7 @@ class Pings:
             self.counts["answered"] += 1
             if not self.is_excused:
                 self.lengths.append(self.loop.now - self.since)
-            self.restart(max(0, sent_at + PING_INTERVAL - self.loop.now))
+            self.restart(max(0, sent_at + reply["Interval"] / 1000 - self.loop.now))
             if not reply["Ready"]:
                 self.agent.writes.set(0)
 
@@ -165,7 +165,6 @@ class Agent:
             self.writes.set(0)
         else:
             self.pings.restart(0)
-            self.writes.set(min(self.writes.due - self.loop.now, random.uniform(0, GREETING_SPREAD)))
 
     def write(self) -> None:
         self.writes.set(CALL_LIMIT)

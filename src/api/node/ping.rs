@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::state::State;
 use crate::state::node::NodeStatus;
-use crate::wire::body::node_agent::{NodePingReply, NodePingRequest};
+use crate::wire::body::node_agent::{NodePingReply, NodePingRequest, ping_interval};
+use crate::wire::entry::liveness::Contact;
 
 use super::heartbeat::{NODE_NOT_FOUND, require_proof};
 use super::holder::require_holder;
@@ -30,5 +31,6 @@ pub(in crate::api) fn ping(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         may_list: args.has_published && is_ready,
         is_leaving: args.agent.leaving,
     };
-    Ok(body_with(&NodePingReply { is_ready }, vec![Effect::Ping(ping)]))
+    let interval_millis = ping_interval(state.agent_count(Contact::Heard)).as_millis() as u64;
+    Ok(body_with(&NodePingReply { is_ready, interval_millis }, vec![Effect::Ping(ping)]))
 }

@@ -16,12 +16,18 @@ pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
 pub(crate) const AGENT_VERSION: &str = "holdfast.version";
 /// The node attribute that is present if the agent sends pings.
 pub(crate) const PINGS: &str = "holdfast.pings";
-/// Interval between an agent's pings.
+/// Interval between an agent's pings, and the longest to which a large fleet stretches it.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const PING_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 /// The most slack that an agent gets.
 pub(crate) const SLACK_MAX: Duration = Duration::from_secs(60);
 /// Error text for an agent whose boot ID is not that of the node.
 pub(crate) const NODE_HELD: &str = "the node is held by another machine, or by an earlier boot of this one";
+
+/// Returns the interval between pings in a fleet of this size. Up to its limit, it keeps them at 8,000 a second.
+pub(crate) fn ping_interval(fleet: usize) -> Duration {
+    Duration::from_millis(fleet as u64 / 8).clamp(PING_INTERVAL, PING_INTERVAL_MAX)
+}
 
 wire_structs! {
     /// The fields that the agent adds to its writes.
@@ -108,6 +114,8 @@ wire_structs! {
     pub struct NodePingReply {
         /// Whether the node's status is `ready`. Only a heartbeat makes it so.
         is_ready: bool = "Ready",
+        /// Time from this ping to the next.
+        interval_millis: u64 = "Interval",
     }
     /// Arguments of Holdfast.NodeHolder, which a server passes on to the agent that holds the node.
     pub struct NodeHolderRequest {

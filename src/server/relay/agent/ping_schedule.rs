@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX};
+use crate::wire::body::node_agent::{PING_INTERVAL, PING_INTERVAL_MAX, SLACK_MAX};
 
 /// Time without an answer after which another server is tried too.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
@@ -17,7 +17,10 @@ const QUICK_ATTEMPTS: usize = 20;
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
 /// Number of rounds from which the quality of the link is judged.
 const ROUNDS_KEPT: usize = 32;
-/// Delay of an answer that any link may have. TCP needs 200 ms to repair a loss.
+/// Delay of an answer from which a packet may have been lost, which TCP needs 200 ms to repair. Shorter ones come from
+/// a busy server.
+const DELAY_OF_LOSS: Duration = Duration::from_millis(190);
+/// The part of a delay that does not count.
 const DELAY_IGNORED: Duration = Duration::from_millis(120);
 /// The most that one round's delay counts.
 const DELAY_MAX: Duration = Duration::from_secs(2);
@@ -39,6 +42,8 @@ pub(super) struct Round {
 #[derive(Debug, Default)]
 pub(super) struct PingSchedule {
     next_at: Instant,
+    /// The interval that the leader has asked for.
+    pub(super) interval: Duration,
     round: Option<Round>,
     /// The lengths of the last rounds.
     lengths: VecDeque<Duration>,
@@ -81,7 +86,7 @@ impl PingSchedule {
             self.lengths.push_front(now.since(round.since));
         }
         // The answer may be slow, which must not look like a pause of this process.
-        self.next_at = (sent_at + PING_INTERVAL).max(self.next_at.min(now));
+        self.next_at = (sent_at + self.interval.clamp(PING_INTERVAL, PING_INTERVAL_MAX)).max(self.next_at.min(now));
         true
     }
 
@@ -111,7 +116,8 @@ impl PingSchedule {
         let Some(round_trip) = self.lengths.iter().min().copied() else { return Duration::ZERO };
         let open = self.round.filter(|round| !round.is_excused).map(|round| now.since(round.since));
         let delay = |length: Duration| length.saturating_sub(round_trip + DELAY_IGNORED).min(DELAY_MAX);
-        let delays = self.lengths.iter().copied().chain(open).map(delay);
+        let delays =
+            self.lengths.iter().copied().chain(open).filter(|length| *length >= round_trip + DELAY_OF_LOSS).map(delay);
         let sum = delays.clone().sum::<Duration>() - delays.max().unwrap_or_default();
         let distance = if self.lengths.len() > 1 { round_trip.min(DELAY_MAX) } else { Duration::ZERO };
         ((sum + distance) * SLACK_FACTOR).min(SLACK_MAX)
@@ -135,7 +141,7 @@ mod tests {
 
     #[test]
     fn slack_grows_with_loss_and_distance_but_not_with_one_outage() {
-        assert_eq!(slack_after(&[1, 90, 1, 40_000, 100, 1]), 8);
+        assert_eq!(slack_after(&[1, 180, 1, 40_000, 150, 1]), 8);
         assert_eq!(slack_after(&[200; 40]), 1600);
         assert!(slack_after(&[1, 620, 210, 1, 1400, 510]) > 7000);
         assert_eq!(slack_after(&[1, 3000].repeat(9)), SLACK_MAX.as_millis());
@@ -164,5 +170,7 @@ mod tests {
         assert_eq!((schedule.on_answered(at(510), at(500)), schedule.due()), (true, at(1500)));
         assert_eq!(schedule.attempt(at(1500)).attempts, 0);
         assert_eq!((schedule.on_answered(at(1600), at(0)), schedule.due()), (false, at(2000)));
+        schedule.interval = Duration::from_secs(60);
+        assert_eq!((schedule.on_answered(at(1600), at(1500)), schedule.due()), (true, at(2750)));
     }
 }

@@ -121,7 +121,11 @@ impl Pings {
     pub(super) fn on_result(&mut self, now: Instant, ticket: Ticket, how: &OutboundResult) -> bool {
         let Some((to, sent_at)) = self.in_flight.remove(&ticket) else { return false };
         let is_ready = match how {
-            OutboundResult::Answered(Ok(body)) => NodePingReply::from_bytes(body).is_ok_and(|reply| reply.is_ready),
+            OutboundResult::Answered(Ok(body)) => {
+                let reply = NodePingReply::from_bytes(body).unwrap_or_default();
+                self.schedule.interval = Duration::from_millis(reply.interval_millis);
+                reply.is_ready
+            }
             OutboundResult::Answered(Err(refusal)) => match refusal.kind {
                 ErrorKind::NodeNotFound | ErrorKind::NodeHeld => false,
                 ErrorKind::UnknownMethod => {

@@ -22,7 +22,7 @@ use crate::base::unordered_map::UnorderedMap;
 use crate::consensus::Resolution;
 use crate::state::liveness::AgentLiveness;
 use crate::state::node::Node;
-use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX};
+use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX, ping_interval};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
@@ -37,8 +37,8 @@ const SWEEP_EVERY: Duration = Duration::from_millis(250);
 const BATCH_MAX: usize = 4096;
 /// Number of nodes of one entry that the log names.
 const LOGGED_MAX: usize = 10;
-/// Gap between an agent's pings from which the second is late.
-const LATE_AFTER: Duration = Duration::from_millis(1300);
+/// Delay from which a ping is late. It is less than that of two lost packets, or of a detour through another server.
+const LATE_AFTER: Duration = Duration::from_millis(380);
 /// Slack from which it is recorded for the next leader, and the time for which the record outlasts it.
 const SLOW_FROM: Duration = Duration::from_secs(3);
 const SLOW_FOR: Duration = Duration::from_secs(300);
@@ -142,7 +142,7 @@ impl LivenessWatch {
             self.newcomers.insert(Arc::clone(&ping.node_id));
             Agent { heard: Some(now), ..Agent::default() }
         });
-        let is_late = agent.heard.replace(now).is_none_or(|heard| now.since(heard) > LATE_AFTER);
+        let is_late = agent.heard.replace(now).is_none_or(|heard| now.since(heard) > ping_interval(fleet) + LATE_AFTER);
         if is_late && agent.slack < SLOW_FROM && agent.left_at.is_none() {
             self.clock.on_late_ping(now, fleet);
         }

@@ -463,7 +463,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Reloaded(result) => self.end_reload(result),
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
-            InboxMessage::Node(input) => self.feed(Input::Node(input)),
+            InboxMessage::Node(input) => self.feed_node(input),
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
             InboxMessage::ClusterKept => self.feed_file_reply(Input::ClusterKept),
             InboxMessage::SecretKept => self.feed_file_reply(Input::SecretKept),

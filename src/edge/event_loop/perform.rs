@@ -1,7 +1,7 @@
 //! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
 use crate::base::time::{Clock, Instant};
-use crate::server::io::{Input, NodeOutput, Output};
+use crate::server::io::{Input, NodeInput, NodeOutput, Output};
 use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
 
@@ -86,10 +86,23 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
+    fn is_being_replaced(&self) -> bool {
+        self.services.succession.as_ref().is_some_and(|succession| succession.under_way)
+    }
+
+    /// Passes a worker's result to the node agent.
+    pub(super) fn feed_node(&mut self, mut input: NodeInput) {
+        // The successor may have read the file before it was replaced.
+        if input == NodeInput::MaintenanceSaved(Ok(())) && self.is_being_replaced() {
+            input =
+                NodeInput::MaintenanceSaved(Err("an upgrade of its relay may have missed it; try again".to_owned()));
+        }
+        self.feed(Input::Node(input));
+    }
+
     fn perform_for_node(&mut self, output: NodeOutput) {
         let tls = self.services.reloader.as_ref().and_then(Reloader::check_tls);
-        let is_replaced = self.services.succession.as_ref().is_some_and(|succession| succession.under_way);
-        let state_dir = self.services.reloader.as_ref().filter(|_| !is_replaced).map(Reloader::state_dir);
+        let state_dir = self.services.reloader.as_ref().filter(|_| !self.is_being_replaced()).map(Reloader::state_dir);
         let answer = self.node_workers.perform(output, tls, state_dir, &self.services.post);
         self.follow_ups.extend(answer.map(Input::Node));
     }

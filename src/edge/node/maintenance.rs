@@ -26,7 +26,7 @@ impl Stored {
     /// Reads the file, if there is one.
     ///
     /// # Errors
-    /// It is unreadable, damaged or too new. Ignoring it would send traffic to services in maintenance.
+    /// The file is unreadable, damaged or too new. Ignoring it would send traffic to services in maintenance.
     pub(super) fn read(state_dir: &Path) -> Result<Stored, String> {
         let path = state_dir.join(FILE);
         if !path.exists() {

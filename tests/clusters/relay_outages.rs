@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use serde_json::Value;
+
 use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::{Daemon, HttpClient, Setup, eventually};
 
@@ -44,6 +46,30 @@ fn lookups_outlive_the_quorum_and_the_last_server() {
     agent.setup.clone().config(&off);
     agent.reload();
     assert_eq!(get("/v1/service/db").status, 500);
+}
+
+#[test]
+fn a_deleted_token_gets_no_old_result_without_a_leader() {
+    let mut cluster = Cluster::prepare(Shape::of(3).direct().tables("[acl]\nenabled = true\n"));
+    cluster.run_all();
+    let leader = cluster.until_leader();
+    let server = cluster.http(leader);
+    let call = |to, token: &Value, method: &str, path: &str, body: &str| {
+        let header = format!("X-Nomad-Token: {}", token["SecretID"].as_str().unwrap_or_default());
+        HttpClient::dial(to).request(method, path, &[&header], body.as_bytes())
+    };
+    let bootstrap = || Some(call(server, &Value::Null, "POST", "/v1/acl/bootstrap", "")).filter(|it| it.status == 200);
+    let root = eventually("the first token", bootstrap).json();
+    let token = call(server, &root, "POST", "/v1/acl/token", r#"{"Type": "management"}"#).json();
+    let relay = Setup::new(&format!("role = 'relay'\nrelay.servers = ['{}']", cluster.daemon(leader).rpc)).start();
+    let look_up = |token: &Value| call(relay.http, token, "GET", "/v1/service/db", "").status;
+    assert_eq!([&token, &root, &token].map(look_up), [200; 3]);
+
+    let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    assert_eq!(call(server, &root, "DELETE", &path, "").status, 200);
+    cluster.running_but(leader).into_iter().for_each(|at| cluster.kill(at));
+    eventually("the loss of the quorum", || cluster.leader_by(leader).is_none().then_some(()));
+    assert_eq!([&root, &token].map(look_up), [200, 403]);
 }
 
 #[test]

@@ -115,7 +115,8 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handl
         Identity::Token(token) => Some(with_secret(token, &args.query.auth_token, state, ctx)?),
         Identity::Node(_) => None,
     };
-    let index = token.as_ref().map_or(0, |token| token.modify_index).max(1);
+    let of_node = access.node(state).map_or(0, |node| node.create_index);
+    let index = token.as_ref().map_or(of_node, |token| token.modify_index).max(1);
     let identity = AuthenticatedIdentity {
         acl_token: token,
         claims: Raw::default(),

@@ -9,12 +9,13 @@ use crate::api::auth::access::is_unknown_token;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
-use crate::forward::patch::text_at;
 use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, region_refusal, route};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
+use crate::wire::body::query::TOKEN_INDEX;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
 use super::errors::no_path_to_region;
@@ -81,6 +82,7 @@ pub(super) fn may_have_new_token(cx: &ServerContext<'_>, known: RouteStatus, acc
     may_lag
         && cx.settings.acl_enabled
         && text_at(body, &["AuthToken"]).is_some_and(|token| is_unknown_token(token, &cx.current_state.load(), cx.ctx))
+        && number_at(body, TOKEN_INDEX).is_none_or(|index| index > known.applied)
 }
 
 impl Forwarding {

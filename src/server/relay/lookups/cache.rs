@@ -40,8 +40,8 @@ impl Entry {
 pub(super) struct Cache {
     entries: BTreeMap<Key, Entry>,
     by_age: BTreeSet<(Instant, Key)>,
-    /// The known expiries of credentials that have an entry.
-    expiries: BTreeMap<Credentials, Expiry>,
+    /// The known expiries of credentials that have an entry, each with an index at which its token existed.
+    expiries: BTreeMap<Credentials, (Expiry, u64)>,
     bytes: usize,
 }
 
@@ -61,7 +61,7 @@ impl Cache {
 
     /// Returns the last result, marked with its age, if it may be shown and has at least the index `index_min`.
     pub(super) fn get(&self, now: Instant, wall: WallTime, key: &Key, index_min: u64) -> Option<Arc<[u8]>> {
-        self.expiries.get(&key.credentials).filter(|expiry| !expiry.has_passed(now, wall))?;
+        self.expiries.get(&key.credentials).filter(|(expiry, _)| !expiry.has_passed(now, wall))?;
         let entry = self.entries.get(key).filter(|entry| entry.index >= index_min)?;
         let age = now.since(entry.stored_at);
         entry.listing.as_ref().filter(|_| age < AGE_MAX)?.aged(age)
@@ -124,9 +124,14 @@ impl Cache {
             && self.entries.range(keys_of(credentials)).any(|(_, entry)| entry.listing.is_some())
     }
 
-    pub(super) fn set_expiry(&mut self, credentials: Credentials, expiry: Expiry) {
+    /// Returns an index at which the caller's token existed, if its results may be shown.
+    pub(super) fn token_index(&self, credentials: Credentials) -> Option<u64> {
+        self.expiries.get(&credentials).map(|(_, index)| *index)
+    }
+
+    pub(super) fn set_expiry(&mut self, credentials: Credentials, expiry: Expiry, token_index: u64) {
         if self.needs_expiry(credentials) {
-            self.expiries.insert(credentials, expiry);
+            self.expiries.insert(credentials, (expiry, token_index));
         }
     }
 }

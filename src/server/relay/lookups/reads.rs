@@ -14,13 +14,14 @@ use crate::forward::retry::told;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::relay::authorization::WHO_AM_I;
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::query::{GenericRequest, QueryOptions, TOKEN_INDEX};
 use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::number_at;
 
 use super::cache::Cache;
 use super::expiry::Expiry;
-use super::request::{Credentials, Key, Listing, Request};
+use super::request::{Credentials, Key, Listing, Request, replace_fields};
 
 /// Maximum number of calls in flight.
 const CALLS_MAX: usize = 1024;
@@ -70,7 +71,11 @@ impl Reads {
         request: &Arc<Request>,
         to: Arc<str>,
     ) {
-        let (row, call) = ((request.key, to), (request.stale.method.name, &*request.stale.body));
+        let with_index =
+            |index: u64| replace_fields(&request.stale.body, &[TOKEN_INDEX], &[(TOKEN_INDEX, index.to_bytes())]);
+        let body = self.cache.token_index(request.key.credentials).and_then(with_index);
+        let (row, call) =
+            ((request.key, to), (request.stale.method.name, body.as_deref().unwrap_or(&request.stale.body)));
         if !self.reading.contains_key(&row)
             && let Some(ticket) = self.send(cx, forwarding, &row.1, request, call)
         {
@@ -86,7 +91,7 @@ impl Reads {
             return;
         }
         if request.options.auth_token.is_empty() && request.stale.caller.tls_names.is_none() {
-            return self.cache.set_expiry(credentials, Expiry::Never);
+            return self.cache.set_expiry(credentials, Expiry::Never, 0);
         }
         let QueryOptions { region, auth_token, .. } = request.options.clone();
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
@@ -164,13 +169,15 @@ impl Reads {
         let credentials = request.key.credentials;
         self.verifying.remove(&credentials);
         let expiry = match how {
-            OutboundResult::Answered(Ok(body)) => Expiry::of(&request.options.auth_token, &body, cx.now, cx.ctx.wall),
+            OutboundResult::Answered(Ok(body)) => {
+                Expiry::of(&request.options.auth_token, &body, cx.now, cx.ctx.wall).zip(number_at(&body, "Index"))
+            }
             OutboundResult::Answered(Err(refusal)) if refusal.kind.rejects_token() => None,
             // The next lookup asks again.
             _ => return,
         };
         match expiry {
-            Some(expiry) => self.cache.set_expiry(credentials, expiry),
+            Some((expiry, index)) => self.cache.set_expiry(credentials, expiry, index),
             None => self.cache.refuse(credentials, "*"),
         }
     }

@@ -401,6 +401,8 @@ pub struct Ctx {
     /// Time since the requested node's last heartbeat. The server sets it for Holdfast.NodeHeard if it has received one
     /// since it became leader.
     pub node_heard: Option<Duration>,
+    /// The reason why the state may not grow, if any. The server sets it for Holdfast.ServicePublish.
+    pub growth_refusal: Option<Arc<str>>,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
@@ -437,6 +439,7 @@ impl Ctx {
             stats_json: None,
             node_conn_established: None,
             node_heard: None,
+            growth_refusal: None,
             connections: None,
             conditions: Arc::new([]),
             skipped_indexes: Arc::new([]),

@@ -54,7 +54,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         },
         None => (old, None),
     };
-    let mut difference = Difference::new(node, grant, state);
+    let mut difference = Difference::new(node, grant, state, ctx.growth_refusal.as_deref());
     let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
@@ -88,6 +88,8 @@ struct Difference<'a> {
     node: &'a Node,
     grant: Grant,
     state: &'a State,
+    /// The reason for refusing new instances. The stored ones still follow their checks.
+    growth_refusal: Option<&'a str>,
     /// IDs of the accepted instances.
     accepted: BTreeSet<Arc<str>>,
     /// The usage of each namespace that the accepted instances enlarge.
@@ -98,9 +100,9 @@ struct Difference<'a> {
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Grant, state: &'a State) -> Difference<'a> {
+    fn new(node: &'a Node, grant: Grant, state: &'a State, growth_refusal: Option<&'a str>) -> Difference<'a> {
         let (accepted, usage, put, denied) = Default::default();
-        Difference { node, grant, state, accepted, usage, put, denied }
+        Difference { node, grant, state, growth_refusal, accepted, usage, put, denied }
     }
 
     /// Accepts an instance, or returns the reason for refusing it.
@@ -138,6 +140,9 @@ impl<'a> Difference<'a> {
 
     /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
     fn reserve(&mut self, spec: &InstanceSpec, stored: Option<&Instance>) -> Result<(), String> {
+        if let Some(reason) = self.growth_refusal.filter(|_| stored.is_none()) {
+            return Err(reason.to_owned());
+        }
         let instances = usize::from(stored.is_none());
         let tag_bytes = spec.tag_bytes().saturating_sub(stored.map_or(0, |stored| stored.spec.tag_bytes()));
         if instances == 0 && tag_bytes == 0 {

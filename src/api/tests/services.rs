@@ -195,6 +195,16 @@ fn a_full_namespace_refuses_only_growth() {
 }
 
 #[test]
+fn a_full_disk_refuses_only_new_instances() {
+    let mut world = World::with_node().for_services();
+    world.publish(&[service("web", 80, &[])]);
+    world.ctx.growth_refusal = Some("full".into());
+    let refused = world.publish_with("", &[failing("x", service("web", 80, &[])), service("db", 1, &[])]).refused;
+    assert!(matches!(&refused[..], [one] if one.position == 1 && one.reason == "full"), "{refused:?}");
+    assert_eq!((world.listed("", &[]).len(), world.instances(&[]).len()), (0, 1));
+}
+
+#[test]
 fn only_the_node_itself_publishes() {
     let mut world = World::with_node();
     world.register(OTHER, OTHER_SECRET);

@@ -95,9 +95,9 @@ impl Agent {
         self.registration.sends_pings()
     }
 
-    /// Returns whether the servers have the present health of the instances, or refuse it, as with a full disk.
+    /// Returns whether the servers have the present health of the instances.
     pub(super) fn may_be_listed(&self) -> bool {
-        self.is_holder() && (self.publisher.is_current() || self.publisher.is_refused())
+        self.is_holder() && self.publisher.is_current()
     }
 
     /// Returns the agent's part of a ping.

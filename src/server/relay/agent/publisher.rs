@@ -78,11 +78,6 @@ impl Publisher {
         self.is_current
     }
 
-    /// Whether the servers have refused the last publication as a whole.
-    pub(super) fn is_refused(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.class == Class::Refused)
-    }
-
     /// Publishes a change of health as soon as the pause or the backoff allows.
     pub(super) fn on_health_changed(&mut self) {
         (self.is_sent, self.is_current) = (false, false);

@@ -1,8 +1,10 @@
-//! The liveness of the node agents that send pings. The instances of an agent that is not heard are unlisted.
+//! The liveness of holdfast's node agents. The instances of an agent that is not heard are unlisted.
 //!
-//! **Invariant:** a row's node exists and has the attribute [`PINGS`].
+//! **Invariant:** a row's node exists, and has the attribute [`PINGS`] if and only if it had it when the row was written.
 
 use std::sync::Arc;
+
+use imbl::OrdSet;
 
 use crate::base::id::Index;
 use crate::state::events::{self, Payload};
@@ -44,16 +46,21 @@ wire_structs! {
 pub(super) struct Liveness {
     agents: Table<AgentLiveness>,
     by_contact: [usize; Contact::ALL.len()],
+    /// The agents that send only heartbeats.
+    pingless: OrdSet<Arc<str>>,
 }
 
 impl Liveness {
-    /// Returns the contact with a node's agent. One that sends no pings counts as heard.
+    /// Returns the contact with a node's agent. One without a row counts as heard.
     pub(super) fn contact(&self, node_id: &str) -> Contact {
         self.agents.row(node_id).map_or(Contact::Heard, |agent| agent.contact)
     }
 
-    fn put(&mut self, index: Index, agent: AgentLiveness) {
+    fn put(&mut self, index: Index, node: &Node, agent: AgentLiveness) {
         self.remove(index, &agent.node_id);
+        if !node.sends_pings() {
+            self.pingless.insert(Arc::clone(&node.id));
+        }
         self.by_contact[agent.contact as usize] += 1;
         self.agents.put(index, Arc::clone(&agent.node_id), Arc::new(agent));
     }
@@ -61,15 +68,16 @@ impl Liveness {
     fn remove(&mut self, index: Index, node_id: &str) {
         if let Some(old) = self.agents.remove(index, node_id) {
             self.by_contact[old.contact as usize] -= 1;
+            self.pingless.remove(node_id);
         }
     }
 
-    /// Removes the rows of the nodes that a command has removed, or registered for an agent that sends no pings.
+    /// Removes the rows of the nodes that a command has removed, or whose agent has begun or ceased to send pings.
     pub(super) fn follow_nodes(&mut self, index: Index, applied: &Applied) {
         for event in &applied.events {
             if let Payload::Node(node) = &event.payload
                 && self.agents.row(&node.id).is_some()
-                && (event.kind == events::NODE_DEREGISTRATION || !node.sends_pings())
+                && (event.kind == events::NODE_DEREGISTRATION || node.sends_pings() == self.pingless.contains(&node.id))
             {
                 self.remove(index, &node.id);
             }
@@ -85,27 +93,41 @@ impl Node {
 }
 
 impl State {
-    /// Applies `LivenessSet`. Skips the nodes that have been removed or replaced.
-    pub(super) fn set_liveness(&mut self, at: EntryPosition, updates: &[LivenessUpdate]) -> Applied {
+    /// Applies `LivenessSet` and `LivenessSetAny`. Skips the nodes that have been removed or replaced, or are not admitted.
+    pub(super) fn set_liveness(
+        &mut self,
+        at: EntryPosition,
+        updates: &[LivenessUpdate],
+        admits: fn(&Node) -> bool,
+    ) -> Applied {
         let mut accepted = Vec::new();
         for update in updates {
             let node = self.node(&update.node_id).filter(|node| node.create_index == update.node_index);
-            let Some(node) = node.filter(|node| node.sends_pings()).cloned() else { continue };
+            let Some(node) = node.filter(|node| admits(node)).cloned() else { continue };
             let LivenessUpdate { contact, slack_secs, .. } = *update;
             let unchanged = self.agent(&node.id).filter(|old| old.contact == contact);
             let since = unchanged.map_or(at.date_unix_nanos, |old| old.since);
-            self.liveness.put(at.index, AgentLiveness { node_id: Arc::clone(&node.id), contact, slack_secs, since });
+            self.liveness.put(
+                at.index,
+                &node,
+                AgentLiveness { node_id: Arc::clone(&node.id), contact, slack_secs, since },
+            );
             accepted.push((node, update));
         }
         self.follow_liveness(at, &accepted)
     }
 
-    /// Returns the liveness of a node's agent, if it sends pings.
+    /// Returns the liveness of a node's agent, if it sends pings or has published instances.
     pub(crate) fn agent(&self, node_id: &str) -> Option<&AgentLiveness> {
         self.liveness.agents.row(node_id).map(Arc::as_ref)
     }
 
-    /// Returns the agents that send pings, in order of node ID.
+    /// Returns whether a node's agent has a row although it sends only heartbeats.
+    pub(crate) fn is_pingless(&self, node_id: &str) -> bool {
+        self.liveness.pingless.contains(node_id)
+    }
+
+    /// Returns the agents in order of node ID.
     pub(crate) fn agents(&self) -> impl ExactSizeIterator<Item = &AgentLiveness> {
         self.liveness.agents.rows().map(Arc::as_ref)
     }
@@ -149,8 +171,8 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let malformed = d.error("a row of the agents' liveness is out of order, or of an unknown node");
     let LivenessRow { kept_from, agent } = LivenessRow::decode(d)?;
     let is_in_order = state.liveness.agents.last().is_none_or(|(last, _)| *last < agent.node_id);
-    let node_id = Arc::clone(&state.node(&agent.node_id).filter(|_| is_in_order).ok_or(malformed)?.id);
-    state.services.restore_contact(&node_id, agent.contact, &kept_from);
-    state.liveness.put(Index(0), AgentLiveness { node_id, ..agent });
+    let node = Arc::clone(state.node(&agent.node_id).filter(|_| is_in_order).ok_or(malformed)?);
+    state.services.restore_contact(&node.id, agent.contact, &kept_from);
+    state.liveness.put(Index(0), &node, AgentLiveness { node_id: Arc::clone(&node.id), ..agent });
     Ok(())
 }

@@ -331,7 +331,8 @@ impl State {
 
             Command::ServicesUpdate(update) => self.update_services(at, update),
             Command::ServiceDelete(name) => self.delete_instance(at, name),
-            Command::LivenessSet { updates } => self.set_liveness(at, updates),
+            Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
+            Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),
 
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),

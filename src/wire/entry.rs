@@ -387,6 +387,11 @@ commands! {
         /// The expected ModifyIndex of each node, by ID.
         nodes: BTreeMap<String, u64>,
     },
+    /// Like `LivenessSet`, also for agents that send only heartbeats.
+    67 "NodeLivenessRequestType" LivenessSetAny {
+        /// The agents whose liveness has changed.
+        updates: Vec<liveness::LivenessUpdate>,
+    },
 }
 
 impl Command {

@@ -417,11 +417,7 @@ impl Server {
                     None => count_node_session(context!(self, now), conn),
                 }
             }
-            Effect::ResetHeartbeat(node_id) => {
-                if self.leader.view().is_self {
-                    self.tasks.heartbeat_expiry.heartbeats.reset(now, &node_id, self.ctx.heartbeat_ttl, passed_on);
-                }
-            }
+            Effect::ResetHeartbeat(node_id) => self.note_heartbeat(now, &node_id, passed_on),
             Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
             Effect::ShortenHeartbeat(node_id) => {
                 self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id);

@@ -92,6 +92,25 @@ impl Server {
         None
     }
 
+    /// Restarts a node's timer on the leader. For an agent that has instances but sends no pings, this is the sign of life.
+    pub(super) fn note_heartbeat(&mut self, now: Instant, node_id: &Arc<str>, passed_on: bool) {
+        if !self.leader.view().is_self {
+            return;
+        }
+        let (state, ttl) = (self.current_state.load(), self.ctx.heartbeat_ttl);
+        self.tasks.heartbeat_expiry.heartbeats.reset(now, node_id, ttl, passed_on);
+        let needs_row = || {
+            state.services_revision(node_id) > 0
+                && state.agent(node_id).is_none()
+                && self.peers.check_all_support(&state, CommandTag::LivenessSetAny as u64).is_ok()
+        };
+        if (state.is_pingless(node_id) || needs_row())
+            && state.node(node_id).is_some_and(|node| node.status == NodeStatus::Ready && !node.sends_pings())
+        {
+            self.tasks.liveness.on_heartbeat(now, node_id, ttl, state.api_index().0);
+        }
+    }
+
     /// Starts or stops scheduled backups when leadership changes or shutdown begins.
     pub(super) fn update_backup_role(&mut self, now: Instant) {
         let leads = self.ctx.is_leader && !self.shutdown.is_stopping();

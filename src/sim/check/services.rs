@@ -286,7 +286,7 @@ fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let writes = |version: &&Version<'_>| {
         let Step { command, touched, .. } = version.step;
         matches!(command, Command::ServicesUpdate(_))
-            || matches!(command, Command::LivenessSet { updates } if updates.iter().any(|one| one.contact == Contact::MassSilent))
+            || matches!(command, Command::LivenessSet { updates } | Command::LivenessSetAny { updates } if updates.iter().any(|one| one.contact == Contact::MassSilent))
             || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
     };
     match versions.iter().filter(|version| period.contains(&version.at)).find(writes) {

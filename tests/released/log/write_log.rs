@@ -144,6 +144,7 @@ pub fn entries() -> Vec<Entry> {
     }
     liveness(&mut log);
     purge_nodes(&mut log);
+    pingless_liveness(&mut log);
     log.entries
 }
 
@@ -490,6 +491,18 @@ fn liveness(log: &mut Log) {
     log.push(Command::LivenessSet { updates });
     log.push(Command::ServicesUpdate(promotion));
     log.push(register("downgraded"));
+}
+
+/// Agents that send only heartbeats. One registers again as it was, and one after its upgrade.
+fn pingless_liveness(log: &mut Log) {
+    for id in ["pingless", "upgraded"] {
+        log.push(register(id));
+        let (node_index, contact) = (log.state.api_index().0, Contact::MassSilent);
+        let updates = vec![LivenessUpdate { node_id: id.into(), node_index, contact, ..Default::default() }];
+        log.push(Command::LivenessSetAny { updates });
+    }
+    log.push(register("pingless"));
+    log.push(register_with("upgraded", ("holdfast.pings", "true")));
 }
 
 /// Instances of services, and the commands of nodes and namespaces that affect them.

@@ -22,6 +22,16 @@ const REMNANT_WAIT: Duration = Duration::from_secs(60);
 const MINORITY_WAIT: Duration = Duration::from_secs(3600);
 /// The least silence that is more than the pause between two pings.
 const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
+/// Number of heard agents that stand for those whose next heartbeat is not due yet.
+const SAMPLE_MIN: usize = 10;
+
+/// The number of agents that are falling silent.
+pub(super) enum Verdict {
+    Few,
+    Mass,
+    /// It depends on agents whose next heartbeat is not due yet.
+    Open,
+}
 
 /// Returns whether the silent agents are a third of all, and at least three.
 fn is_a_third(silent: usize, heard: usize) -> bool {
@@ -43,18 +53,27 @@ pub(in crate::server) fn condition(state: &State) -> Option<Condition> {
 }
 
 impl LivenessWatch {
-    /// Returns whether an agent is well on its way to being overdue. Agents that lose the servers at the same moment
-    /// have different deadlines.
-    fn is_missing(&self, at: &TaskContext<'_>, agent: &Agent) -> bool {
+    /// Returns whether an agent is well on its way to being overdue, or `None` if only its next heartbeat can tell.
+    /// Agents that lose the servers at the same moment have different deadlines.
+    fn is_missing(&self, at: &TaskContext<'_>, agent: &Agent) -> Option<bool> {
         let limit = (self.unlist_after.min(super::EXPIRED_LIMIT) / 2).max(MISSING_AFTER_MIN);
-        agent.heard.is_none_or(|heard| at.read_until.since(heard) >= limit)
+        match (agent.heartbeat_ttl, agent.heard) {
+            (None, heard) => Some(heard.is_none_or(|heard| at.read_until.since(heard) >= limit)),
+            _ if agent.is_expired => Some(true),
+            (Some(ttl), Some(heard)) if at.read_until.since(heard) >= ttl + limit => Some(true),
+            (Some(_), heard) => (heard > Some(self.missed_from)).then_some(false),
+        }
     }
 
-    /// Marks the agents that are falling silent, if they are many. Returns whether they are.
-    pub(super) fn detect_mass(&mut self, at: &TaskContext<'_>) -> bool {
-        let (mut silent, mut missing, mut heard) = (Vec::new(), 0, 0);
+    /// Marks the agents that are falling silent, if they are many.
+    pub(super) fn detect_mass(&mut self, at: &TaskContext<'_>) -> Verdict {
+        let overdue = self.rows(at).filter(|(row, agent)| row.contact == Contact::Heard && self.is_overdue(at, agent));
+        let missed =
+            overdue.filter_map(|(_, agent)| Some(agent.heard? + agent.heartbeat_ttl.unwrap_or(MISSING_AFTER_MIN)));
+        self.missed_from = missed.max().unwrap_or_default();
+        let (mut silent, mut missing, mut heard, mut unknown) = (Vec::new(), 0, 0, 0);
         for (row, agent) in self.rows(at).filter(|(_, agent)| agent.left_at.is_none()) {
-            let unlisted_for = match agent.heard {
+            let unlisted_for = match agent.heard.filter(|_| agent.heartbeat_ttl.is_none()) {
                 Some(heard) => at.now.since(heard + self.unlist_after),
                 None => Duration::from_nanos(at.wall.unix_nanos().abs_diff(row.since)),
             };
@@ -64,19 +83,23 @@ impl LivenessWatch {
                 Contact::MassSilent => unlisted_for < self.keep_for.max(TOGETHER_WITHIN),
                 Contact::Stopped => false,
             };
-            if !self.is_missing(at, agent) {
-                heard += 1;
-            } else if is_recent {
-                missing += usize::from(row.contact != Contact::Silent);
-                silent.push(Arc::clone(&row.node_id));
+            match self.is_missing(at, agent) {
+                None => unknown += 1,
+                Some(false) => heard += 1,
+                Some(true) if is_recent => {
+                    missing += usize::from(row.contact != Contact::Silent);
+                    silent.push(Arc::clone(&row.node_id));
+                }
+                Some(true) => {}
             }
         }
-        let is_mass = is_a_third(silent.len(), heard) || are_all(missing, heard);
-        if is_mass {
-            self.remnant = None;
-            self.mark(&silent, true);
+        let is_mass = |more: usize| is_a_third(silent.len() + more, heard) || are_all(missing + more, heard);
+        if !is_mass(0) {
+            return if heard < SAMPLE_MIN && is_mass(unknown) { Verdict::Open } else { Verdict::Few };
         }
-        is_mass
+        self.remnant = None;
+        self.mark(&silent, true);
+        Verdict::Mass
     }
 
     fn mark(&mut self, nodes: &[Arc<str>], is_among_many: bool) {
@@ -125,10 +148,12 @@ impl<'a> Survivors<'a> {
         at: &TaskContext<'a>,
         node_id: &str,
     ) -> Vec<InstanceName> {
-        let is_there = |agent: &Agent| !watch.is_missing(at, agent) && agent.left_at.is_none();
-        // An agent that sends no pings probably shares the fate of all those that do.
-        let others = *self.is_anybody_heard.get_or_insert_with(|| watch.rows(at).any(|(_, agent)| is_there(agent)));
-        let survives = |one: &&Arc<Instance>| one.is_live() && watch.agents.get(&one.node.id).map_or(others, is_there);
+        let is_there = |agent: &Agent| Some(agent.left_at.is_none() && !watch.is_missing(at, agent)?);
+        // An agent about which nothing is known yet probably shares the fate of the others.
+        let is_anybody_heard = || watch.rows(at).any(|(_, agent)| is_there(agent) == Some(true));
+        let others = *self.is_anybody_heard.get_or_insert_with(is_anybody_heard);
+        let survives =
+            |one: &&Arc<Instance>| one.is_live() && watch.agents.get(&one.node.id).and_then(is_there).unwrap_or(others);
         let state = at.state;
         let is_irreplaceable = |instance: &&'a Arc<Instance>| {
             let name = &instance.spec.name;

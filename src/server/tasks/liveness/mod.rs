@@ -2,7 +2,8 @@
 //!
 //! Pings only update a table in memory. A periodic sweep compares that table with the replicated state, and writes the
 //! differences in one entry. `clock` decides which time counts as silence, and `mass` what to do when many agents fall
-//! silent together. Nomad's agents send no pings, and are not in the table.
+//! silent together. An agent that publishes instances but sends no pings is silent once its heartbeat TTL has expired.
+//! Nomad's agents are not in the table.
 
 mod clock;
 mod mass;
@@ -21,13 +22,14 @@ use crate::base::time::Instant;
 use crate::base::unordered_map::UnorderedMap;
 use crate::consensus::Resolution;
 use crate::state::liveness::AgentLiveness;
-use crate::state::node::Node;
+use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX, ping_interval};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
 pub(in crate::server) use self::clock::LONG_OUTAGE;
 use self::clock::SilenceClock;
+use self::mass::Verdict;
 pub(in crate::server) use self::mass::condition;
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
@@ -54,6 +56,8 @@ const DOWN_DELAY_MAX: Duration = Duration::from_secs(120);
 struct Agent {
     /// Time of the last ping; `None` if there was none during this leadership.
     heard: Option<Instant>,
+    /// If the agent sends only heartbeats, which then count as its pings: the TTL of the last one.
+    heartbeat_ttl: Option<Duration>,
     /// API index at that time, or at the start of this leadership.
     heard_index: u64,
     /// Additional silence that the agent's link calls for.
@@ -86,6 +90,8 @@ pub(in crate::server) struct LivenessWatch {
     pub(in crate::server) clock: SilenceClock,
     /// The number of agents in a mass silence that may end, and the time since which it has stood.
     remnant: Option<(usize, Instant)>,
+    /// Time from which the last agent that fell silent should have been heard.
+    missed_from: Instant,
     sweep_at: Option<Instant>,
     /// The changes of contact in the entry in flight.
     in_flight: Option<Vec<(Arc<Node>, Contact)>>,
@@ -100,6 +106,7 @@ impl LivenessWatch {
             newcomers: BTreeSet::new(),
             clock: SilenceClock::default(),
             remnant: None,
+            missed_from: Instant::ZERO,
             sweep_at: None,
             in_flight: None,
         }
@@ -118,7 +125,11 @@ impl LivenessWatch {
             let mut agent = Agent { heard_index: at.state.api_index().0, is_among_many, ..Agent::default() };
             agent.slack = Duration::from_secs(row.slack_secs).min(SLACK_MAX);
             (agent.recorded_slack, agent.published_at) = ((row.slack_secs, at.now + 2 * agent.slack), at.now);
-            if is_among_many && at.state.instances_on(&row.node_id).any(|instance| instance.kept_from.is_some()) {
+            if at.state.is_pingless(&row.node_id) {
+                agent.heartbeat_ttl = Some(Duration::ZERO);
+                agent.is_expired = at.state.node(&row.node_id).is_none_or(|node| node.status != NodeStatus::Ready);
+            }
+            if is_among_many && has_kept(at, row) {
                 let lasted = u64::try_from(at.wall.unix_nanos().saturating_sub(row.since)).unwrap_or(0);
                 agent.keep_until = Some(at.now + self.keep_for.saturating_sub(Duration::from_nanos(lasted)));
             }
@@ -158,7 +169,17 @@ impl LivenessWatch {
         // A ping that was sent before the stop may arrive after it, through another server.
         agent.left_at = if ping.is_leaving { Some(now) } else { agent.left_at.filter(|at| now < *at + PING_INTERVAL) };
         (agent.heard_index, agent.may_list) = (ping.index, ping.may_list);
-        (agent.is_expired, agent.is_among_many) = (false, false);
+        (agent.is_expired, agent.is_among_many, agent.heartbeat_ttl) = (false, false, None);
+        self.sweep_at.get_or_insert(now);
+    }
+
+    /// Records a heartbeat of a ready node whose agent sends no pings. `index` is the present API index.
+    pub(in crate::server) fn on_heartbeat(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, index: u64) {
+        let agent = Agent { heard: Some(now), heartbeat_ttl: Some(ttl), heard_index: index, ..Agent::default() };
+        if self.agents.get(node_id).is_none() {
+            self.newcomers.insert(Arc::clone(node_id));
+        }
+        self.agents.insert(Arc::clone(node_id), agent);
         self.sweep_at.get_or_insert(now);
     }
 
@@ -185,7 +206,9 @@ impl LivenessWatch {
     /// still arrive, and its instances may have to be kept.
     pub(super) fn delays_down(&mut self, at: &TaskContext<'_>, node_id: &str) -> bool {
         let Some(agent) = self.agents.get_mut(node_id) else { return false };
-        agent.is_expired = true;
+        if !std::mem::replace(&mut agent.is_expired, true) && agent.heartbeat_ttl.is_some() {
+            agent.published_at = at.now;
+        }
         let silence = at.now.since(agent.published_at);
         let is_listed = at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard);
         (is_listed && silence < DOWN_DELAY_MAX) || (agent.may_list && silence < EXPIRED_LIMIT)
@@ -197,7 +220,10 @@ impl LivenessWatch {
     }
 
     fn is_overdue(&self, at: &TaskContext<'_>, agent: &Agent) -> bool {
-        self.clock.has_passed(at.read_until, agent.heard, self.limit(agent) + agent.slack)
+        match agent.heartbeat_ttl {
+            Some(_) => agent.is_expired,
+            None => self.clock.has_passed(at.read_until, agent.heard, self.limit(agent) + agent.slack),
+        }
     }
 
     /// Returns the rows of the state, each with the leader's knowledge of its agent.
@@ -223,8 +249,14 @@ impl LivenessWatch {
         }
         let is_mass_over = self.is_mass_over(at);
         let mut changes = self.changes(at, is_mass_over);
-        if changes.iter().any(|(_, contact)| *contact == Contact::Silent) && self.detect_mass(at) {
-            changes = self.changes(at, false);
+        if changes.iter().any(|(_, contact)| *contact == Contact::Silent) {
+            match self.detect_mass(at) {
+                Verdict::Mass => changes = self.changes(at, false),
+                Verdict::Open => {
+                    changes.retain(|(id, contact)| *contact != Contact::Silent || !at.state.is_pingless(id))
+                }
+                Verdict::Few => {}
+            }
         }
         changes.extend(self.arrivals(at));
         if !changes.is_empty() {
@@ -240,6 +272,7 @@ impl LivenessWatch {
             let is_overdue = self.is_overdue(at, agent);
             let contact = match row.contact {
                 Contact::Heard if !is_overdue => Contact::Heard,
+                _ if agent.heartbeat_ttl.is_some() && !is_overdue && agent.left_at.is_none() => Contact::Heard,
                 _ if agent.may_list && is_recent(at.now, agent) => Contact::Heard,
                 _ if agent.left_at.is_some() && is_overdue => Contact::Stopped,
                 Contact::Heard | Contact::Silent if agent.is_among_many => Contact::MassSilent,
@@ -264,8 +297,9 @@ impl LivenessWatch {
             if at.state.agent(node_id).is_some() {
                 return false;
             }
-            let is_pinging = self.agents.get(node_id).is_some_and(|agent| is_recent(at.now, agent))
-                && at.state.node(node_id).is_some_and(|node| node.sends_pings());
+            let is_pinging = self.agents.get(node_id).zip(at.state.node(node_id)).is_some_and(|(agent, node)| {
+                is_recent(at.now, agent) && node.sends_pings() == agent.heartbeat_ttl.is_none()
+            });
             if !is_pinging {
                 self.agents.remove(node_id);
             }
@@ -277,11 +311,13 @@ impl LivenessWatch {
     fn propose(&mut self, at: &TaskContext<'_>, changes: Vec<(Arc<str>, Contact)>, actions: &mut TaskActions) {
         let (mut updates, mut news, mut size) = (Vec::new(), Vec::new(), 0);
         let mut survivors = mass::Survivors::default();
+        let mut do_all_ping = true;
         for (node_id, contact) in changes {
             let before = at.state.agent(&node_id).map_or(Contact::Heard, |row| row.contact);
             let keeps = (before, contact) == (Contact::Heard, Contact::MassSilent) && !self.keep_for.is_zero();
             let keep = if keeps { survivors.irreplaceable(self, at, &node_id) } else { Vec::new() };
             let (Some(node), Some(agent)) = (at.state.node(&node_id), self.agents.get_mut(&node_id)) else { continue };
+            do_all_ping &= agent.heartbeat_ttl.is_none();
             if keeps {
                 agent.keep_until = Some(at.now + self.keep_for);
             }
@@ -296,7 +332,8 @@ impl LivenessWatch {
             }
         }
         self.in_flight = Some(news);
-        actions.push_back(TaskAction::Propose(Command::LivenessSet { updates }, WritePurpose::Liveness));
+        let command = if do_all_ping { Command::LivenessSet { updates } } else { Command::LivenessSetAny { updates } };
+        actions.push_back(TaskAction::Propose(command, WritePurpose::Liveness));
     }
 
     /// Handles the resolution of an entry. The next sweep repeats whatever was not written.

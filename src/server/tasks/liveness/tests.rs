@@ -30,6 +30,8 @@ struct Fleet {
     /// The fields that all pings share.
     ping: Ping,
     serves: bool,
+    /// The agents that send only heartbeats, each with the tenth of its last one.
+    pingless: BTreeMap<char, u64>,
     /// The agents whose instance has left the list, in order.
     unlisted: String,
 }
@@ -44,6 +46,7 @@ impl Fleet {
             heard: BTreeSet::new(),
             ping: Ping { may_list: true, ..Ping::default() },
             serves: true,
+            pingless: BTreeMap::new(),
             unlisted: String::new(),
         };
         fleet.with_watch(LivenessWatch::begin);
@@ -137,12 +140,43 @@ impl Fleet {
         });
     }
 
+    /// Replaces these agents with ones that send only heartbeats.
+    fn downgrade(&mut self, agents: &str) {
+        for agent in agents.chars() {
+            self.register(agent, "another attribute");
+            self.watch.forget(&agent.to_string());
+            self.pingless.insert(agent, self.tenths);
+        }
+        self.run(21.0);
+    }
+
+    /// Sends the heartbeats that are due, with TTLs from 10 to 20 s, and marks a node down 10 s after its TTL.
+    fn beat(&mut self) {
+        for (agent, last) in self.pingless.clone() {
+            let (ttl, id) = (100 + u64::from(agent) * 73 % 100, agent.to_string());
+            let is_down = self.state.node(&id).unwrap().status == NodeStatus::Down;
+            if self.heard.contains(&agent) && self.tenths >= last + ttl {
+                if is_down {
+                    self.set_status(agent, NodeStatus::Ready);
+                }
+                self.pingless.insert(agent, self.tenths);
+                let (ttl, index) = (Duration::from_millis(100 * ttl), self.state.api_index().0);
+                self.watch.on_heartbeat(self.now(), &id.into(), ttl, index);
+            } else if !is_down && self.tenths >= last + ttl + 100 && !self.with_watch(|it, at| it.delays_down(at, &id))
+            {
+                self.set_status(agent, NodeStatus::Down);
+            }
+        }
+    }
+
     /// Lets time pass, and returns the agents whose instance is listed then.
     fn run(&mut self, seconds: f64) -> String {
         for _ in 0..(seconds * 10.0).round() as u64 {
             self.tenths += 1;
             let (now, index, phase) = (self.now(), self.state.api_index().0, self.tenths % 10);
-            for agent in self.heard.iter().filter(|agent| self.serves && u64::from(**agent) * 3 % 10 == phase) {
+            self.beat();
+            let pinging = self.heard.iter().filter(|agent| !self.pingless.contains_key(agent));
+            for agent in pinging.filter(|agent| self.serves && u64::from(**agent) * 3 % 10 == phase) {
                 self.watch.on_ping(now, &Ping { node_id: agent.to_string().into(), index, ..self.ping.clone() });
             }
             let mut actions = TaskActions::new();
@@ -344,4 +378,31 @@ fn pings_do_not_keep_up_the_node_of_an_agent_that_never_publishes() {
     fleet.ping.may_list = false;
     fleet.run(121.0);
     assert!(!fleet.with_watch(|watch, at| watch.delays_down(at, "a")));
+}
+
+#[test]
+fn agents_without_pings_outlast_a_firewall() {
+    for (all, old) in [("ab", "ab"), ("abcde", "abcde"), ("abcde", "cde")] {
+        for start in 0..20 {
+            let mut fleet = Fleet::of(&["one", "two", "web", "web", "web"][..all.len()]);
+            fleet.downgrade(old);
+            fleet.run(f64::from(start));
+            assert_eq!((&*fleet.hear("", 60.0), fleet.is_degraded()), (all, true), "{old} {start}");
+            fleet.elect(true);
+            assert_eq!([fleet.run(30.0), fleet.hear(all, 5.0)], [all, all]);
+            assert_eq!((&*fleet.unlisted, fleet.is_degraded()), ("", false));
+        }
+    }
+}
+
+#[test]
+fn a_single_agent_without_pings_goes_with_its_heartbeat() {
+    for start in 0..20 {
+        let mut fleet = Fleet::of(&["one", "two", "web"]);
+        fleet.downgrade("abc");
+        fleet.run(f64::from(start));
+        assert_eq!([fleet.hear("bc", 9.0), fleet.run(26.0)], ["abc", "bc"]);
+        assert!(!fleet.is_degraded());
+        assert_eq!(fleet.hear("abc", 0.5), "abc");
+    }
 }

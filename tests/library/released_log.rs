@@ -25,6 +25,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-63", 63),
     ("command-64", 64),
     ("command-66", 66),
+    ("command-67", 67),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

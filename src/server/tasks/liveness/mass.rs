@@ -24,6 +24,8 @@ const MINORITY_WAIT: Duration = Duration::from_secs(3600);
 const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
 /// Number of heard agents that stand for those whose next heartbeat is not due yet.
 const SAMPLE_MIN: usize = 10;
+/// The longest wait for those heartbeats. It covers the default TTLs of a small fleet.
+const OPEN_MAX: Duration = Duration::from_secs(25);
 
 /// The number of agents that are falling silent.
 pub(super) enum Verdict {
@@ -93,9 +95,14 @@ impl LivenessWatch {
                 Some(true) => {}
             }
         }
-        let is_mass = |more: usize| is_a_third(silent.len() + more, heard) || are_all(missing + more, heard);
-        if !is_mass(0) {
-            return if heard < SAMPLE_MIN && is_mass(unknown) { Verdict::Open } else { Verdict::Few };
+        let is_mass =
+            |lost: usize, heard: usize| is_a_third(silent.len() + lost, heard) || are_all(missing + lost, heard);
+        let may_wait = at.now.since(*self.open_since.get_or_insert(at.now)) < OPEN_MAX;
+        if may_wait && heard < SAMPLE_MIN && is_mass(unknown, heard) != is_mass(0, heard + unknown) {
+            return Verdict::Open;
+        }
+        if !is_mass(0, heard) {
+            return Verdict::Few;
         }
         self.remnant = None;
         self.mark(&silent, true);

@@ -92,6 +92,8 @@ pub(in crate::server) struct LivenessWatch {
     remnant: Option<(usize, Instant)>,
     /// Time from which the last agent that fell silent should have been heard.
     missed_from: Instant,
+    /// Time since which silent agents wait for a verdict.
+    open_since: Option<Instant>,
     sweep_at: Option<Instant>,
     /// The changes of contact in the entry in flight.
     in_flight: Option<Vec<(Arc<Node>, Contact)>>,
@@ -107,6 +109,7 @@ impl LivenessWatch {
             clock: SilenceClock::default(),
             remnant: None,
             missed_from: Instant::ZERO,
+            open_since: None,
             sweep_at: None,
             in_flight: None,
         }
@@ -127,7 +130,8 @@ impl LivenessWatch {
             (agent.recorded_slack, agent.published_at) = ((row.slack_secs, at.now + 2 * agent.slack), at.now);
             if at.state.is_pingless(&row.node_id) {
                 agent.heartbeat_ttl = Some(Duration::ZERO);
-                agent.is_expired = at.state.node(&row.node_id).is_none_or(|node| node.status != NodeStatus::Ready);
+                agent.is_expired = row.contact != Contact::Heard
+                    || at.state.node(&row.node_id).is_none_or(|node| node.status != NodeStatus::Ready);
             }
             if is_among_many && has_kept(at, row) {
                 let lasted = u64::try_from(at.wall.unix_nanos().saturating_sub(row.since)).unwrap_or(0);
@@ -143,7 +147,7 @@ impl LivenessWatch {
     }
 
     fn stop(&mut self) {
-        (self.agents, self.newcomers, self.remnant, self.sweep_at) = Default::default();
+        (self.agents, self.newcomers, self.remnant, self.open_since, self.sweep_at) = Default::default();
     }
 
     /// Records a ping.
@@ -252,11 +256,11 @@ impl LivenessWatch {
         if changes.iter().any(|(_, contact)| *contact == Contact::Silent) {
             match self.detect_mass(at) {
                 Verdict::Mass => changes = self.changes(at, false),
-                Verdict::Open => {
-                    changes.retain(|(id, contact)| *contact != Contact::Silent || !at.state.is_pingless(id))
-                }
+                Verdict::Open => changes.retain(|(_, contact)| *contact != Contact::Silent),
                 Verdict::Few => {}
             }
+        } else {
+            self.open_since = None;
         }
         changes.extend(self.arrivals(at));
         if !changes.is_empty() {

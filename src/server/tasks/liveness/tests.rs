@@ -382,7 +382,7 @@ fn pings_do_not_keep_up_the_node_of_an_agent_that_never_publishes() {
 
 #[test]
 fn agents_without_pings_outlast_a_firewall() {
-    for (all, old) in [("ab", "ab"), ("abcde", "abcde"), ("abcde", "cde")] {
+    for (all, old) in [("ab", "ab"), ("abcde", "abcde"), ("abcde", "cde"), ("ab", "b"), ("abcde", "bcde")] {
         for start in 0..20 {
             let mut fleet = Fleet::of(&["one", "two", "web", "web", "web"][..all.len()]);
             fleet.downgrade(old);
@@ -404,5 +404,15 @@ fn a_single_agent_without_pings_goes_with_its_heartbeat() {
         assert_eq!([fleet.hear("bc", 9.0), fleet.run(26.0)], ["abc", "bc"]);
         assert!(!fleet.is_degraded());
         assert_eq!(fleet.hear("abc", 0.5), "abc");
+    }
+}
+
+#[test]
+fn two_deaths_among_agents_without_pings_are_no_mass_silence() {
+    for start in 0..20 {
+        let mut fleet = Fleet::of(&["web"; 7]);
+        fleet.downgrade("cdefg");
+        fleet.run(f64::from(start));
+        assert_eq!((&*fleet.hear("cdefg", 25.0), fleet.is_degraded()), ("cdefg", false), "{start}");
     }
 }

@@ -51,7 +51,8 @@ impl ServiceUser {
         let whole = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         let may = |path: &Path, bits| fs::metadata(path).map_or(true, |meta| self.may(&meta, bits));
         let has_acl = |path: &Path| rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
-        may(&whole, READ) && whole.ancestors().skip(1).all(|folder| may(folder, ENTER) || has_acl(folder))
+        (may(&whole, READ) || has_acl(&whole))
+            && whole.ancestors().skip(1).all(|folder| may(folder, ENTER) || has_acl(folder))
     }
 
     /// Whether the user may read and write a file, or read, write and search a directory.

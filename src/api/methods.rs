@@ -254,6 +254,7 @@ methods! {
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
     "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;

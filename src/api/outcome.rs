@@ -149,6 +149,8 @@ pub enum Effect {
     Reload,
     /// Finish the calls in progress and shut down, as SIGTERM does.
     Drain,
+    /// Replaces the reply with the counts of the heaviest clients.
+    ReportUsage,
     /// Does nothing, and no handler returns it: the leader derives the work of re-encryption from the state.
     Reseal,
     /// Does nothing, and no handler returns it: every server sets a key aside when it applies the removal.

@@ -4,10 +4,11 @@ use smallvec::SmallVec;
 
 use crate::state::State;
 use crate::state::var::usage::VarUsage;
+use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
 use super::ServerInfo;
-use super::answer::{HandlerError, coded};
+use super::answer::HandlerError;
 
 /// The quotas; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,7 +86,8 @@ impl Quotas {
             ),
         ] {
             if most > 0 && after > most && after > before {
-                return Err(coded(400, format_args!("namespace {namespace} may have {most} {what} ({key})")));
+                let text = with_status(400, format_args!("namespace {namespace} may have {most} {what} ({key})"));
+                return Err(HandlerError::new(ErrorKind::OverQuota, text));
             }
         }
         Ok(())

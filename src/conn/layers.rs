@@ -292,11 +292,25 @@ impl Conn {
             Layer::Http(http) => http.eof(&mut layer_cx),
             Layer::Proxied(_) => self.proxied_ended("EOF"),
             Layer::Dialling { .. } => self.refuse(Cause::Handshake, "EOF"),
-            Layer::Handshake(_) if !untouched => self.refuse(Cause::Handshake, "EOF"),
+            Layer::Handshake(_) if !untouched => self.refuse(Cause::Disconnected, "EOF"),
             Layer::Sniff(_) | Layer::Handshake(_) => self.end(),
             Layer::Waiting { byte: FirstByte::Raft, .. } => self.end(),
             // The call may still be acknowledged and answered.
             Layer::Waiting { .. } | Layer::AwaitingAdmission(_) | Layer::Over => {}
+        }
+    }
+
+    /// Handles the loss of the socket, which is an ordinary way for a client to leave.
+    pub(super) fn socket_failed(&mut self, now: Instant, error: &str) {
+        let (mut layer_cx, layer) = self.parts(now);
+        match layer {
+            Layer::Sniff(_) | Layer::Handshake(_) => self.refuse(Cause::Disconnected, error),
+            Layer::Single(single) => {
+                layer_cx.events.push_back(report(Cause::Disconnected, error));
+                single.failure(&mut layer_cx, None);
+            }
+            Layer::Streams(streams) => streams.disconnect(&mut layer_cx, error),
+            _ => self.failure(now, error),
         }
     }
 
@@ -308,7 +322,7 @@ impl Conn {
             Layer::Raft(link) => link.fail(&mut layer_cx, error),
             Layer::Proxied(_) => self.proxied_ended(error),
             Layer::Waiting { .. } | Layer::AwaitingAdmission(_) => self.end(),
-            Layer::Single(single) => single.failure(&mut layer_cx, error),
+            Layer::Single(single) => single.failure(&mut layer_cx, Some(error)),
             Layer::Streams(streams) => streams.failure(&mut layer_cx, error),
             Layer::Http(http) => http.failure(&mut layer_cx),
             Layer::Over => {}
@@ -317,11 +331,16 @@ impl Conn {
 
     pub(super) fn timeout(&mut self, now: Instant) {
         let leaves = self.drain_requested;
+        // Browsers open connections in advance, and may never use them.
+        let is_spare = self.is_http && self.tls.as_ref().is_some_and(|tls| tls.is_untouched());
         let (mut layer_cx, layer) = self.parts(now);
         match layer {
             // The connection was draining, and no request arrived.
             Layer::Sniff(Some(deadline)) | Layer::Handshake(Some(deadline)) if leaves && *deadline <= now => self.end(),
             Layer::Sniff(Some(deadline)) if *deadline <= now => self.refuse(Cause::FirstByte, TIMEOUT),
+            Layer::Handshake(Some(deadline)) if is_spare && *deadline <= now => {
+                self.refuse(Cause::Disconnected, TIMEOUT)
+            }
             Layer::Handshake(Some(deadline)) if *deadline <= now => self.refuse(Cause::Handshake, TIMEOUT),
             Layer::Dialling { deadline, .. } if *deadline <= now => self.refuse(Cause::Handshake, TIMEOUT),
             Layer::Waiting { deadline: Some(deadline), .. } if *deadline <= now => self.end(),

@@ -373,7 +373,7 @@ impl Conn {
 
     /// Handles a socket failure. `error` is the operating system's message.
     pub fn handle_failure(&mut self, now: Instant, error: &str) {
-        self.failure(now, error);
+        self.socket_failed(now, error);
         self.settle(now);
         if self.flush_until.is_some() {
             self.close(now);

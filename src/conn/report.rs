@@ -1,6 +1,6 @@
-//! Log messages about connections. Texts and levels match Nomad's, so that operators' filters keep working.
+//! Log messages about connections. Texts match Nomad's, so that operators' filters keep working.
 //!
-//! Rules: R1.14 to R1.50. EOF and "closed" are never reported (R1.102).
+//! Rules: R1.14 to R1.50. A client that goes away, in whatever manner, causes no warning or error (R1.102).
 
 use log::Level;
 
@@ -67,6 +67,12 @@ pub enum Cause {
     Certificate,
     /// A server in a relay's configuration belongs to another cluster than the one that the relay uses.
     OtherCluster,
+    /// A client has reset its connection, closed it within a message, or stopped answering.
+    Disconnected,
+    /// A client lacks a permission or a valid token.
+    Denied,
+    /// A call exceeds a limit or a quota.
+    OverLimit,
 }
 
 impl Cause {
@@ -83,14 +89,15 @@ impl Cause {
             | Cause::Stray
             | Cause::Proxy
             | Cause::Unread
+            | Cause::OverLimit
             | Cause::MoveFailed
             | Cause::Certificate
             | Cause::OtherCluster
             | Cause::HttpWithoutTls
             | Cause::HttpInClear
             | Cause::HttpCrowded => Level::Warn,
-            Cause::Moved | Cause::MoveRecovered => Level::Info,
-            Cause::Http => Level::Debug,
+            Cause::Moved | Cause::MoveRecovered | Cause::FirstByte | Cause::Http | Cause::Denied => Level::Info,
+            Cause::Disconnected => Level::Debug,
             _ => Level::Error,
         }
     }
@@ -125,6 +132,9 @@ impl Cause {
             Cause::OtherCluster => "a server belongs to another cluster",
             Cause::Certificate => "denied a call because of the caller's certificate",
             Cause::Unread => "closing connection, its client has too many unread replies",
+            Cause::Disconnected => "client disconnected",
+            Cause::Denied => "denied a client's call",
+            Cause::OverLimit => "refused a client's call because of a limit",
             Cause::Moved => "transfer successful",
             Cause::MoveRecovered => "transfer failed: connection recovered",
             Cause::MoveFailed => "transfer failed: connection closed",

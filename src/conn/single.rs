@@ -53,9 +53,9 @@ impl Single {
         self.act(layer_cx, Stream::finished);
     }
 
-    pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+    pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>, error: Option<&str>) {
         self.act(layer_cx, |stream, cx| {
-            stream.lost(cx, Some(error));
+            stream.lost(cx, error);
             Disposition::Reset
         });
     }

@@ -101,8 +101,13 @@ impl Streams {
 
     /// Ends the session. Reports an error only if the input ended within a frame (R1.36).
     pub(super) fn eof(&mut self, layer_cx: &mut LayerContext<'_>) {
-        let cut = self.mux.is_within_frame().then_some("unexpected EOF");
-        self.end(layer_cx, cut);
+        if self.mux.is_within_frame() { self.disconnect(layer_cx, "unexpected EOF") } else { self.end(layer_cx, None) }
+    }
+
+    /// Ends the session of a peer that is gone. That is a fault only if the peer is a server that we have dialled.
+    pub(super) fn disconnect(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+        layer_cx.events.push_back(report(if self.dialled { Cause::Dialled } else { Cause::Disconnected }, error));
+        self.end(layer_cx, None);
     }
 
     pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
@@ -323,7 +328,8 @@ impl Streams {
             }
             session::Event::Reset(stream) => {
                 self.act(layer_cx, stream, |stream, cx| {
-                    stream.lost(cx, Some("connection reset"));
+                    // Clients and forwarders cancel a call by a reset.
+                    stream.lost(cx, None);
                     Disposition::Open
                 });
                 self.forget(stream);
@@ -338,6 +344,9 @@ impl Streams {
                 self.peer_gone = true;
                 layer_cx.events.push_back(Event::GoesAway);
                 self.give_up_waiting(layer_cx);
+            }
+            session::Event::Ended(reason @ (EndReason::KeepaliveTimeout | EndReason::OpenTimeout)) => {
+                self.disconnect(layer_cx, text(&reason))
             }
             session::Event::Ended(reason) => self.end(layer_cx, Some(text(&reason))),
         }

@@ -21,6 +21,7 @@
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
 //! | `relay` | the parts that only a relay uses |
 //! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
+//! | `usage` | the calls, bytes and refusals of each client |
 //! | `report` | health, statistics and status for operators |
 
 pub(crate) mod calls;
@@ -41,6 +42,7 @@ pub(crate) mod tables;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
+mod usage;
 pub(crate) mod waiting;
 
 use std::sync::Arc;
@@ -73,6 +75,7 @@ use self::relay::role::RelayRole;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
 use self::report::status::UnitStatus;
+use self::report::top::TopCalls;
 use self::streams::ServedStreams;
 use self::streams::events::EventBuffer;
 use self::tables::calls::Calls;
@@ -118,6 +121,7 @@ pub struct Server {
     restores: Restores,
     /// The calls that wait for the result of a reload.
     reload_calls: Vec<CallId>,
+    top_calls: TopCalls,
     // Other servers.
     dials: Dials,
     peers: Peers,
@@ -163,6 +167,7 @@ impl Server {
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
             reload_calls: Vec::new(),
+            top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,

@@ -131,6 +131,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     any_server("Holdfast.ServiceMaintenance"),
     unstamped_write("Holdfast.ServicePublish"),
     read("Holdfast.ServiceSummaries"),
+    local("Holdfast.Top"),
     write("Holdfast.VariablesTxn"),
     read("HostVolume.List"),
     read("Job.List"),

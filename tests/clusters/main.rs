@@ -35,4 +35,5 @@ mod sessions;
 mod slow_disks;
 mod space;
 mod stored_secrets;
+mod top;
 mod unlisting;

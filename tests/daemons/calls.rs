@@ -209,7 +209,7 @@ fn a_peer_that_answers_no_ping_is_dropped() {
     polite.until("a ping", |received| received.pings == [0]);
     silent.until_closed();
     assert!(from.elapsed() > Duration::from_secs(35), "{:?}", from.elapsed());
-    assert!(daemon.log.until("multiplex_v2 conn accept failed").contains("keepalive timeout"));
+    assert!(daemon.log.until("keepalive timeout").contains(" DEBUG "));
     let stream = polite.open();
     polite.call(stream, "Status.Ping", &json!({})).ok();
 }

@@ -43,13 +43,13 @@ fn first_byte_timeout_closes_and_logs() {
     refused(&daemon, b"");
     let took = from.elapsed();
     assert!(took >= Duration::from_millis(390), "{took:?}");
-    let line = logged(&daemon, "ERROR", "failed to read first RPC byte");
+    let line = logged(&daemon, "INFO", "failed to read first RPC byte");
     assert!(line.contains("timeout"), "{line}");
     // R1.16: after the byte silence is legal.
     let mut conn = RpcConn::dial(daemon.rpc, 1);
     assert!(conn.peer.stays_silent(Duration::from_millis(1200)));
     ping(&mut conn);
-    assert_eq!(daemon.log.errors().len(), 1);
+    assert_eq!(daemon.log.errors(), Vec::<String>::new());
 }
 
 // R1.14
@@ -68,7 +68,7 @@ fn zero_handshake_timeout_keeps_silent_connections_open() {
 
 // R1.15, R1.102
 #[test]
-fn reset_is_logged_as_an_error_and_eof_is_not() {
+fn neither_a_reset_nor_eof_is_an_error() {
     let daemon = Daemon::start("");
     let beginnings: [&[u8]; 6] = [b"", &[1], &[3], &[5], &[6], &[6, 0, 1, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0]];
     for bytes in beginnings {
@@ -81,7 +81,7 @@ fn reset_is_logged_as_an_error_and_eof_is_not() {
     daemon.until_metric("holdfast.rpc.request", 1.0);
     assert_eq!(daemon.log.errors(), Vec::<String>::new());
     Peer::dial(daemon.rpc).abort();
-    logged(&daemon, "ERROR", "failed to read first RPC byte");
+    logged(&daemon, "DEBUG", "client disconnected");
 }
 
 // R1.17, R1.20, R1.27, R1.29
@@ -130,11 +130,9 @@ fn malformed_input_is_logged_with_its_protocols_message() {
     let header = msgpack::pack(&json!({ "Method": "Event.Stream" }));
     let call = rpc::call_bytes(1, "Status.Ping", &json!({}));
     let syn = frame(1, 1, 1, 0);
-    let cut = [&[6][..], &syn[..5]].concat();
-    let cases: [(&str, Vec<u8>, &str); 9] = [
+    let cases: [(&str, Vec<u8>, &str); 8] = [
         ("version", vec![3, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "multiplex conn accept failed"),
         ("type", vec![6, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "multiplex_v2 conn accept failed"),
-        ("cut within a frame", cut, "multiplex_v2 conn accept failed"),
         ("kind", [&[6][..], &syn, &frame(0, 0, 1, 1), &[2]].concat(), "multiplex_v2 unrecognized first RPC byte"),
         ("call", vec![1, 0xc1, 0xc1], "RPC error"),
         ("call in a stream", [&[3][..], &syn, &frame(0, 0, 1, 2), &[0xc1, 0xc1]].concat(), "RPC error"),
@@ -363,11 +361,12 @@ fn alert(daemon: &Daemon, config: &Arc<ClientConfig>) -> AlertDescription {
 fn failed_handshake_is_logged_and_alerts_the_client() {
     let secure = Secure::start("", "[rpc]\nhandshake_timeout = \"700ms\"");
     let (daemon, failed) = (&secure.daemon, "failed TLS handshake");
-    let mut lines = 0;
+    let (mut lines, mut errors) = (0, std::collections::BTreeSet::new());
     let mut one_more = |what: &str| {
         lines += 1;
         let line = daemon.log.until_count(failed, lines);
-        assert!(line.contains(" WARN ") && line.contains("error="), "{what}: {line}");
+        let is_new = errors.insert(line.split_once("error=").unwrap().1.to_owned());
+        assert!(line.contains(if is_new { " WARN " } else { " DEBUG " }), "{what}: {line}");
     };
     // Those who speak TLS hear why.
     for versions in [&[&rustls::version::TLS12][..], &[&rustls::version::TLS13][..]] {

@@ -160,7 +160,9 @@ fn proxy_header_is_required_from_listed_sources_and_refused_from_others() {
         let local = peer.local;
         assert!(is_rejected(peer), "{error}");
         let line = daemon.log.until_count(NO_HEADER, nth + 1);
-        assert!(line.contains(&format!("remote_addr={local} error=\"{error}\"")) && line.contains(" WARN "), "{line}");
+        // The second and the last case repeat the error before them.
+        let level = if matches!(nth, 1 | 4) { " DEBUG " } else { " WARN " };
+        assert!(line.contains(&format!("remote_addr={local} error=\"{error}\"")) && line.contains(level), "{line}");
     }
     daemon.until_metric("holdfast.proxy.reject", 5.0);
     // From elsewhere nothing in a header is believed.

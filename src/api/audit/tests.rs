@@ -261,7 +261,7 @@ proptest! {
 #[test]
 fn every_method_and_route_that_changes_something_is_recorded() {
     const READS: &str = "Get List Read Stat Health Members Peers Leader Ping Servers Conditions Connections AgentSelf \
-        Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs";
+        Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs Top";
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
         READS.split(' ').any(|word| verb.contains(word)) || name == "Holdfast.Relay"

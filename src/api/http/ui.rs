@@ -25,7 +25,7 @@ macro_rules! files {
 /// All files. The first is the page itself, which is served for every path below `/ui/` that names no file.
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "dom.js" "editor.js" "events.js" "icon.svg" "list.js"
-    "locks.js" "main.js" "metrics.js" "node.js" "nodes.js" "overview.js" "plot.js" "problems.js" "rights.js"
+    "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js" "overview.js" "plot.js" "problems.js" "rights.js"
     "services/instances.js" "services/views.js" "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 

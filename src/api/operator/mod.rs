@@ -6,3 +6,4 @@ pub(crate) mod keyring;
 pub(super) mod raft;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+pub(super) mod top;

@@ -28,6 +28,13 @@ pub enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
     #[command(after_help = "Example: holdfast operator connections --json | jq length")]
     Connections,
+    /// Show the heaviest clients of the last five minutes by calls, bytes and refusals
+    #[command(after_help = "Example: holdfast operator top --limit 3")]
+    Top {
+        /// Number of rows in each list, at most 50
+        #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=50))]
+        limit: u8,
+    },
     /// Show a relay's calls and streams, and their servers; works only on the relay's machine
     #[command(after_help = "Example: holdfast --address 127.0.0.1:4647 operator relay")]
     Relay {

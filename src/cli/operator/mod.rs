@@ -4,6 +4,7 @@ mod database;
 mod keyring;
 mod recover;
 mod snapshot;
+mod top;
 
 use std::io::Write;
 
@@ -32,6 +33,7 @@ use crate::wire::msgpack::Raw;
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorCommand) -> Result<Exit, Failure> {
     match command {
         OperatorCommand::Connections => connections(context, out),
+        OperatorCommand::Top { limit } => top::run(context, out, *limit),
         OperatorCommand::Relay { command: None } => relay(context, out),
         OperatorCommand::Relay { command: Some(RelayCommand::Move { server }) } => {
             let request = RelayMoveRequest { server: server.clone(), query: context.query() };

@@ -97,7 +97,7 @@ fn truncated_request_is_reported_on_failure_but_not_on_eof() {
         rig.bytes(&whole[..at]);
         rig.conn.handle_failure(rig.now, "reset");
         rig.settle();
-        assert_eq!((rig.causes(), rig.is_closed()), (vec![Cause::Rpc], true));
+        assert_eq!((rig.causes(), rig.is_closed()), (vec![Cause::Disconnected], true));
     }
 }
 

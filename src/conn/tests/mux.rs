@@ -186,7 +186,7 @@ fn unread_replies_hold_up_no_other_stream() {
     assert!(has_room(&rig, 300_000, 300_000) && !has_room(&rig, 300_000, 299_999));
 }
 
-// R1.45: an RST is told and drops the call; the session lives.
+// R1.45: an RST drops the call without a report; the session lives.
 #[test]
 fn a_reset_drops_the_call_and_no_other() {
     let mut rig = v2();
@@ -194,7 +194,7 @@ fn a_reset_drops_the_call_and_no_other() {
     rig.bytes(&frame(WINDOW, RST, 1, 0));
     assert!(rig.events.ends_with(&[Event::Gone(id(1))]));
     rig.bytes(&frame(WINDOW, RST, 5, 0));
-    assert_eq!(rig.causes(), [Cause::Rpc, Cause::Rpc]);
+    assert_eq!(rig.causes(), []);
     rig.frames();
     answer(&mut rig, 1, 1, Answer::Body(&[0xc0]));
     assert_eq!(rig.frames(), []);
@@ -225,7 +225,7 @@ fn a_message_over_the_cap_resets_its_stream_alone() {
 // R1.36, R1.102
 #[test]
 fn eof_is_reported_only_within_a_frame() {
-    for (cut, causes) in [(0, vec![]), (5, vec![Cause::MultiplexV2Accept]), (14, vec![Cause::MultiplexV2Accept])] {
+    for (cut, causes) in [(0, vec![]), (5, vec![Cause::Disconnected]), (14, vec![Cause::Disconnected])] {
         let mut rig = v2();
         rig.bytes(&open(1, &v2_call(1)));
         rig.bytes(&open(3, &v2_call(1))[..cut]);
@@ -237,7 +237,7 @@ fn eof_is_reported_only_within_a_frame() {
     rig.conn.handle_failure(rig.now, "reset");
     rig.settle();
     assert_eq!(rig.fields(), ["error=\"reset\""]);
-    assert_eq!(rig.causes(), [Cause::MultiplexAccept]);
+    assert_eq!(rig.causes(), [Cause::Disconnected]);
 }
 
 // R1.35; R1.42: the GoAway is flushed.
@@ -261,7 +261,7 @@ fn a_peer_that_does_not_answer_pings_is_dropped() {
     rig.pass(Duration::from_secs(30));
     assert_eq!(rig.frames(), [(FrameType::Ping, SYN, 0, vec![0; 4])]);
     rig.pass(Duration::from_secs(10));
-    assert_eq!(rig.causes(), [Cause::MultiplexV2Accept]);
+    assert_eq!(rig.causes(), [Cause::Disconnected]);
     assert_eq!(rig.fields(), ["error=\"keepalive timeout\""]);
     assert!(rig.is_closed());
 }

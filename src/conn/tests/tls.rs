@@ -307,7 +307,7 @@ fn an_end_before_the_handshake_is_silent() {
     let mut rig = layer_cx.rig();
     rig.bytes(&[0x04, 0x16]);
     rig.eof();
-    assert_eq!(rig.causes(), [Cause::Handshake]);
+    assert_eq!(rig.causes(), [Cause::Disconnected]);
 }
 
 // R1.18, R1.19

@@ -27,6 +27,7 @@ use crate::server::io::Output;
 use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::{Call, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
+use crate::server::usage::logged::RefusalKey;
 
 /// The data for one audit line.
 struct AuditRecord<'a> {
@@ -219,7 +220,8 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
     } else if error.is_empty() {
         cx.outputs.log(Level::Info, format!("audit: {line}"));
     } else {
-        cx.outputs.log_limited(cx.now, Cause::Rpc, Level::Warn, format!("audit: {line}"));
+        let key = RefusalKey::new(record.caller.peer.ip(), Cause::Rpc, (record.method, &subject.accessor));
+        cx.outputs.log_once(cx.now, key, Level::Warn, format_args!("audit: {line}"));
     }
     if let Some(active) = cx.calls.active(id) {
         active.is_audited = true;

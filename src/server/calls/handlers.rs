@@ -18,8 +18,9 @@ use crate::base::time::WallTime;
 use crate::forward::route::OtherRegion;
 use crate::forward::servers::Servers;
 use crate::state::State;
-use crate::wire::body::query::{RouteFields, route_fields};
+use crate::wire::body::query::{RouteFields, route_fields_and_token};
 
+use super::accounting::account_of;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;
@@ -107,14 +108,16 @@ pub(in crate::server) fn begin(
     caller: Arc<Caller>,
 ) -> CallId {
     cx.outputs.metrics.count(Id::RpcRequest);
-    let (caller, fields) = routing(cx, caller, read_fields(method, &body, base), &body);
-    cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields)
+    let mut token: &[u8] = &[];
+    let (caller, fields) = routing(cx, caller, read_fields(method, &body, base, &mut token), &body);
+    let account = account_of(cx, method, &caller, &fields, token);
+    cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields, Some(account))
 }
 
-/// Reads the routing fields of a request.
-pub(super) fn read_fields(method: &Method, body: &[u8], base: u64) -> ReadFields {
+/// Reads the routing fields of a request, and with them its token.
+pub(super) fn read_fields<'a>(method: &Method, body: &'a [u8], base: u64, token: &mut &'a [u8]) -> ReadFields {
     if method.access != Access::Local {
-        return Some(route_fields(body, base));
+        return Some(route_fields_and_token(body, base, token));
     }
     // Other fields do not apply to a local method.
     let local = |RouteFields { region, forwarded, hop, caller, .. }| RouteFields {
@@ -124,7 +127,7 @@ pub(super) fn read_fields(method: &Method, body: &[u8], base: u64) -> ReadFields
         caller,
         ..RouteFields::default()
     };
-    (OtherRegion::of(method) != OtherRegion::Ignored).then(|| route_fields(body, base).map(local))
+    (OtherRegion::of(method) != OtherRegion::Ignored).then(|| route_fields_and_token(body, base, token).map(local))
 }
 
 /// Returns the original caller and the routing fields of a request. `noted` holds its forwarder's note, if any.

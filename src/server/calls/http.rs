@@ -19,6 +19,7 @@ use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
+use crate::conn::report::Cause;
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
 use crate::wire::class::ErrorCode;
@@ -27,6 +28,8 @@ use crate::wire::http::{HttpReply, HttpRequest};
 use crate::server::conns::http_cache::{CachedResponse, compress};
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::http_stream::{HttpCall, ResponseKind};
+use crate::server::usage::Usage;
+use crate::server::usage::logged::RefusalKey;
 
 const JSON: &str = "application/json";
 
@@ -82,6 +85,7 @@ impl StreamContext<'_> {
         })?;
         match plan {
             Plan::Reply(reply) => {
+                self.count_without_call(conn, request.body.len(), &reply);
                 self.http_send(conn, reply, paths::accepts_gzip(&request));
                 None
             }
@@ -106,6 +110,18 @@ impl StreamContext<'_> {
                 Some(HttpWork::Stream(HttpCall { method, argument, form: ResponseKind::Restored, upload }))
             }
         }
+    }
+
+    /// Attributes a request that needs no call to its client, and logs it if it is refused.
+    pub(in crate::server) fn count_without_call(&mut self, conn: ConnId, request_bytes: usize, reply: &HttpReply) {
+        let Some(peer) = self.conns.caller_of(conn).map(|caller| caller.peer) else { return };
+        let (status, mut usage) = (reply.status, Usage::call(request_bytes, reply.body.len()));
+        if matches!(status, 403 | 413 | 421 | 429) {
+            usage.refusals = 1;
+            let key = RefusalKey::new(peer.ip(), Cause::Http, status);
+            self.outputs.log_cause_once(self.now, key, format_args!("remote_addr={peer} status={status}"));
+        }
+        self.outputs.usage.add_by_address(self.now, peer.ip(), "(http)", usage);
     }
 
     /// Renders and sends a call's reply. `shared` is true if other calls wait for the same reply.

@@ -1,5 +1,6 @@
 //! The steps of a call on this server: parsing it, running its handler, proposing its write, replying and auditing.
 
+pub(super) mod accounting;
 pub(super) mod audit;
 pub(super) mod handlers;
 pub(super) mod http;

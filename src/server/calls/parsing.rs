@@ -19,6 +19,7 @@ use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::msgpack::Decoder;
 use crate::wire::patch::{Patch, text_at};
 
+use super::accounting::{SECRET_BYTES, account_of};
 use super::handlers::{read_fields, routing};
 use super::http::patch_request;
 use crate::forward::route::RouteStatus;
@@ -67,11 +68,13 @@ impl LargeRequest {
     }
 
     fn read(&self, method: &Method, body: &[u8], base: u64, view: Option<RenderOptions>) -> ParsedRequest {
-        let fields = read_fields(method, body, base);
+        let mut token: &[u8] = &[];
+        let fields = read_fields(method, body, base, &mut token);
         let is_stamped = matches!(&fields, Some(Ok(fields)) if fields.stamp.is_some());
         ParsedRequest {
             body: body.into(),
             fields,
+            token: token.iter().copied().take(SECRET_BYTES + 1).collect(),
             note: CallerNote::find(body).and_then(|note| note.attach(b"", &Patch::default())).unwrap_or_default(),
             audit: self.is_audited.then(|| Box::new(Extract::of(method.name, body))),
             content_hash: is_stamped.then(|| replay::content_hash(body)),
@@ -100,6 +103,8 @@ pub(in crate::server) fn adopt(cx: &mut ServerContext<'_>, id: CallId, parsed: P
     let Some(active) = cx.calls.active(id) else { return Ok(()) };
     let (query, since) = (active.query.clone(), active.since);
     let (caller, fields) = routing(cx, Arc::clone(&query.caller), parsed.fields, &parsed.note);
+    let account = account_of(cx, query.method, &caller, &fields, &parsed.token);
+    cx.calls.set_account(id, account);
     let never_parks = query.method.access != Access::Write && parsed.body.len() > PARKED_BYTES_MAX;
     if let Some(active) = cx.calls.active(id) {
         *active = ActiveCall::new(since, Query { body: parsed.body, caller, ..query }, fields);

@@ -9,7 +9,7 @@ use crate::base::metric::Id;
 use crate::conn::Answer;
 use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 
-use super::audit;
+use super::{accounting, audit};
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
@@ -48,6 +48,7 @@ pub(in crate::server) fn deliver(
         Phase::Parked { .. } => false,
     };
     audit::answer(cx, call, parked, (result, code));
+    accounting::answered(cx, call, parked, result, code.kind);
     let mut name = parked.map_or("", |query| query.method.name);
     if let Phase::Active(active) = &call.phase {
         name = active.query.method.name;

@@ -301,8 +301,8 @@ impl Connections {
         let peer = info.peer;
         let limit = self.rpc_counts.streaming_limit_of(&place).unwrap_or_default();
         let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
-        let fields = format_args!("remote_addr={peer} stream_limit={limit} option={option} key={key:?}");
-        outputs.log_cause(now, cause, fields);
+        let fields = format_args!(" stream_limit={limit} option={option} key={key:?}");
+        outputs.refuse_client(now, peer, cause, &key, fields);
         self.with(now, id, |now, c| c.close(now));
     }
 
@@ -327,6 +327,7 @@ impl Connections {
                 format!(" option={}", option_of(listener))
             }
         };
-        outputs.log_cause(now, cause, format_args!("remote_addr={peer} limit={limit}{option} key={key:?}"));
+        let fields = format!(" limit={limit}{option} key={key:?}");
+        outputs.refuse_client(now, peer, cause, &fields, format_args!("{fields}"));
     }
 }

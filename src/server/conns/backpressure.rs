@@ -157,9 +157,8 @@ impl Connections {
             self.unread.forget(&place, other);
             let Some(peer) = self.info_mut(other).map(|info| info.peer) else { continue };
             let (cause, key) = (Cause::Unread, place.to_string());
-            let fields =
-                format_args!("remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}");
-            outputs.log_cause(now, cause, fields);
+            let fields = format_args!(" unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}");
+            outputs.refuse_client(now, peer, cause, &key, fields);
             self.with(now, other, |now, c| c.close(now));
         }
     }

@@ -418,8 +418,16 @@ impl Connections {
         }
         let Some(info) = self.info_mut(id) else { return };
         let (peer, space) = (info.peer, if report.fields.is_empty() { "" } else { " " });
-        let fields = format_args!("remote_addr={peer}{space}{}{}", report.fields, report.remark());
-        outputs.log_cause(now, report.cause, fields);
+        let fields = format_args!("{space}{}{}", report.fields, report.remark());
+        match (report.cause, &info.via) {
+            (Cause::Disconnected, _) if !outputs.log_enabled(Level::Debug) => {}
+            (cause, ConnOrigin::Accepted(_))
+                if !matches!(cause, Cause::Disconnected | Cause::RaftLink | Cause::Stray) =>
+            {
+                outputs.refuse_client(now, peer, cause, &report.fields, fields)
+            }
+            (cause, _) => outputs.log_cause(now, cause, format_args!("remote_addr={peer}{fields}")),
+        }
     }
 
     /// Lists the open connections (R1.3).

@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
+use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
@@ -30,13 +31,15 @@ use crate::server::context::{Next, context, space};
 use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
 use crate::server::io::work::AppliedWrite;
 use crate::server::io::{Output, Work};
+use crate::server::report::top;
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
+use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::class::ErrorCode;
+use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 
@@ -48,6 +51,10 @@ impl Server {
             Ok(method) => method,
             Err(unknown) => {
                 self.outputs.metrics.count(Id::RpcRequestError);
+                if let Some(caller) = self.conns.caller_of(conn) {
+                    let usage = Usage::call(call.body.len(), unknown.0.len());
+                    self.outputs.usage.add_by_address(now, caller.peer.ip(), "(unknown)", usage);
+                }
                 self.conns.with(now, conn, |now, c| {
                     c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
                 });
@@ -76,6 +83,7 @@ impl Server {
             .is_some_and(|active| active.query.method.heartbeat && active.query.method.row().registers)
             && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
         {
+            accounting::over_quota(context!(self, now), id, &why);
             return self.answer_error(now, id, &why);
         }
         self.route_call(now, id);
@@ -90,7 +98,9 @@ impl Server {
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
                 self.refresh_gauges();
                 let mut stream_cx = self.stream_context(now).1;
-                stream_cx.http_send(conn, stream_cx.http_metrics(prometheus, pretty), gzip);
+                let reply = stream_cx.http_metrics(prometheus, pretty);
+                stream_cx.count_without_call(conn, 0, &reply);
+                stream_cx.http_send(conn, reply, gzip);
                 self.outputs.metrics.set(Id::LongestTurn, 0.0);
             }
             Some(HttpWork::Call { method, body, view, unparsed }) => {
@@ -124,7 +134,14 @@ impl Server {
                 self.process_outbound(now);
             }
             Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => self.await_reload(now, id, reply.effects),
-            Next::Answer(reply) => {
+            Next::Answer(reply) if matches!(reply.effects[..], [Effect::ReportUsage]) => {
+                let next = self.top_calls.begin(context!(self, now), &mut self.forwarding, id);
+                self.advance_call(now, id, next);
+            }
+            Next::Answer(mut reply) => {
+                if self.relay.is_some() {
+                    top::add_relay_rows(context!(self, now), id, &mut reply);
+                }
                 let code = reply.code();
                 self.effects_for(now, id, reply.effects);
                 self.answer(now, id, None, &reply.result, code);
@@ -214,6 +231,9 @@ impl Server {
             Outcome::Reply(reply)
                 if self.calls.active(id).is_some_and(|active| sessions::must_take_number(active, &reply)) =>
             {
+                if let (ErrorKind::OverQuota, ReplyResult::Error(text)) = (reply.kind, &reply.result) {
+                    accounting::over_quota(context!(self, now), id, text);
+                }
                 self.effects_for(now, id, reply.effects);
                 proposing::propose(context!(self, now), id, Command::Noop, Finish::Decided(reply.result));
             }
@@ -331,6 +351,7 @@ impl Server {
             relay.lookups.forget(id);
         }
         self.parking.unpark(context!(self, now), id);
+        accounting::abandoned(context!(self, now), id);
         self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
         self.forwarding.cancel_node_call(context!(self, now), id);
         self.forwarding.cancel_forward(context!(self, now), id);
@@ -428,7 +449,7 @@ impl Server {
             Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.
             Effect::Drain => self.outputs.output(Output::Stop),
-            Effect::Reseal | Effect::ForgetKey(_) => {}
+            Effect::Reseal | Effect::ForgetKey(_) | Effect::ReportUsage => {}
         }
     }
 }

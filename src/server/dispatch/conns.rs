@@ -20,6 +20,7 @@ use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
+use crate::server::usage::logged::RefusalKey;
 use crate::wire::first_byte::FirstByte;
 
 /// Time after its request within which a client that half-closes at once, as `nc -N` does, has done so.
@@ -145,9 +146,9 @@ impl Server {
     fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
         match event {
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.relay.is_some() => {
-                let peer = self.conns.peer_of(id);
-                let text = format!("refused a raft link: remote_addr={peer}; cluster.join must not name a relay");
-                self.outputs.log_limited(now, Cause::RaftName, Level::Warn, text);
+                let Some(peer) = self.conns.caller_of(id).map(|caller| caller.peer) else { return };
+                let text = format_args!("refused a raft link: remote_addr={peer}; cluster.join must not name a relay");
+                self.outputs.log_once(now, RefusalKey::new(peer.ip(), Cause::RaftName, ""), Level::Warn, text);
                 self.conns.with(now, id, |now, conn| conn.close(now));
             }
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) => {

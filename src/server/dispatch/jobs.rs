@@ -12,6 +12,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
@@ -186,6 +187,7 @@ impl Server {
                 self.on_group_outcome(now, group, seen, outcome)
             }
             (JobPurpose::Stream(key), JobOutcome::Streaming(outcome)) => {
+                accounting::stream_began(context!(self, now), &mut self.streams, key, &outcome);
                 match &outcome {
                     StreamOutcome::Refuse(message) => {
                         audit::refused_stream(context!(self, now), &self.streams, key, message)
@@ -228,6 +230,7 @@ impl Server {
             }
             // The stream ends with the error in its method's own wrapper.
             JobPurpose::Stream(key) => {
+                accounting::count_stream(context!(self, now), &mut self.streams, key, Some(text));
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(500, text)))
             }
             JobPurpose::Show(showing) => self.stream_context(now).1.http_fail(showing.conn, text),

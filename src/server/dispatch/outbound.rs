@@ -121,6 +121,10 @@ impl Server {
                 }
                 self.peers.machine.regions.extend([self.forwarding.servers.row(region)]);
             }
+            (Purpose::Top(id), how) => {
+                let next = self.top_calls.on_answer(context!(self, now), id, to, how);
+                self.advance_call(now, id, next);
+            }
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (
                 purpose @ (Purpose::Table(_)

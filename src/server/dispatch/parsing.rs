@@ -61,6 +61,7 @@ impl Server {
     pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: &HttpReply) {
         let Some(Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.remove(id) else { return };
         self.conns.set_busy(conn, StreamId(0), None);
+        self.stream_context(now).1.count_without_call(conn, 0, reply);
         self.stream_context(now).1.send_dated(conn, reply);
     }
 }

@@ -4,6 +4,7 @@ use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
@@ -86,6 +87,7 @@ impl Server {
             }
             StreamNext::Refuse(text) => self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text)),
             StreamNext::Deny(text) => {
+                accounting::count_stream(context!(self, now), &mut self.streams, key, Some(&text));
                 audit::refused_stream(context!(self, now), &self.streams, key, text.as_bytes());
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
             }

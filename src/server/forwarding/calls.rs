@@ -399,7 +399,7 @@ impl ActiveCall {
         needs_leader(self.query.method.access, &self.fields) && self.is_for_own_region(settings)
     }
 
-    pub(super) fn is_for_own_region(&self, settings: &Settings) -> bool {
+    pub(in crate::server) fn is_for_own_region(&self, settings: &Settings) -> bool {
         self.fields.region == settings.region || self.fields.region.is_empty()
     }
 

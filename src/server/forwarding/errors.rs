@@ -1,11 +1,14 @@
 //! The errors of calls that no retry can forward.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use crate::base::id::CallId;
 use crate::conn::report::Cause;
 use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::OutboundRequest;
 use crate::forward::retry::{RetryDecision, no_connection};
 use crate::server::context::{Next, ServerContext};
+use crate::server::usage::logged::RefusalKey;
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::rpc::request_head_bytes_max;
 
@@ -13,14 +16,22 @@ use crate::wire::rpc::request_head_bytes_max;
 pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
     let (region, method) = (active.fields.region.clone(), active.query.method.name);
-    cx.outputs.log_cause(cx.now, Cause::Region, format_args!("region={region:?} method={method}"));
+    let peer = active.query.caller.peer;
+    log_unknown_region(cx, peer, &region, method);
     Next::fail("No path to region")
+}
+
+/// Logs that a client has named a region of which no server is known.
+pub(super) fn log_unknown_region(cx: &mut ServerContext<'_>, peer: SocketAddr, region: &str, method: &str) {
+    let key = RefusalKey::new(peer.ip(), Cause::Region, (region, method));
+    cx.outputs.log_cause_once(cx.now, key, format_args!("region={region:?} method={method} remote_addr={peer}"));
 }
 
 /// Logs the servers of a region that were tried in vain, and returns the error that Nomad would give (R8.24).
 pub(super) fn region_unreachable(cx: &mut ServerContext<'_>, region: &str, causes: &[String], error: &str) -> String {
-    let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
-    cx.outputs.log_limited(cx.now, Cause::Region, log::Level::Warn, text);
+    let key = RefusalKey::new(Ipv4Addr::UNSPECIFIED.into(), Cause::Region, region);
+    let text = format_args!("no server of a region can be reached: region={region} tried={causes:?}");
+    cx.outputs.log_once(cx.now, key, log::Level::Warn, text);
     no_connection(error)
 }
 

@@ -76,6 +76,8 @@ pub(super) enum Purpose {
     Stream(Key),
     /// A query whether a node is connected to a server, with the ID of the search.
     NodeSearch(u64),
+    /// A query for a server's counts of its clients, for this call of Holdfast.Top.
+    Top(CallId),
     /// A query for the servers of the named region.
     Peers(String),
     /// This relay's query for the server table, with the number of the discovery slot that sent it.

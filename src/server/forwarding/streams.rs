@@ -11,7 +11,6 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::conn::report::Cause;
 use crate::consensus;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, text_at};
@@ -33,7 +32,7 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
-use super::errors::region_unreachable;
+use super::errors::{log_unknown_region, region_unreachable};
 use super::node_search::SearchResult;
 use super::routing::may_have_new_token;
 use super::trust::{DENIED, NOT_A_MAP};
@@ -178,8 +177,9 @@ impl Forwarding {
             }
             Decision::Region | Decision::NoPathToRegion => {
                 // The handler tells the caller.
-                let fields = format_args!("region={:?} method={}", fields.region, method.name);
-                cx.outputs.log_cause(cx.now, Cause::Region, fields);
+                if let Some(caller) = caller_of_stream(cx, conn, &body) {
+                    log_unknown_region(cx, caller.peer, &fields.region, method.name);
+                }
                 self.serve_stream(cx, key)
             }
             // Followers may learn of a new leader before it is ready, and they do not retry a stream that it refuses.

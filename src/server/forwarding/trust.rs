@@ -13,6 +13,7 @@ use crate::base::id::ConnId;
 use crate::base::network::names_no_other_host;
 use crate::conn::report::Cause;
 use crate::server::context::ServerContext;
+use crate::server::usage::logged::RefusalKey;
 use crate::wire::caller::CallerNote;
 
 use super::Forwarding;
@@ -154,5 +155,5 @@ impl Forwarding {
 /// Logs that a call is refused because of the caller's certificate.
 pub(super) fn log_refusal(cx: &mut ServerContext<'_>, method: &str, caller: &Caller, reason: &str) {
     let fields = format_args!("remote_addr={} method={method:?} reason={reason:?}", caller.peer);
-    cx.outputs.log_cause(cx.now, Cause::Certificate, fields);
+    cx.outputs.log_cause_once(cx.now, RefusalKey::new(caller.peer.ip(), Cause::Certificate, reason), fields);
 }

@@ -35,6 +35,8 @@ pub(in crate::server) enum Source {
 pub struct ParsedRequest {
     pub(in crate::server) body: Arc<[u8]>,
     pub(in crate::server) fields: ReadFields,
+    /// The token, truncated if it is longer than a secret.
+    pub(in crate::server) token: Vec<u8>,
     /// A body that holds only the forwarder's note; empty if there is none.
     pub(in crate::server) note: Vec<u8>,
     pub(in crate::server) audit: Option<Box<Extract>>,

@@ -14,6 +14,7 @@ mod moving;
 mod permissions;
 mod subscribers;
 mod timers;
+mod usage;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,6 +45,7 @@ use self::http_stream::HttpStream;
 use super::conns::StreamUse;
 use super::io::LogLine;
 use super::tasks::restore::{Restores, UPLOAD_IDLE, Upload};
+use super::usage::Account;
 
 use self::bridge::Bridge;
 pub(super) use self::moving::MoveReason;
@@ -90,6 +92,8 @@ pub(super) struct ServedStream {
     moving: Option<Box<Moving>>,
     /// The request that was authorized, kept for rechecking the caller's permission.
     granted: Option<Arc<[u8]>>,
+    /// The account of the client, unless another server serves the stream.
+    account: Option<Arc<Account>>,
     kind: StreamKind,
 }
 
@@ -110,6 +114,7 @@ impl ServedStream {
             resumable: None,
             moving: None,
             granted: None,
+            account: None,
             kind,
         }
     }
@@ -207,7 +212,10 @@ impl ServedStreams {
             }
             Err(unknown) => {
                 cx.outputs.metrics.count(Id::StreamingRequestError);
-                cx.outputs.log_cause(cx.now, Cause::StreamingRpc, format_args!("error={:?}", unknown.0));
+                if let Some(caller) = cx.conns.caller_of(conn) {
+                    let fields = format_args!(" error={:?}", unknown.0);
+                    cx.outputs.refuse_client(cx.now, caller.peer, Cause::StreamingRpc, &unknown.0, fields);
+                }
                 cx.with_conn(conn, |now, c| c.streaming_ack(now, stream, &unknown.0));
             }
         }
@@ -328,6 +336,7 @@ impl ServedStreams {
         self.upload(cx, key, |restores, upload| restores.on_bytes(key, upload, bytes));
         let Some(served) = self.by_key.get(key) else { return };
         let (conn, stream) = (served.conn, served.stream);
+        served.charge(cx, bytes.len(), 0);
         let idle = !served.ending && !cx.restores.is_running(key);
         let due = served.due.map_or(cx.now + UPLOAD_IDLE, |due| extended(due, cx.now, bytes.len(), UPLOAD_IDLE));
         self.set_due(key, idle.then_some(due));
@@ -386,6 +395,7 @@ impl ServedStreams {
             let counted = served.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
             let before = std::mem::replace(&mut served.counted_bytes, counted);
             cx.conns.count_stream_bytes(to.0, before, counted);
+            served.charge(cx, 0, sent);
             if over {
                 // The HTTP response has ended before the stream's messages did.
                 cx.conns.set_busy(to.0, to.1, None);

@@ -18,6 +18,7 @@ use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::forward::outbound::Ticket;
 use crate::forward::retry_budget::RetryBudget;
+use crate::server::usage::Account;
 use crate::state::ApplyResult;
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{RouteFields, route_fields};
@@ -37,6 +38,8 @@ pub(in crate::server) enum Origin {
 pub(in crate::server) struct Call {
     pub(in crate::server) origin: Origin,
     pub(in crate::server) phase: Phase,
+    /// The account of the client, which is charged when the call ends.
+    pub(in crate::server) account: Option<Arc<Account>>,
 }
 
 /// The state of a call. The parked form is kept small, because very many calls may be parked.
@@ -313,9 +316,10 @@ impl Calls {
         origin: Origin,
         query: Query,
         fields: RouteFields,
+        account: Option<Arc<Account>>,
     ) -> CallId {
         let active = ActiveCall::new(now, query, fields);
-        CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)) }))
+        CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)), account }))
     }
 
     pub(in crate::server) fn get(&self, id: CallId) -> Option<&Call> {
@@ -387,6 +391,12 @@ impl Calls {
     pub(in crate::server) fn set_view(&mut self, id: CallId, new: RenderOptions) {
         if let Some(Call { origin: Origin::Http { view, .. }, .. }) = self.table.get_mut(id.0) {
             *view = new;
+        }
+    }
+
+    pub(in crate::server) fn set_account(&mut self, id: CallId, account: Arc<Account>) {
+        if let Some(call) = self.table.get_mut(id.0) {
+            call.account = Some(account);
         }
     }
 
@@ -487,7 +497,7 @@ mod tests {
 
     fn begin(calls: &mut Calls, seconds: u64) -> CallId {
         let origin = Origin::Rpc { conn: ConnId(1), stream: StreamId(1), seq: 1 };
-        calls.begin(at(seconds), origin, query(), RouteFields::default())
+        calls.begin(at(seconds), origin, query(), RouteFields::default(), None)
     }
 
     #[test]

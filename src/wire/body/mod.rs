@@ -24,4 +24,6 @@ pub mod search;
 pub mod service;
 pub mod session;
 pub mod status;
+#[cfg(feature = "server")]
+pub(crate) mod top;
 pub mod var;

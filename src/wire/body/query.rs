@@ -143,6 +143,11 @@ pub struct RouteFields {
 /// # Errors
 /// A field has the wrong type.
 pub fn route_fields(body: &[u8], base: u64) -> Result<RouteFields> {
+    route_fields_and_token(body, base, &mut &[][..])
+}
+
+/// Like [`route_fields`], and sets `token` to the AuthToken if the body has one that is a string.
+pub(crate) fn route_fields_and_token<'a>(body: &'a [u8], base: u64, token: &mut &'a [u8]) -> Result<RouteFields> {
     let mut fields = RouteFields::default();
     let mut d = Decoder::with_base(body, base);
     if body.is_empty() || d.kind()? != Kind::Map {
@@ -151,6 +156,10 @@ pub fn route_fields(body: &[u8], base: u64) -> Result<RouteFields> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"Region" => fields.region = d.str()?.to_owned(),
+            // The first bytes are those of str and bin. The handler judges any other type.
+            b"AuthToken" if matches!(body.get(d.position()), Some(0xa0..=0xbf | 0xc4..=0xc6 | 0xd9..=0xdb)) => {
+                *token = d.bytes()?
+            }
             b"AllowStale" => fields.allow_stale = d.bool()?,
             b"Forwarded" => fields.forwarded = d.bool()?,
             b"MinQueryIndex" => fields.min_query_index = d.u64()?,

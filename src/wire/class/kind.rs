@@ -86,6 +86,8 @@ kinds! {
     EntryTooLarge = "entry-too-large",
     /// The reply exceeds the largest message that its receiver accepts.
     ReplyTooLarge = "reply-too-large",
+    /// The write would exceed a quota.
+    OverQuota = "over-quota",
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";

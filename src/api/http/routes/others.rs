@@ -27,6 +27,7 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "role/:", plan: check_and_set::role },
     Route { pattern: "namespace/:", plan: check_and_set::namespace },
     Route { pattern: "connections", plan: |ask| ask.get("Holdfast.Connections", Rendering::Whole(MetaHeaders::None)) },
+    Route { pattern: "top", plan: |ask| ask.get("Holdfast.Top", Rendering::Whole(MetaHeaders::None)) },
     Route { pattern: "health", plan: |ask| ask.get("Holdfast.Health", Rendering::Whole(MetaHeaders::None)) },
     Route {
         pattern: "health/servers",

@@ -45,6 +45,7 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /.well-known/jwks.json?index=3", "", "Keyring.ListPublic", r#"{"MinQueryIndex":3}"#),
     ("GET /readyz", "", "Holdfast.Health", "{}"),
     ("HEAD /readyz", "", "Holdfast.Health", "{}"),
+    ("GET /v1/holdfast/top", "", "Holdfast.Top", "{}"),
     ("GET /v1/holdfast/connections", "", "Holdfast.Connections", "{}"),
 ];
 

@@ -4,6 +4,7 @@ import { access } from './access.js';
 import { awaitLeaders, link } from './api.js';
 import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
 import { events } from './events.js';
+import { load } from './load.js';
 import { locks } from './locks.js';
 import { collect } from './metrics.js';
 import { node } from './node.js';
@@ -21,6 +22,7 @@ const VIEWS = [
 	['variables', 'Variables', variables],
 	['locks', 'Locks', locks],
 	['events', 'Events', events],
+	['load', 'Load', load],
 	['access', 'Access', access],
 ];
 

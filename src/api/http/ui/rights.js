@@ -13,6 +13,7 @@ const RIGHTS = [
 	['GET', '/v1/node', 'node:read'],
 	['GET', '/v1/agent/members', 'node:read'],
 	['GET', '/v1/agent/self', 'agent:read'],
+	['GET', '/v1/holdfast/top', 'operator:read'],
 	['GET', '/v1/operator/autopilot/', 'operator:read'],
 	['GET', '/v1/event/stream?topic=Node', 'node:read'],
 	['GET', '/v1/event/stream?topic=Variable', 'variables:list or variables:read'],

@@ -1,0 +1,92 @@
+//! `holdfast operator top`: the heaviest clients of the last minutes.
+
+use std::cmp::Reverse;
+use std::io::Write;
+
+use serde_json::{Value, json};
+
+use crate::cli::{Context, Exit, Failure, output};
+use crate::wire::body::top::{TOP, TopRequest, TopResponse, TopRow};
+
+type Measure = fn(&TopRow) -> u64;
+
+const MEASURES: [(&str, Measure); 3] = [
+    ("calls", |row| row.calls),
+    ("bytes", |row| row.bytes_in.saturating_add(row.bytes_out)),
+    ("refusals", |row| row.refusals),
+];
+
+/// Prints the first `limit` rows by each measure.
+pub(super) fn run(context: &Context, out: &mut dyn Write, limit: u8) -> Result<Exit, Failure> {
+    let reply: TopResponse = context.client().call(TOP, &TopRequest { local: false, query: context.query() })?;
+    let rankings = MEASURES.map(|(name, measure)| {
+        let mut rows: Vec<&TopRow> = reply.clients.iter().filter(|row| measure(row) > 0).collect();
+        rows.sort_by_key(|row| Reverse(measure(row)));
+        rows.truncate(limit.into());
+        (name, rows)
+    });
+    if context.json {
+        let missing = reply.missing.iter().map(|server| json!({ "address": server.address, "error": server.error }));
+        let lists = rankings.into_iter().map(|(name, rows)| (name, rows.into_iter().map(to_json).collect::<Value>()));
+        output::json(out, &lists.chain([("missing", missing.collect())]).collect())?;
+        return Ok(Exit::Done);
+    }
+    writeln!(out, "The heaviest clients of the last five minutes")?;
+    for server in &reply.missing {
+        writeln!(out, "Without the server {}: {}", output::clean(&server.address), output::clean(&server.error))?;
+    }
+    for (name, rows) in rankings {
+        if rows.is_empty() {
+            writeln!(out, "\nNo {name}")?;
+        } else {
+            writeln!(out, "\nBy {name}")?;
+            output::list(out, &rows, ["Address", "Token", "Method", "Calls", "In", "Out", "Refusals"], |row| {
+                cells(row)
+            })?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn cells(row: &TopRow) -> [String; 7] {
+    let address = match (row.relay.as_str(), row.claimed_address.as_str()) {
+        ("", "") => row.address.clone(),
+        ("", claimed) => format!("{} for {claimed} (unverified)", row.address),
+        (relay, _) => format!("{} via {relay}", row.address),
+    };
+    let token = match row.accessor_id.as_str() {
+        "" => row.token.clone(),
+        id => format!("{} ({})", row.token, output::short_id(id)),
+    };
+    [
+        output::clean(&address),
+        output::or_dash(token.trim_start()),
+        output::clean(&row.method),
+        row.calls.to_string(),
+        size(row.bytes_in),
+        size(row.bytes_out),
+        row.refusals.to_string(),
+    ]
+}
+
+fn size(bytes: u64) -> String {
+    match [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / 2_f64.powi(bits)),
+        None => format!("{bytes} B"),
+    }
+}
+
+fn to_json(row: &TopRow) -> Value {
+    json!({
+        "address": row.address,
+        "relay": row.relay,
+        "claimed_address": row.claimed_address,
+        "token": row.token,
+        "accessor_id": row.accessor_id,
+        "method": row.method,
+        "calls": row.calls,
+        "bytes_in": row.bytes_in,
+        "bytes_out": row.bytes_out,
+        "refusals": row.refusals,
+    })
+}

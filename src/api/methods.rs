@@ -41,6 +41,8 @@ pub(crate) struct Row {
     pub(super) without_acls: bool,
     /// Flag for a write that may be sent twice without a session. A duplicate session, for one, expires unused.
     pub(crate) repeatable: bool,
+    /// Flag for a method that keeps a lock or reports health, and so is exempt from the memory budget.
+    vital: bool,
     /// Flag for a write that only prolongs a session.
     pub(crate) keepalive: bool,
     /// Flag for a method that is about a client session, and is authorized by that session's key.
@@ -81,6 +83,7 @@ impl Row {
             of_node: false,
             without_acls: false,
             repeatable: false,
+            vital: false,
             keepalive: false,
             of_session: false,
             registers: false,
@@ -101,6 +104,11 @@ impl Row {
     pub(crate) fn of(name: &str) -> &'static Row {
         static FOREIGN: Row = Row::new("", "", "", COMMON);
         row(name).unwrap_or(&FOREIGN)
+    }
+
+    /// Whether locks, sessions, nodes or health checks depend on the method, so that it never waits for memory.
+    pub(crate) fn is_vital(&self) -> bool {
+        self.vital || self.keepalive || self.heartbeat
     }
 
     /// Whether the method saves or restores a snapshot, and so replies once rather than indefinitely.
@@ -211,7 +219,7 @@ methods! {
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
-    "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
+    "Holdfast.Health" Light vital => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
     "Holdfast.KVApply" Light small(cost::kv_write) => kv::write::apply,
         "variables:write" (nomad "no such call"), COMMON;
@@ -232,7 +240,7 @@ methods! {
     "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NodeHeard" Light => node::read::last_heartbeat, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.NodeHolder" Light of_node => node::holder::ask, "own secret" (nomad "no such call"), COMMON;
-    "Holdfast.NodePing" Light of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;
+    "Holdfast.NodePing" Light vital of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;
     "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
@@ -242,7 +250,7 @@ methods! {
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
-    "Holdfast.ServerConditions" Light regional => operator::health::of_servers,
+    "Holdfast.ServerConditions" Light vital regional => operator::health::of_servers,
         "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
@@ -298,7 +306,7 @@ methods! {
     "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", ALWAYS;
     "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
     "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
-    "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
+    "Operator.ServerHealth" Light vital => autopilot::server_health, "operator:read", COMMON;
     "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
         "management", Audit::with(&[Name("Address")]).records(Always);
     "Region.List" Light any_region => status::regions, "none", COMMON;
@@ -313,20 +321,20 @@ methods! {
     "Session.KeepAlive" Light repeatable keepalive of_session => session::keep_alive,
         "own session" (nomad "no such call"), SESSION;
     "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;
-    "Session.Open" Light repeatable => session::open, "a token" (nomad "no such call"), SESSION;
+    "Session.Open" Light vital repeatable => session::open, "a token" (nomad "no such call"), SESSION;
     "Session.Outcome" Light of_session => session::outcome, "own session" (nomad "no such call"), SESSION;
     "Status.HasNodeConn" Light => status::has_node_conn, "none", COMMON;
-    "Status.Leader" Light => status::leader, "none", COMMON;
+    "Status.Leader" Light vital => status::leader, "none", COMMON;
     "Status.Members" Light regional lenient_region => status::members, "node:read", COMMON;
     "Status.Peers" Light => status::peers, "none", COMMON;
-    "Status.Ping" Light any_region => status::ping, "none", COMMON;
+    "Status.Ping" Light vital any_region => status::ping, "none", COMMON;
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
     "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
     "Variables.List" Heavy small(cost::var_list) => var::read::list,
         "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
-    "Variables.RenewLock" Light => var::lock::renew_lock, "variables:write", NAMESPACED;
+    "Variables.RenewLock" Light vital => var::lock::renew_lock, "variables:write", NAMESPACED;
 }
 
 /// Defines [`STREAMING`] and [`STREAMING_ROWS`]. The flags and Nomad's permission are optional:

@@ -16,6 +16,7 @@ pub mod event;
 pub mod http;
 pub(crate) mod kv;
 mod list;
+pub(crate) mod memory;
 pub(crate) mod methods;
 mod namespace;
 pub mod node;
@@ -407,6 +408,8 @@ pub struct Ctx {
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
     pub conditions: Arc<[HealthCondition]>,
+    /// The memory that this process may use, in bytes.
+    pub memory_bytes: usize,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
@@ -442,6 +445,7 @@ impl Ctx {
             growth_refusal: None,
             connections: None,
             conditions: Arc::new([]),
+            memory_bytes: usize::MAX,
             skipped_indexes: Arc::new([]),
         }
     }

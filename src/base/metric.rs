@@ -180,6 +180,12 @@ metrics! {
         "Handlers that failed by a fault of ours; the caller got an error.";
     HandlerOverload: Counter "holdfast.handler.overload" "holdfast_handler_overloads_total" None,
         "Calls refused because the queue of the handler pool was full.";
+    BudgetBytes: Gauge "holdfast.budget.bytes" "holdfast_budget_bytes" Some("part"),
+        "Memory claimed for requests and replies in flight, in bytes, by part.";
+    BudgetWaiting: Gauge "holdfast.budget.waiting" "holdfast_budget_waiting" None,
+        "Requests and replies that wait for memory.";
+    BudgetRefused: Counter "holdfast.budget.refused" "holdfast_budget_refusals_total" None,
+        "Calls refused and transfers ended for lack of memory.";
     EventsDropped: Counter "holdfast.events.dropped" "holdfast_events_dropped_total" None,
         "Events that left the buffer to make room.";
     EventsGap: Counter "holdfast.events.gap" "holdfast_events_gaps_total" None,

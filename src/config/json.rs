@@ -33,6 +33,7 @@ impl Config {
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
             "NewNodesPerClient": self.new_nodes_per_client,
+            "MemoryBytes": self.memory_bytes,
             "EventsBufferBytes": self.events_buffer_bytes,
             "CRLFile": path_text(&self.tls.crl_file),
             "VerifyHTTPSClient": self.tls.verify_https_client,

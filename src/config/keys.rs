@@ -182,7 +182,7 @@ pub const KEYS: &[Key] = &[
         "0",
         "Threads that any one client's requests may take, with one more for the others; 0 for one a core",
     ),
-    key("rpc.max_message", Kind::Size(64 * KIB, 64 * MIB), "\"16MiB\"", "The size of one request or reply"),
+    key("rpc.max_message", Kind::Size(64 * KIB, 64 * MIB), "\"16MiB\"", "The size of one request"),
     key(
         "rpc.drain_timeout",
         Kind::Span(Duration::ZERO, secs(3600)),
@@ -244,6 +244,12 @@ pub const KEYS: &[Key] = &[
         Kind::Count(0, 1_000_000_000),
         "10000",
         "How many new nodes one client address may register in an hour; 0 for no limit",
+    ),
+    key(
+        "limits.memory",
+        Kind::Size(0, 1024 * GIB),
+        "0",
+        "The memory that the process may use; 0 for the limit of the system",
     ),
     key("tls.rpc", Kind::Flag, "false", "Whether the RPC port demands TLS"),
     key("tls.http", Kind::Flag, "false", "Whether the HTTP port speaks TLS only"),

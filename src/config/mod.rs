@@ -133,6 +133,8 @@ pub struct Config {
     pub variable_bytes_per_namespace: u64,
     /// `limits.new_nodes_per_client`; 0: no limit.
     pub new_nodes_per_client: u64,
+    /// `limits.memory`, bytes; 0: the system's limit.
+    pub memory_bytes: usize,
     /// `[tls]`
     pub tls: TlsConfig,
     /// `acl.enabled`
@@ -418,6 +420,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         consul_max_conns_per_client: values.size("limits.consul_max_conns_per_client"),
         variables_per_namespace: values.number("limits.variables_per_namespace"),
         variable_bytes_per_namespace: values.number("limits.variable_bytes_per_namespace"),
+        memory_bytes: values.size("limits.memory"),
         new_nodes_per_client: values.number("limits.new_nodes_per_client"),
         tls: TlsConfig {
             rpc: tls_rpc,

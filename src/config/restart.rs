@@ -27,7 +27,7 @@ impl Config {
             "events.buffer" events_buffer_bytes,
             "limits.variables_per_namespace" variables_per_namespace,
             "limits.variable_bytes_per_namespace" variable_bytes_per_namespace,
-            "limits.new_nodes_per_client" new_nodes_per_client,
+            "limits.new_nodes_per_client" new_nodes_per_client, "limits.memory" memory_bytes,
             "acl.enabled" acl_enabled, "acl.max_token_ttl" max_token_ttl,
             "heartbeat." heartbeat_unlist_after heartbeat_keep_for,
             "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,

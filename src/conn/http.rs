@@ -3,6 +3,7 @@
 //! `request` parses requests and `reply` writes replies. A malformed request gets an error status and a line of
 //! text, and the connection is closed (section 9.6), because the bytes after it cannot be framed.
 
+mod large;
 mod reply;
 mod request;
 
@@ -13,6 +14,7 @@ use crate::base::time::Instant;
 use crate::wire::http::{ChunkedBody, HttpRequest};
 
 use super::Event;
+use super::large::{Grant, Outgoing};
 use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::single::STREAM;
@@ -38,13 +40,27 @@ enum Stage {
     /// Within a head.
     Head,
     /// Within a body.
-    Body(Box<(HttpRequest, Remaining)>),
+    Body(Box<Incoming>),
+    /// The owner has the head of a request, and decides whether its large body is read.
+    Announced(Box<Incoming>),
+    /// Dropping the body of a request that was answered at its head. Holds the most bytes that may yet be dropped.
+    Skipping(Remaining, usize),
+    /// Sending the shared body of a reply.
+    Sending(Box<Outgoing>),
     /// The owner has the head of an upload, and gets its body as it comes.
     Upload(Remaining),
     /// The owner has a request.
     InHand,
     /// No more is read.
     Over,
+}
+
+/// A request whose body is incomplete.
+#[derive(Debug)]
+struct Incoming {
+    request: HttpRequest,
+    remaining: Remaining,
+    grant: Option<Grant>,
 }
 
 /// The part of a body that has yet to arrive.
@@ -78,7 +94,7 @@ pub(super) struct Http {
     is_head: bool,
     keeps_alive: bool,
     minor_version: u8,
-    /// Whether the client is waiting for `100 Continue` before it sends an upload.
+    /// Whether the client is waiting for `100 Continue` before it sends an upload or a large body.
     expects_continue: bool,
     /// Bytes of an upload that the owner has not used.
     unused_bytes: usize,
@@ -88,6 +104,8 @@ pub(super) struct Http {
     starved: bool,
     /// Whether input is discarded, because an upload was answered before its end.
     discards_input: bool,
+    /// The body to drop after the current reply.
+    unwanted: Option<Box<Remaining>>,
     peer_finished: bool,
     draining: bool,
 }
@@ -127,7 +145,7 @@ impl Http {
     pub(super) fn timeout(&mut self, layer_cx: &mut LayerContext<'_>) {
         if self.deadline.is_some_and(|deadline| deadline <= layer_cx.now) {
             match self.stage {
-                Stage::Idle => self.over(),
+                Stage::Idle | Stage::Skipping(..) | Stage::Sending(_) => self.over(),
                 _ => self.refuse(layer_cx, 408, "request timed out"),
             }
         }
@@ -139,6 +157,7 @@ impl Http {
 
     /// Resumes work after the socket has accepted bytes.
     pub(super) fn sent(&mut self, layer_cx: &mut LayerContext<'_>) {
+        self.send_shared(layer_cx);
         if matches!(self.stage, Stage::Idle) {
             if layer_cx.waiting_bytes > 0 && !self.draining {
                 // A client that reads a long reply is not idle.
@@ -178,17 +197,16 @@ impl Http {
 
     pub(super) fn wants_read(&self) -> bool {
         match self.stage {
-            Stage::InHand => self.input.len() < MAX_PIPELINED_BYTES,
+            Stage::InHand | Stage::Announced(_) | Stage::Sending(_) => self.input.len() < MAX_PIPELINED_BYTES,
             Stage::Upload(_) => self.unused_bytes + self.input.len() < UPLOAD_WINDOW_BYTES,
-            Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Over => true,
+            Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Skipping(..) | Stage::Over => true,
         }
     }
 
-    /// Returns the number of received bytes not yet consumed.
-    #[cfg(test)]
+    /// Returns the number of received bytes not yet consumed, without a granted body.
     pub(super) fn held_bytes(&self) -> usize {
         let body = match &self.stage {
-            Stage::Body(body) => body.0.body.len(),
+            Stage::Body(body) | Stage::Announced(body) if body.grant.is_none() => body.request.body.len(),
             _ => 0,
         };
         self.input.len() + self.unused_bytes + body
@@ -196,7 +214,7 @@ impl Http {
 
     /// Whether the owner has received a request that it has not answered.
     fn is_with_owner(&self) -> bool {
-        matches!(self.stage, Stage::InHand | Stage::Upload(_))
+        matches!(self.stage, Stage::InHand | Stage::Upload(_) | Stage::Announced(_))
     }
 
     fn advance(&mut self, layer_cx: &mut LayerContext<'_>) {
@@ -213,11 +231,11 @@ impl Http {
     /// the owner, and a buffered request for the client to read.
     fn end_of_input(&mut self, layer_cx: &mut LayerContext<'_>) {
         match self.stage {
-            Stage::InHand => {}
+            Stage::InHand | Stage::Announced(_) | Stage::Sending(_) => {}
             Stage::Idle if !self.input.is_empty() && !layer_cx.takes_calls() => {}
             Stage::Upload(_) if self.unused_bytes >= UPLOAD_WINDOW_BYTES && !self.input.is_empty() => {}
             Stage::Upload(_) => self.failure(layer_cx),
-            Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Over => self.over(),
+            Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Skipping(..) | Stage::Over => self.over(),
         }
     }
 
@@ -227,7 +245,8 @@ impl Http {
             Stage::Head => self.read_head(layer_cx),
             Stage::Body(_) => self.read_body(layer_cx),
             Stage::Upload(_) => self.read_upload(layer_cx),
-            Stage::InHand | Stage::Over => Progress::Waits,
+            Stage::Skipping(..) => self.skip_body(layer_cx),
+            Stage::InHand | Stage::Announced(_) | Stage::Sending(_) | Stage::Over => Progress::Waits,
         }
     }
 

@@ -56,8 +56,15 @@ impl Conn {
             Some(tls) => &mut tls.plain,
             None => self.outbox.tail(),
         };
-        let layer_cx =
-            LayerContext { now, limits: &self.limits, events: &mut self.events, out, waiting_bytes, sent_bytes };
+        let layer_cx = LayerContext {
+            now,
+            limits: &self.limits,
+            events: &mut self.events,
+            out,
+            waiting_bytes,
+            sent_bytes,
+            answer_bytes_max: self.answer_bytes_max,
+        };
         (layer_cx, &mut self.layer)
     }
 

@@ -3,9 +3,12 @@
 //! A call is a head and a body with no length prefix (net-rpc-msgpackrpc `codec.go`), so both are scanned
 //! incrementally, and no byte is scanned twice.
 
+use crate::base::time::Instant;
 use crate::wire::msgpack::{self, DecodeError, Scan, Scanner};
 use crate::wire::rpc::{self, ReplyHead, RequestHead};
 
+use super::Event;
+use super::large::{Demand, Grant, UNASKED_BYTES};
 use super::stream::Context;
 
 /// The scanner's error text for a value that exceeds the size limit.
@@ -140,6 +143,16 @@ pub(super) struct Input {
     start: usize,
     /// Number of trailing bytes that still count against the peer's window.
     unconsumed: usize,
+    large: Option<Box<Allowance>>,
+}
+
+/// The memory that the owner has granted to an incomplete message.
+#[derive(Debug, Default)]
+struct Allowance {
+    bytes: usize,
+    grants: Vec<Grant>,
+    /// The time of the demand that the message waits for.
+    paused_at: Option<Instant>,
 }
 
 /// Error returned when buffering more input would exceed `max_partial_bytes`.
@@ -156,11 +169,13 @@ impl Input {
 
     /// Keeps bytes, still counted against the peer's window.
     pub(super) fn hold(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Result<(), OverCap> {
-        let partial_bytes = cx.tally.partial_bytes.saturating_add(bytes.len());
-        if partial_bytes > cx.limits.max_partial_bytes {
-            return Err(OverCap);
+        if !self.is_granted() {
+            let partial_bytes = cx.tally.partial_bytes.saturating_add(bytes.len());
+            if partial_bytes > cx.limits.max_partial_bytes {
+                return Err(OverCap);
+            }
+            cx.tally.partial_bytes = partial_bytes;
         }
-        cx.tally.partial_bytes = partial_bytes;
         self.unconsumed += bytes.len();
         if self.start > self.bytes.len() / 2 {
             self.bytes.drain(..self.start);
@@ -168,6 +183,51 @@ impl Input {
         }
         self.bytes.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// Lets more of an incomplete message arrive, or pauses it and demands memory for twice its size.
+    pub(super) fn await_more(&mut self, cx: &mut Context<'_>) {
+        let (len, allowed) = (self.len(), self.large.as_ref().map_or(0, |large| large.bytes));
+        if cx.answer_bytes_max == 0 || len <= allowed.max(UNASKED_BYTES) {
+            self.consume_all(cx);
+        } else if self.paused_at().is_none() {
+            self.large.get_or_insert_default().paused_at = Some(cx.now);
+            let bytes = 2 * len.max(cx.limits.mux.window_bytes as usize) - allowed;
+            cx.event(Event::Demand(Demand { stream: cx.stream, bytes, since: cx.now }));
+        }
+    }
+
+    /// Resumes a paused message. It no longer counts towards `max_partial_bytes`.
+    pub(super) fn grant(&mut self, cx: &mut Context<'_>, bytes: usize, grant: Grant) {
+        cx.tally.partial_bytes = cx.tally.partial_bytes.saturating_sub(self.counted_len());
+        let large = self.large.get_or_insert_default();
+        (large.bytes, large.paused_at) = (large.bytes.saturating_add(bytes), None);
+        large.grants.push(grant);
+        self.await_more(cx);
+    }
+
+    /// Returns the grants of a message that has ended.
+    fn end_grants(&mut self, cx: &mut Context<'_>) {
+        cx.tally.partial_bytes += self.len() - self.counted_len();
+        self.large = None;
+    }
+
+    fn is_granted(&self) -> bool {
+        self.large.as_ref().is_some_and(|large| !large.grants.is_empty())
+    }
+
+    pub(super) fn paused_at(&self) -> Option<Instant> {
+        self.large.as_ref()?.paused_at
+    }
+
+    /// Returns the length so far of a message that has all the memory that it has demanded.
+    pub(super) fn granted_len(&self) -> Option<usize> {
+        (self.is_granted() && self.paused_at().is_none()).then(|| self.len())
+    }
+
+    /// Returns the number of bytes that count towards `max_partial_bytes`.
+    pub(super) fn counted_len(&self) -> usize {
+        if self.is_granted() { 0 } else { self.len() }
     }
 
     /// Returns window credit for all buffered bytes, because more must arrive before any of them can be used.
@@ -178,6 +238,7 @@ impl Input {
 
     /// Removes the first `count` bytes and returns any window credit still owed for them.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, count: usize) {
+        self.end_grants(cx);
         let left = self.bytes().len().saturating_sub(count);
         let consumed = self.unconsumed.saturating_sub(left);
         cx.consume(consumed);
@@ -187,12 +248,16 @@ impl Input {
         if left == 0 {
             self.bytes = Vec::new();
             self.start = 0;
+        } else if count > UNASKED_BYTES {
+            // A few bytes of the next message must not keep a large buffer alive.
+            (self.bytes, self.start) = (self.bytes().to_vec(), 0);
         }
     }
 
     /// Like [`Input::take`], and returns the removed bytes without the first `skipped`. If they are all that is
     /// buffered, the buffer itself is returned, because a request may be too large to copy on the event loop.
     pub(super) fn take_body(&mut self, cx: &mut Context<'_>, skipped: usize, count: usize) -> Box<[u8]> {
+        self.end_grants(cx);
         if count < self.len() {
             let body = self.bytes().get(skipped..count).unwrap_or_default().into();
             self.take(cx, count);
@@ -212,7 +277,7 @@ impl Input {
 
     /// Whether some buffered bytes still count against the window, which means that they have not been processed.
     pub(super) fn is_waiting(&self) -> bool {
-        self.unconsumed > 0
+        self.unconsumed > 0 && self.paused_at().is_none()
     }
 }
 

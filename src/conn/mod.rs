@@ -11,6 +11,7 @@
 mod closing;
 pub mod dial;
 pub mod http;
+pub(crate) mod large;
 mod layers;
 mod linger;
 mod message;
@@ -31,6 +32,7 @@ pub mod tls;
 #[cfg(test)]
 mod tests;
 
+pub use self::large::Demand;
 pub use crate::mux::liveness;
 
 use std::collections::VecDeque;
@@ -70,7 +72,7 @@ pub struct Limits {
     /// reset.
     pub max_partial_bytes: usize,
     /// Maximum bytes queued for the socket. Above it, the connection accepts no more requests until the peer reads.
-    /// Replies blocked on their stream's window do not hold up other streams; [`Conn::has_room`] limits those.
+    /// Replies blocked on their stream's window do not hold up other streams.
     pub max_unsent_bytes: usize,
     /// Idle streams that a dialled session keeps for further calls (64, as Nomad's servers).
     pub idle_streams: usize,
@@ -205,6 +207,10 @@ pub enum Event {
     },
     /// An HTTP request; the next one comes after its reply.
     Http(HttpRequest),
+    /// The head of an HTTP request whose large body waits for memory. Only the connections of a server report this.
+    HttpHead(HttpRequest),
+    /// A large message has paused until it is granted memory. Only the connections of a server report this.
+    Demand(Demand),
     /// A problem to log and count.
     Report(Report),
     /// The connection is over: send what is in the outbox, then close it. No event follows.
@@ -218,6 +224,7 @@ impl Event {
     pub fn stream(&self) -> Option<StreamId> {
         match self {
             Event::Call(RpcCall { stream, .. })
+            | Event::Demand(Demand { stream, .. })
             | Event::Streaming { stream, .. }
             | Event::Argument { stream, .. }
             | Event::Bytes { stream, .. }
@@ -234,6 +241,7 @@ impl Event {
             | Event::Protocol(_)
             | Event::Secured(_)
             | Event::Http(_)
+            | Event::HttpHead(_)
             | Event::Report(_)
             | Event::Closed
             | Event::Settled => None,
@@ -309,6 +317,8 @@ pub struct Conn {
     drain_requested: bool,
     /// Deadline for the peer to read more of a large last reply. [`Event::Closed`] is withheld while it is set.
     flush_until: Option<Instant>,
+    /// Maximum size of another server's answer if large messages wait for grants, and otherwise 0.
+    answer_bytes_max: usize,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
     /// Whether the PROXY header says that a relay has opened the connection for one of its nodes.
@@ -351,6 +361,7 @@ impl Conn {
             peer_finished: false,
             drain_requested: false,
             flush_until: None,
+            answer_bytes_max: 0,
             received_at: Instant::ZERO,
             is_from_relay: false,
         }
@@ -446,6 +457,7 @@ impl Conn {
                 Layer::Proxied(_) | Layer::Sniff(_) | Layer::Handshake(_) | Layer::Dialling { .. } => true,
                 Layer::Raft(_) | Layer::Streams(_) => true,
                 Layer::Waiting { .. } | Layer::AwaitingAdmission(_) | Layer::Over => false,
+                Layer::Single(single) if single.is_paused() => false,
                 Layer::Single(single) => {
                     single.is_reading() || single.held_bytes() < self.limits.mux.window_bytes as usize
                 }
@@ -648,7 +660,7 @@ impl Conn {
     pub(crate) fn http_reply_dated(&mut self, now: Instant, reply: &HttpReply, date: Option<&str>) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.reply(&mut layer_cx, reply, date);
+            http.reply(&mut layer_cx, reply, date, None);
             self.settle(now);
         }
     }

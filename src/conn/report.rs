@@ -57,6 +57,8 @@ pub enum Cause {
     StreamingCrowded,
     /// Too many bytes wait for a client to read them.
     Unread,
+    /// The memory budget has no room for a request or reply.
+    OverBudget,
     /// A stream, a query or a node's session has moved to another server.
     Moved,
     /// An attempt to move failed, and the client did not notice.
@@ -90,6 +92,7 @@ impl Cause {
             | Cause::Proxy
             | Cause::Unread
             | Cause::OverLimit
+            | Cause::OverBudget
             | Cause::MoveFailed
             | Cause::Certificate
             | Cause::OtherCluster
@@ -131,6 +134,7 @@ impl Cause {
             Cause::StreamingCrowded => "rejecting client for exceeding maximum streaming RPC connections",
             Cause::OtherCluster => "a server belongs to another cluster",
             Cause::Certificate => "denied a call because of the caller's certificate",
+            Cause::OverBudget => "refusing a request or ending a transfer",
             Cause::Unread => "closing connection, its client has too many unread replies",
             Cause::Disconnected => "client disconnected",
             Cause::Denied => "denied a client's call",

@@ -9,13 +9,15 @@ use crate::wire::first_byte::FirstByte;
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc::{self, ReplyHead};
 
+use super::large::Grant;
 use super::message::{Input, Malformed, MessageScan, Output};
 use super::report::Cause;
 use super::stream::{Context, Disposition};
 use super::{Event, Refusal};
 
 /// Error text for a call whose reply exceeds the size limit. The other side has carried the call out.
-pub(crate) const REPLY_TOO_LARGE: &str = "the reply is too large to forward: it exceeds rpc.max_message";
+pub(crate) const REPLY_TOO_LARGE: &str =
+    "the reply is too large to forward: it exceeds a sixth of limits.memory, or rpc.max_message for a node";
 
 /// Error text for a stream that received bytes beyond its answer.
 pub(super) const STRAY: &str = "data on a stream without a call";
@@ -39,7 +41,7 @@ pub(super) struct RpcClient {
     seq: u64,
     /// Lower bound on the offset of the call's first byte in the socket's output. `None` until that byte is queued.
     start_offset: Option<u64>,
-    input: Input,
+    pub(super) input: Input,
     scan: MessageScan<ReplyHead>,
     output: Option<Output>,
 }
@@ -115,44 +117,56 @@ impl RpcClient {
             Stage::Kept => return stray(cx),
             Stage::Waiting => return Disposition::Open,
         }
+        // A server may answer with more than it accepts. A node may not.
+        let max_bytes = cx.limits.max_message_bytes.max(if self.keeps { cx.answer_bytes_max } else { 0 });
         if self.input.is_empty() {
             // An answer that came whole is never buffered.
-            match self.scan.scan(bytes, cx.limits.max_message_bytes, 0) {
+            match self.scan.scan(bytes, max_bytes, 0) {
                 Ok(Some(end)) => {
                     cx.consume(bytes.len());
                     let head = self.scan.take();
-                    return self.answered(cx, head, bytes, end);
+                    return self.answered(cx, head, bytes.len() > end, |_, start| {
+                        bytes.get(start..end).unwrap_or_default().into()
+                    });
                 }
                 Ok(None) => {}
                 Err(malformed) => return self.rejected(cx, &malformed),
             }
         }
-        let is_too_large = self.input.len() + bytes.len() > cx.limits.max_message_bytes;
+        let is_too_large = self.input.len() + bytes.len() > max_bytes;
         if self.input.hold(cx, bytes).is_err() {
             return if is_too_large { self.rejected(cx, &Malformed::TooLarge) } else { self.broken(cx) };
         }
-        self.input.consume_all(cx);
-        match self.scan.scan(self.input.bytes(), cx.limits.max_message_bytes, 0) {
+        match self.scan.scan(self.input.bytes(), max_bytes, 0) {
             Ok(Some(end)) => {
                 let mut input = std::mem::take(&mut self.input);
                 let head = self.scan.take();
-                let disposition = self.answered(cx, head, input.bytes(), end);
-                let held = input.len();
-                input.take(cx, held);
+                let disposition =
+                    self.answered(cx, head, input.len() > end, |cx, start| input.take_body(cx, start, end));
+                input.take(cx, usize::MAX);
                 disposition
             }
-            Ok(None) => Disposition::Open,
+            Ok(None) => {
+                self.input.await_more(cx);
+                Disposition::Open
+            }
             Err(malformed) => self.rejected(cx, &malformed),
         }
     }
 
-    /// Handles a complete answer, which occupies the first `end` bytes of `bytes`.
+    /// Resumes a paused answer.
+    pub(super) fn grant(&mut self, cx: &mut Context<'_>, bytes: usize, grant: Grant) -> Disposition {
+        self.input.grant(cx, bytes, grant);
+        Disposition::Open
+    }
+
+    /// Handles a complete answer. `body` is given the length of the head, and returns the rest of the message.
     fn answered(
         &mut self,
         cx: &mut Context<'_>,
         head: Option<(ReplyHead, usize)>,
-        bytes: &[u8],
-        end: usize,
+        has_stray_bytes: bool,
+        body: impl FnOnce(&mut Context<'_>, usize) -> Box<[u8]>,
     ) -> Disposition {
         let Some((head, head_len)) = head.filter(|(head, _)| head.seq == self.seq) else { return self.broken(cx) };
         let failed = !head.error.is_empty();
@@ -160,11 +174,11 @@ impl RpcClient {
             let (class, kind) = (Class::of(&head.class, &head.error), ErrorKind::of(&head.kind, &head.error));
             Err(Refusal { class, kind, text: head.error })
         } else {
-            Ok(bytes.get(head_len..end).unwrap_or_default().into())
+            Ok(body(cx, head_len))
         };
         cx.event(Event::Answer { stream: cx.stream, result });
         self.keeps &= !failed;
-        if self.keeps && bytes.len() > end {
+        if self.keeps && has_stray_bytes {
             // The call is over, but the stream is of no further use.
             return stray(cx);
         }
@@ -238,7 +252,7 @@ impl RpcClient {
 
     /// Returns the buffered bytes of the answer and of the call.
     pub(super) fn held(&self) -> (usize, usize) {
-        (self.input.len(), self.output.as_ref().map_or(0, Output::len))
+        (self.input.counted_len(), self.output.as_ref().map_or(0, Output::len))
     }
 
     /// Fails the call and resets the stream after an answer that cannot be taken. One that is only too large is not
@@ -264,6 +278,13 @@ impl RpcClient {
             cx.event(Event::Lost { stream: cx.stream, written });
         }
     }
+}
+
+/// Fails a call for whose paused answer there is no memory. The other side has carried the call out.
+pub(super) fn deny(cx: &mut Context<'_>, error: &str) -> Disposition {
+    let refusal = Refusal { kind: ErrorKind::OverBudget, ..Refusal::own(Class::OutcomeUnknown, error) };
+    cx.event(Event::Answer { stream: cx.stream, result: Err(refusal) });
+    Disposition::Reset
 }
 
 fn stray(cx: &mut Context<'_>) -> Disposition {

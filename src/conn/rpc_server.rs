@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use crate::base::progress::extended;
 use crate::base::time::Instant;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc::{self, RequestHead};
 
+use super::large::{Grant, Outgoing, SharedBody};
 use super::linger::DRAINING_ERROR;
 use super::message::{Input, Malformed, MessageScan, Output, TOO_MUCH};
 use super::report::Cause;
@@ -22,6 +24,9 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// Time without progress after which a stream with an incomplete request is reset.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time without input after which the stream of a denied request ends.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The serving side of a stream of calls.
 #[derive(Debug, Default)]
 pub(super) struct RpcServer {
@@ -31,6 +36,8 @@ pub(super) struct RpcServer {
     peer_finished: bool,
     /// The stream ends once the reply is out.
     last: bool,
+    /// Whether the rest of a denied request is being dropped. Most callers read the error only once they have sent it.
+    discards: bool,
     more: Option<Box<Buffers>>,
 }
 
@@ -40,6 +47,8 @@ struct Buffers {
     input: Input,
     scan: MessageScan<RequestHead>,
     output: Option<Output>,
+    /// The body that follows `output`.
+    shared: Option<Outgoing>,
     /// Deadline for more of an incomplete request.
     deadline: Option<Instant>,
 }
@@ -47,6 +56,10 @@ struct Buffers {
 impl RpcServer {
     pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
         if bytes.is_empty() || self.last || self.peer_finished {
+            if let Some(more) = self.more.as_mut().filter(|_| self.discards) {
+                cx.consume(bytes.len());
+                more.deadline = more.deadline.map(|at| extended(at, cx.now, bytes.len(), DISCARD_TIMEOUT));
+            }
             return Disposition::Open;
         }
         if self.more.is_some() || self.is_serving || !cx.takes_calls || cx.refuses {
@@ -66,7 +79,7 @@ impl RpcServer {
                     return self.overflow(cx);
                 }
                 if let Some(more) = &mut self.more {
-                    more.input.consume_all(cx);
+                    more.input.await_more(cx);
                     more.scan = scan;
                     more.deadline = Some(cx.now + REQUEST_TIMEOUT);
                 }
@@ -86,8 +99,66 @@ impl RpcServer {
     pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
         if let Some(more) = &mut self.more {
             more.output.take_if(|output| output.send_more(cx));
+            if let (None, Some(shared)) = (&more.output, &mut more.shared) {
+                shared.resume(cx);
+                more.shared.take_if(|shared| shared.is_done());
+            }
         }
         self.advance(cx)
+    }
+
+    /// Sends a part of a shared body on a yamux stream.
+    pub(super) fn take_turn(&mut self, cx: &mut Context<'_>) -> Disposition {
+        if let Some(more) = &mut self.more
+            && let Some(shared) = &mut more.shared
+        {
+            shared.take_turn(cx);
+            more.shared.take_if(|shared| shared.is_done());
+        }
+        self.advance(cx)
+    }
+
+    pub(super) fn reply_shared(
+        &mut self,
+        cx: &mut Context<'_>,
+        seq: u64,
+        method: &str,
+        body: SharedBody,
+    ) -> Disposition {
+        if !std::mem::take(&mut self.is_serving) {
+            return Disposition::Open;
+        }
+        self.send(cx, seq, method, Answer::Body(&[]));
+        self.more.get_or_insert_default().shared = Some(Outgoing::new(body));
+        self.writable(cx)
+    }
+
+    /// Resumes a paused request.
+    pub(super) fn grant(&mut self, cx: &mut Context<'_>, bytes: usize, grant: Grant) -> Disposition {
+        if let Some(more) = &mut self.more {
+            more.input.grant(cx, bytes, grant);
+            more.deadline = Some(cx.now + REQUEST_TIMEOUT);
+        }
+        Disposition::Open
+    }
+
+    /// Answers a paused request with an error, whose class says nothing about earlier attempts of the same write.
+    pub(super) fn deny(&mut self, cx: &mut Context<'_>, error: &str) -> Disposition {
+        let more = self.more.get_or_insert_default();
+        let Some((head, _)) = more.scan.take() else { return Disposition::Reset };
+        more.input.take(cx, usize::MAX);
+        more.deadline = Some(cx.now + DISCARD_TIMEOUT);
+        (self.last, self.discards) = (true, true);
+        self.send(cx, head.seq, &head.service_method, Answer::Coded(error, Class::NotSent, ErrorKind::OverBudget));
+        self.advance(cx)
+    }
+
+    pub(super) fn input(&self) -> Option<&Input> {
+        self.more.as_deref().map(|more| &more.input)
+    }
+
+    pub(super) fn shared_bytes_sent(&self) -> Option<usize> {
+        Some(self.more.as_deref()?.shared.as_ref()?.sent)
     }
 
     pub(super) fn reply(&mut self, cx: &mut Context<'_>, seq: u64, method: &str, answer: Answer<'_>) -> Disposition {
@@ -111,7 +182,7 @@ impl RpcServer {
     }
 
     pub(super) fn lost(&mut self, cx: &mut Context<'_>, error: Option<&str>) {
-        if let Some(error) = error {
+        if let Some(error) = error.filter(|_| !self.discards) {
             cx.report(Cause::Rpc, error);
         }
         if std::mem::take(&mut self.is_serving) {
@@ -135,18 +206,22 @@ impl RpcServer {
         !self.is_busy() && more.is_some_and(|more| !more.input.is_empty() && !more.input.is_waiting())
     }
 
-    /// Returns the time at which the stream is reset unless more of an incomplete request arrives.
+    /// Returns the time at which the stream is reset unless more of an incomplete request arrives, or more of a
+    /// shared reply is read.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.more.as_deref()?.deadline.filter(|_| self.is_partial())
+        let more = self.more.as_deref()?;
+        more.deadline.filter(|_| self.discards || self.is_partial()).or_else(|| more.shared.as_ref()?.deadline)
     }
 
     /// Returns the buffered bytes of requests and of replies.
     pub(super) fn held(&self) -> (usize, usize) {
-        self.more.as_deref().map_or((0, 0), |more| (more.input.len(), more.output.as_ref().map_or(0, Output::len)))
+        self.more
+            .as_deref()
+            .map_or((0, 0), |more| (more.input.counted_len(), more.output.as_ref().map_or(0, Output::len)))
     }
 
-    fn is_sending(&self) -> bool {
-        self.more.as_deref().is_some_and(|more| more.output.is_some())
+    pub(super) fn is_sending(&self) -> bool {
+        self.more.as_deref().is_some_and(|more| more.output.is_some() || more.shared.is_some())
     }
 
     /// Starts the next call if none is in progress, and ends the stream when no more can follow.
@@ -155,7 +230,7 @@ impl RpcServer {
             return Disposition::Open;
         }
         if self.last {
-            return Disposition::Finish;
+            return if self.discards && !self.peer_finished { Disposition::Open } else { Disposition::Finish };
         }
         if !cx.takes_calls && self.is_stalled() {
             return Disposition::Open;
@@ -177,7 +252,7 @@ impl RpcServer {
                     more.deadline = None;
                 }
                 Ok(None) => {
-                    more.input.consume_all(cx);
+                    more.input.await_more(cx);
                     more.deadline.get_or_insert(cx.now + REQUEST_TIMEOUT);
                 }
                 Err(wrong) => {

@@ -16,7 +16,7 @@ pub(super) const STREAM: StreamId = StreamId(0);
 /// The only stream of a connection.
 #[derive(Debug)]
 pub(super) struct Single {
-    stream: Stream,
+    pub(super) stream: Stream,
     tally: Tally,
     /// Calls are refused from now on.
     draining: bool,
@@ -77,7 +77,7 @@ impl Single {
             self.starved = false;
             layer_cx.events.push_back(Event::Writable(STREAM));
         }
-        if matches!(&self.stream, Stream::Rpc(rpc) if rpc.is_stalled()) {
+        if matches!(&self.stream, Stream::Rpc(rpc) if rpc.is_stalled() || rpc.is_sending()) {
             self.act(layer_cx, Stream::writable);
         }
     }
@@ -159,7 +159,16 @@ impl Single {
         }
     }
 
-    fn act(&mut self, layer_cx: &mut LayerContext<'_>, act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Disposition) {
+    /// Whether a request waits for a grant.
+    pub(super) fn is_paused(&self) -> bool {
+        self.stream.input().is_some_and(|input| input.paused_at().is_some())
+    }
+
+    pub(super) fn act(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Disposition,
+    ) {
         if self.over {
             return;
         }

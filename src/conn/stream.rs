@@ -8,6 +8,8 @@ use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::mux::session::MuxSession;
 
+use super::large::Turns;
+use super::message::Input;
 use super::outbox::OUTBOX_BYTES;
 use super::report::{Cause, Report};
 use super::rpc_client::RpcClient;
@@ -40,6 +42,7 @@ pub(super) struct Tally {
     pub(super) kept: usize,
     /// Whether unsolicited bytes have arrived.
     pub(super) stray: bool,
+    pub(super) turns: Option<Box<Turns>>,
 }
 
 /// The transport of a stream.
@@ -64,6 +67,10 @@ pub(super) struct Context<'a> {
     pub(super) pipe: Pipe<'a>,
     /// Bytes of the connection that were queued for the socket so far.
     pub(super) queued: u64,
+    /// Bytes that the socket has not taken.
+    pub(super) waiting_bytes: usize,
+    /// Maximum size of another server's answer if large messages wait for grants, and otherwise 0.
+    pub(super) answer_bytes_max: usize,
 }
 
 impl Context<'_> {
@@ -116,6 +123,8 @@ pub(super) struct LayerContext<'a> {
     pub(super) waiting_bytes: usize,
     /// Total bytes that the socket has accepted since the connection began.
     pub(super) sent_bytes: u64,
+    /// Maximum size of another server's answer if large messages wait for grants, and otherwise 0.
+    pub(super) answer_bytes_max: usize,
 }
 
 impl LayerContext<'_> {
@@ -134,6 +143,8 @@ impl LayerContext<'_> {
             refuses: false,
             tally,
             queued: self.sent_bytes.saturating_add(self.waiting_bytes as u64),
+            waiting_bytes: self.waiting_bytes,
+            answer_bytes_max: self.answer_bytes_max,
             events: self.events,
             pipe: mux.map_or(Pipe::Outbox(self.out), Pipe::Mux),
         }
@@ -261,6 +272,15 @@ impl Stream {
             Stream::Streaming(streaming) => streaming.is_busy(),
             Stream::Client(client) => client.is_busy(),
             Stream::Fresh(_) | Stream::Spent => false,
+        }
+    }
+
+    /// Returns the buffer of a request or an answer.
+    pub(super) fn input(&self) -> Option<&Input> {
+        match self {
+            Stream::Rpc(rpc) => rpc.input(),
+            Stream::Client(client) => Some(&client.input),
+            Stream::Fresh(_) | Stream::Streaming(_) | Stream::Spent => None,
         }
     }
 

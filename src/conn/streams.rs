@@ -5,6 +5,7 @@
 
 mod calling;
 mod draining;
+mod large;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -244,7 +245,7 @@ impl Streams {
 
     /// Returns the bytes of an incomplete message that have arrived on a stream.
     pub(super) fn partial_bytes(&self, stream: StreamId) -> usize {
-        self.streams.get(stream).map_or(0, |stream| stream.held().0)
+        self.streams.get(stream).and_then(Stream::input).map_or(0, |input| input.len())
     }
 
     /// Moves the session's outgoing frames to `out`.
@@ -277,10 +278,10 @@ impl Streams {
     }
 
     /// Handles the session's events, stalled calls and waiting calls until none can make progress.
-    fn settle(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
+    pub(super) fn settle(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
         while !self.over {
             let Some(event) = self.mux.poll_event() else {
-                if !self.resume(layer_cx) && !self.open_waiting(layer_cx) {
+                if !self.resume(layer_cx) && !self.open_waiting(layer_cx) && !self.send_shared(layer_cx) {
                     break;
                 }
                 continue;
@@ -387,7 +388,7 @@ impl Streams {
     }
 
     /// Runs `act` on a stream's codec, then applies the resulting [`Disposition`].
-    fn act(
+    pub(super) fn act(
         &mut self,
         layer_cx: &mut LayerContext<'_>,
         id: StreamId,
@@ -420,6 +421,9 @@ impl Streams {
 
     fn forget(&mut self, id: StreamId) {
         self.starved.remove(&id);
+        if let Some(turns) = &mut self.tally.turns {
+            turns.forget(id);
+        }
         self.idle.retain(|idle| *idle != id);
         let Some(mut stream) = self.streams.remove(id) else { return };
         self.timers.reschedule(stream.deadline(), None, id);

@@ -12,6 +12,7 @@
 //! | `dispatch` | the methods of [`Server`], which pass each input on |
 //! | `context`, `outputs` | the data and queues that all parts share |
 //! | `conns` | connections, their limits, and the nodes behind them |
+//! | `budget` | the memory for requests and replies in flight |
 //! | `tables` | calls in progress and parked queries |
 //! | `calls` | running a handler, proposing its write, replying, auditing |
 //! | `waiting` | calls that wait for a leader, a change or a lock |
@@ -24,6 +25,7 @@
 //! | `usage` | the calls, bytes and refusals of each client |
 //! | `report` | health, statistics and status for operators |
 
+mod budget;
 pub(crate) mod calls;
 mod compat;
 mod conns;
@@ -56,6 +58,7 @@ use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
 
+use self::budget::Budget;
 use self::calls::jobs::Jobs;
 use self::calls::quotas::QuotaMonitor;
 use self::conns::Connections;
@@ -98,6 +101,7 @@ pub struct Server {
     rng: Rng,
     outputs: Outputs,
     conns: Connections,
+    budget: Budget,
     // Calls.
     calls: Calls,
     parking: Parking,
@@ -162,6 +166,7 @@ impl Server {
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),
             conns: Connections::new(&settings),
+            budget: Budget::new(settings.memory_bytes),
             calls: Calls::default(),
             parking: Parking::default(),
             jobs: Jobs::default(),

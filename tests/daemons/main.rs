@@ -36,6 +36,7 @@ mod kill_sync_order;
 mod kill_torn_log;
 mod limits;
 mod locks;
+mod memory_budget;
 mod node_agent;
 mod node_host;
 mod operator;

@@ -52,7 +52,7 @@ fn until_conditions(relay: &Daemon, wanted: &[&str]) {
 }
 
 #[test]
-fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
+fn max_message_limits_forwarded_requests_but_not_their_replies() {
     let server = Daemon::start("");
     let relay = relay_to(&server, "rpc.max_message = \"64KiB\"").start();
     for nth in 0..400 {
@@ -61,9 +61,7 @@ fn a_reply_or_request_that_is_too_large_to_forward_names_the_limit() {
     }
     for query in ["", "?stale", "?consistent"] {
         let response = relay.http(&format!("GET /v1/vars{query}"));
-        let (status, body) = (response.status, response.text());
-        assert!(status == 500 && body.contains("rpc.max_message") && body.contains("per_page"), "{status} {body}");
-        assert_eq!(response.header("retry-after"), None);
+        assert_eq!(response.json().as_array().map(Vec::len), Some(400));
     }
     assert_eq!(relay.http("GET /v1/vars?per_page=100").status, 200);
 

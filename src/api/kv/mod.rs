@@ -5,7 +5,7 @@
 
 pub(super) mod read;
 pub(super) mod session;
-pub(super) mod write;
+pub(crate) mod write;
 
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::memory::ListLimit;
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
@@ -112,6 +113,7 @@ fn fill(
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
     let Some(is_visible) = visibility(args, permissions) else { return Ok(()) };
+    let mut limit = ListLimit::new();
     while let Some(row) = rows.find(|row| is_visible(&row.key)) {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();
@@ -129,6 +131,7 @@ fn fill(
         } else {
             reply.keys.push(Arc::clone(&row.key));
         }
+        limit.check(bytes, state, ctx)?;
         if bytes > LIST_BYTES_MAX {
             let text = format_args!("the list is too large, the limit is {LIST_BYTES_MAX} bytes: use a longer prefix");
             return Err(coded(400, text));

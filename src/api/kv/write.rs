@@ -70,7 +70,7 @@ pub(in crate::api) fn too_many_operations(count: usize) -> String {
 }
 
 /// Returns the error text for a value of this many bytes.
-pub(in crate::api) fn value_too_large(bytes: usize) -> String {
+pub(crate) fn value_too_large(bytes: usize) -> String {
     format!("the value is too large: {bytes} bytes, the limit is {MAX_VALUE_BYTES}")
 }
 

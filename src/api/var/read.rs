@@ -27,6 +27,7 @@ use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::stored::reveal;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
+use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 
@@ -131,6 +132,12 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
         let mut lock_ids = LockIds::new();
         let (vars, next) = page_of(state, ctx, query, acl, filter.as_ref(), &mut lock_ids)?;
+        if vars.len() > JSON_ROWS_MAX {
+            /// Size of a listed variable without its namespace and path.
+            const ROW_BYTES: usize = 100;
+            let bytes = vars.iter().map(|var| ROW_BYTES + var.namespace.len() + var.path.len()).sum();
+            ListLimit::new().check(bytes, state, ctx)?;
+        }
         let lock = LockView::Revealed(&lock_ids);
         meta.next_token = next;
         Ok(reply(|e| {

@@ -109,6 +109,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         variables_per_namespace: 1_000_000,
         variable_bytes_per_namespace: 1 << 30,
         new_nodes_per_client: 10_000,
+        memory_bytes: 0,
         tls: TlsConfig::default(),
         acl_enabled: false,
         max_token_ttl: secs(24 * 3600),
@@ -194,6 +195,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         variables_per_namespace = 7
         variable_bytes_per_namespace = "2MiB"
         new_nodes_per_client = 0
+        memory = 268435456
         rpc_max_conns_per_client = 0
         http_max_conns_per_client = 26
         consul_max_conns_per_client = 30
@@ -278,6 +280,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         variables_per_namespace: 7,
         variable_bytes_per_namespace: 2 << 20,
         new_nodes_per_client: 0,
+        memory_bytes: 256 << 20,
         tls: TlsConfig {
             rpc: true,
             http: true,

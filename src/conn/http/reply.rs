@@ -4,6 +4,7 @@
 
 use crate::base::ascii::push_decimal;
 use crate::conn::Event;
+use crate::conn::large::{Outgoing, SharedBody};
 use crate::conn::report::{Cause, Report};
 use crate::conn::single::STREAM;
 use crate::conn::stream::LayerContext;
@@ -24,14 +25,27 @@ pub(super) enum Framing {
 }
 
 impl Http {
-    /// Sends a complete reply, with a Date field and a default for Cache-Control if `date` is given.
-    pub(in crate::conn) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply, date: Option<&str>) {
+    /// Sends a complete reply, with a Date field and a default for Cache-Control if `date` is given. The body is
+    /// taken from `shared` if that is given.
+    pub(in crate::conn) fn reply(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        reply: &HttpReply,
+        date: Option<&str>,
+        shared: Option<SharedBody>,
+    ) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
         }
         self.keeps_alive &= !self.draining && !matches!(self.stage, Stage::Upload(_));
         forget_upload(layer_cx);
-        self.write(layer_cx.out, reply, date, self.keeps_alive);
+        self.decline_body();
+        if let Some(shared) = shared.filter(|_| !self.body_of(reply).is_empty()) {
+            self.write(layer_cx.out, reply, &[], date, self.keeps_alive);
+            self.stage = Stage::Sending(Box::new(Outgoing::new(shared)));
+            return self.send_shared(layer_cx);
+        }
+        self.write(layer_cx.out, reply, self.body_of(reply), date, self.keeps_alive);
         self.answered(layer_cx);
     }
 
@@ -46,6 +60,7 @@ impl Http {
             return;
         }
         forget_upload(layer_cx);
+        self.decline_body();
         let framing = if self.minor_version > 0 { Framing::Chunked } else { Framing::UntilClose };
         self.keeps_alive &= !self.draining && framing == Framing::Chunked;
         if matches!(self.stage, Stage::Upload(_)) {
@@ -119,13 +134,19 @@ impl Http {
         let fields = format!("status={status} error={text:?}");
         layer_cx.events.push_back(Event::Report(Report { cause, fields }));
         let content_type = ("Content-Type", "text/plain; charset=utf-8".to_owned());
-        self.write(layer_cx.out, &HttpReply { status, headers: vec![content_type], body: text.into() }, None, false);
+        let reply = HttpReply { status, headers: vec![content_type], body: text.into() };
+        self.write(layer_cx.out, &reply, self.body_of(&reply), None, false);
         self.over();
     }
 
     /// Moves on to the next request after a reply, or closes the connection.
-    fn answered(&mut self, layer_cx: &mut LayerContext<'_>) {
+    pub(super) fn answered(&mut self, layer_cx: &mut LayerContext<'_>) {
         self.starved = false;
+        if let Some(remaining) = self.unwanted.take() {
+            self.stage = Stage::Skipping(*remaining, layer_cx.limits.http_max_body_bytes);
+            self.deadline = after(layer_cx.now, layer_cx.limits.http_body_timeout);
+            return self.advance(layer_cx);
+        }
         if !self.keeps_alive {
             return self.over();
         }
@@ -139,9 +160,12 @@ impl Http {
         self.advance(layer_cx);
     }
 
-    fn write(&self, out: &mut Vec<u8>, reply: &HttpReply, date: Option<&str>, keeps_alive: bool) {
-        let has_body = !matches!(reply.status, 100..=199 | 204 | 304);
-        let body = if has_body && !self.is_head { reply.body.as_slice() } else { &[] };
+    /// Returns the bytes that follow the head of a reply.
+    fn body_of<'a>(&self, reply: &'a HttpReply) -> &'a [u8] {
+        if has_body(reply) && !self.is_head { &reply.body } else { &[] }
+    }
+
+    fn write(&self, out: &mut Vec<u8>, reply: &HttpReply, body: &[u8], date: Option<&str>, keeps_alive: bool) {
         let headers = reply.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let field_bytes: usize = headers.clone().map(|(name, value)| name.len() + value.len() + ": \r\n".len()).sum();
         out.reserve(OWN_HEAD_BYTES + field_bytes + body.len());
@@ -156,7 +180,7 @@ impl Http {
             }
         }
         out.extend_from_slice(b"Vary: Accept-Encoding\r\n");
-        if has_body {
+        if has_body(reply) {
             out.extend_from_slice(b"Content-Length: ");
             push_decimal(out, reply.body.len());
             out.extend_from_slice(b"\r\n");
@@ -169,6 +193,10 @@ impl Http {
         out.extend_from_slice(b"\r\n");
         out.extend_from_slice(body);
     }
+}
+
+fn has_body(reply: &HttpReply) -> bool {
+    !matches!(reply.status, 100..=199 | 204 | 304)
 }
 
 /// Drops the pending events of an upload that has been answered.

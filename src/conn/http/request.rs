@@ -7,7 +7,7 @@ use crate::conn::single::STREAM;
 use crate::conn::stream::LayerContext;
 use crate::wire::http::{self, BodyLength, ChunkError, ChunkedBody, HeadError, HttpRequest, LengthError, RequestHead};
 
-use super::{Http, Progress, Remaining, Stage, UPLOAD_WINDOW_BYTES, after};
+use super::{Http, Incoming, Progress, Remaining, Stage, UPLOAD_WINDOW_BYTES, after};
 
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -154,15 +154,17 @@ impl Http {
             }
             _ => {}
         }
-        if waits {
+        self.stage = Stage::Body(Box::new(Incoming { request, remaining, grant: None }));
+        if self.announce_if_large(layer_cx) {
+            self.expects_continue = waits;
+        } else if waits {
             http::encode_reply_head(layer_cx.out, 100, []);
         }
-        self.stage = Stage::Body(Box::new((request, remaining)));
     }
 
     pub(super) fn read_body(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let Stage::Body(body) = &mut self.stage else { return Progress::Waits };
-        let (request, remaining) = body.as_mut();
+        let Incoming { request, remaining, .. } = body.as_mut();
         let (taken, done) = match remaining.take(&self.input, &mut request.body, layer_cx.limits.http_max_body_bytes) {
             Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
@@ -171,6 +173,8 @@ impl Http {
         if done {
             let request = std::mem::take(request);
             self.deliver(layer_cx, request);
+        } else {
+            self.announce_if_large(layer_cx);
         }
         Progress::Waits
     }
@@ -223,7 +227,12 @@ impl Http {
 
 impl Remaining {
     /// Appends the data in `input` to `body`. Returns the number of bytes used, and whether the body is complete.
-    fn take(&mut self, input: &[u8], body: &mut Vec<u8>, max_bytes: usize) -> Result<(usize, bool), ChunkError> {
+    pub(super) fn take(
+        &mut self,
+        input: &[u8],
+        body: &mut Vec<u8>,
+        max_bytes: usize,
+    ) -> Result<(usize, bool), ChunkError> {
         match self {
             Remaining::Bytes(left) => {
                 let taken = input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));

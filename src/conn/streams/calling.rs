@@ -14,6 +14,8 @@ use super::Streams;
 
 /// Maximum number of calls per session that may queue for a stream.
 const MAX_WAITING_CALLS: usize = 4096;
+/// Largest call that is sent however many others wait for credit, in bytes.
+const SMALL_CALL_BYTES: usize = 16 * 1024;
 
 impl Streams {
     pub(in crate::conn) fn call(
@@ -22,7 +24,9 @@ impl Streams {
         method: &str,
         body: &[u8],
     ) -> Result<StreamId, CannotOpen> {
-        let full = layer_cx.waiting_bytes.saturating_add(self.tally.unsent_bytes) > layer_cx.limits.max_unsent_bytes;
+        // Large calls that the peer has paused must not keep renewals and heartbeats from being sent.
+        let blocked_bytes = if body.len() > SMALL_CALL_BYTES { self.tally.unsent_bytes } else { 0 };
+        let full = layer_cx.waiting_bytes.saturating_add(blocked_bytes) > layer_cx.limits.max_unsent_bytes;
         if !self.can_open() || (self.dialled && full) {
             return Err(CannotOpen);
         }

@@ -254,9 +254,10 @@ fn calls_are_refused_while_too_much_waits() {
     assert!(rig.conn.call(rig.now, "A.B", &long_value(400_000)).is_ok());
     assert_eq!(rig.conn.call(rig.now, "A.B", &[0x80]), Err(CannotOpen));
     rig.settle();
-    assert_eq!(rig.conn.call(rig.now, "A.B", &[0x80]), Err(CannotOpen), "the window holds the rest back");
+    assert_eq!(rig.conn.call(rig.now, "A.B", &long_value(20_000)), Err(CannotOpen), "the window holds the rest back");
+    assert!(rig.conn.call(rig.now, "A.B", &[0x80]).is_ok(), "a renewal must pass");
     rig.bytes(&frame(WINDOW, ACK, 1, 200_000));
-    assert!(rig.conn.call(rig.now, "A.B", &[0x80]).is_ok());
+    assert!(rig.conn.call(rig.now, "A.B", &long_value(20_000)).is_ok());
 }
 
 // R3.5: pings and grants are no reason, GoAway and stray bytes are, and an idle stream may end.

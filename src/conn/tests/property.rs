@@ -68,6 +68,7 @@ impl Owner {
         }
         let state = |known: &BTreeMap<StreamId, Known>, stream| known.get(stream).copied();
         match event {
+            Event::HttpHead(_) | Event::Demand(_) => panic!("the connection has no budget"),
             Event::Raft(_) => {
                 self.conn.send_raft(now, &RaftFrame::Refused { reason: "no".into() });
             }

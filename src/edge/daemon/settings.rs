@@ -14,7 +14,7 @@ use super::host_name;
 use super::listeners::address_of;
 use crate::edge::net::listener::ListenSocket;
 use crate::edge::net::own_address::Advertised;
-use crate::edge::sys::entropy;
+use crate::edge::sys::{entropy, memory_limit};
 use crate::edge::workers::reload::LoadedConfig;
 
 const LOG_TARGET: &str = "holdfast::edge::settings";
@@ -44,6 +44,7 @@ pub(in crate::edge) fn settings(
     let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;
     Ok(Settings {
         server_id,
+        memory_bytes: memory_limit::effective(config.memory_bytes),
         relay: loaded.relay.clone()?,
         dial_tls: loaded.tls.dial.clone(),
         certificates: loaded.tls.policy.clone(),

@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;
+pub(super) mod memory_limit;
 pub(crate) mod os;
 pub(super) mod panics;
 pub(super) mod procfs;

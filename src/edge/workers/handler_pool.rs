@@ -18,6 +18,7 @@ use crate::state::State;
 
 use super::fair_queue::{FairQueue, address_of};
 use super::inbox::{InboxMessage, InboxSender};
+use super::working_memory::{WorkingMemory, estimate};
 
 /// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
 /// [`JobOutcome::Overloaded`].
@@ -57,11 +58,13 @@ impl HandlerPool {
         let queue = Arc::new(FairQueue::new(2 * queued_max, threads));
         let (ended, all_ended) = crossbeam_channel::bounded::<()>(0);
         let mut pool = HandlerPool { queue, threads: Vec::new(), all_ended };
+        let memory = Arc::new(WorkingMemory::default());
         for number in 0..=threads {
+            let memory = Arc::clone(&memory);
             let (jobs, current_state, inbox, ended) =
                 (Arc::clone(&pool.queue), Arc::clone(current_state), inbox.clone(), ended.clone());
             let thread = thread::Builder::new().name(format!("handler-{number}")).spawn(move || {
-                work(&jobs, &current_state, &inbox);
+                work(&jobs, &memory, &current_state, &inbox);
                 drop(ended);
             })?;
             pool.threads.push(thread);
@@ -91,9 +94,10 @@ impl HandlerPool {
     }
 }
 
-fn work(jobs: &FairQueue, current_state: &ArcSwap<State>, inbox: &InboxSender) {
+fn work(jobs: &FairQueue, memory: &WorkingMemory, current_state: &ArcSwap<State>, inbox: &InboxSender) {
     while let Some(job) = jobs.pop() {
-        let outcome = run_job(&job, &current_state.load());
+        let bytes = estimate(&job, &current_state.load());
+        let outcome = memory.run(bytes, job.ctx.memory_bytes, || run_job(&job, &current_state.load()));
         jobs.done(address_of(&job));
         if !inbox.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
             return;

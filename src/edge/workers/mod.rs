@@ -12,3 +12,4 @@ pub(crate) mod reload;
 pub(super) mod resolver;
 pub(crate) mod snapshot_in;
 pub(super) mod snapshot_out;
+mod working_memory;

@@ -63,7 +63,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         last_heard: Some(Duration::ZERO),
         ..ServerEntry::default()
     };
-    Ctx { servers: Arc::new([itself]), ..Ctx::new(info, wall) }
+    Ctx { servers: Arc::new([itself]), memory_bytes: settings.memory_bytes, ..Ctx::new(info, wall) }
 }
 
 /// Installs the keys that handlers sign and encrypt with.

@@ -13,15 +13,18 @@ use crate::api::auth::access::is_valid_token;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
+use crate::api::kv::write::value_too_large;
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
+use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
+use crate::wire::body::kv::MAX_VALUE_BYTES;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
@@ -33,25 +36,17 @@ use crate::server::usage::logged::RefusalKey;
 
 const JSON: &str = "application/json";
 
-/// Largest reply, in bytes of msgpack, that is rendered on the event loop. Larger ones go to the handler pool, since
-/// rendering and compressing run at about 100 MB/s.
-const RENDER_INLINE_MAX_BYTES: usize = 64 * 1024;
-
-/// Largest response, in bytes, that is cached for other calls that wait for the same reply.
-const SHARED_MAX_BYTES: usize = 64 * 1024;
+/// Bytes of JSON that a variable may take for each byte of its items, and for everything else.
+const JSON_PER_ITEM_BYTE: usize = 16;
+const JSON_EXTRA_BYTES: usize = 1024 * 1024;
 
 /// Status classes by which responses are counted.
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
-/// A reply that a handler thread renders into an HTTP response.
-pub(in crate::server) struct RenderJob {
-    pub(in crate::server) conn: ConnId,
-    pub(in crate::server) view: RenderOptions,
-    pub(in crate::server) result: ReplyResult,
-}
-
 /// The work needed for an HTTP request that cannot be answered at once.
 pub(in crate::server) enum HttpWork {
+    /// Reading the body, after which the request is handled again.
+    Body,
     /// The metrics.
     Metrics { prometheus: bool, pretty: bool, gzip: bool },
     /// A call.
@@ -68,7 +63,13 @@ pub(in crate::server) enum HttpWork {
 
 impl StreamContext<'_> {
     /// Handles an HTTP request. Returns the work that it needs, or `None` if it has been answered or rejected.
-    pub(in crate::server) fn on_http(&mut self, conn: ConnId, request: HttpRequest, state: &State) -> Option<HttpWork> {
+    pub(in crate::server) fn on_http(
+        &mut self,
+        conn: ConnId,
+        request: HttpRequest,
+        lacks_body: bool,
+        state: &State,
+    ) -> Option<HttpWork> {
         self.outputs.metrics.count(Id::HttpRequest);
         if !self.conns.admit_request(self.now, self.outputs, conn, &request) {
             return None;
@@ -79,10 +80,23 @@ impl StreamContext<'_> {
         self.conns.fill_http_info(conn, &mut self.http.info);
         let token = self.guarded(conn, |info| paths::token_to_verify(&request, info))?;
         self.http.info.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
+        let pending = if lacks_body { Some(self.conns.table.conn(conn)?.pending_body(self.now)?) } else { None };
         let (plan, needs_body) = self.guarded(conn, |info| match request.body.len() {
-            ..=SMALL_BODY_BYTES => (paths::plan(&request, info), false),
+            ..=SMALL_BODY_BYTES if pending.is_none() => (paths::plan(&request, info), false),
             _ => paths::plan_without_body(&request, info),
         })?;
+        if let Some((_, length)) = pending
+            && !matches!(&plan, Plan::Reply(reply) if reply.status > 400)
+        {
+            if let Some(text) = length.and_then(|length| self.excess_of(&plan, length)) {
+                self.http_send(conn, text_reply(413, &text), false);
+                return None;
+            }
+            // These routes read a body without saying so.
+            if matches!(plan, Plan::Upload { .. }) || (self.http.info.is_consul && !needs_body) {
+                return Some(HttpWork::Body);
+            }
+        }
         match plan {
             Plan::Reply(reply) => {
                 self.count_without_call(conn, request.body.len(), &reply);
@@ -124,9 +138,24 @@ impl StreamContext<'_> {
         self.outputs.usage.add_by_address(self.now, peer.ip(), "(http)", usage);
     }
 
-    /// Renders and sends a call's reply. `shared` is true if other calls wait for the same reply.
-    ///
-    /// A large reply is returned instead, to be rendered on a handler thread.
+    /// Returns the error for a body of `length` bytes, if its route can use none so large.
+    fn excess_of(&self, plan: &Plan, length: usize) -> Option<String> {
+        let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
+        let limit = match name {
+            _ if self.http.info.is_consul => MAX_VALUE_BYTES,
+            // A relay does not know the servers' limit.
+            "Variables.Apply" | "Variables.RenewLock" if !self.settings.is_relay() => {
+                JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * self.settings.variables_max_bytes
+            }
+            _ => return None,
+        };
+        (length > limit).then(|| match name {
+            "Holdfast.KVApply" => value_too_large(length),
+            _ => format!("the request body is too large: {length} bytes, the limit is {limit}"),
+        })
+    }
+
+    /// Renders and sends a small reply. `shared` is true if other calls may wait for the same reply.
     pub(in crate::server) fn http_answer(
         &mut self,
         conn: ConnId,
@@ -134,34 +163,35 @@ impl StreamContext<'_> {
         (result, code): (&ReplyResult, ErrorCode),
         shared: bool,
         warning: &str,
-    ) -> Option<RenderJob> {
-        if let ReplyResult::Body(body) = result {
-            if body.len() > RENDER_INLINE_MAX_BYTES {
-                return Some(RenderJob { conn, view, result: result.clone() });
-            }
-            if let Some(cached) = self.http.shared.take_if(|last| Arc::ptr_eq(&last.body, body) && last.view == view) {
-                self.send_dated(conn, &cached.reply);
-                self.http.shared = Some(cached);
-                return None;
-            }
+    ) {
+        let body = if let (ReplyResult::Body(body), true) = (result, shared) { Some(body) } else { None };
+        // Only errors have a Retry-After.
+        let view = if body.is_some() { RenderOptions { retry_after_seconds: 1, ..view } } else { view };
+        if let Some(body) = body
+            && let Some(cached) = self
+                .http
+                .shared
+                .take_if(|last| last.view == view && (Arc::ptr_eq(&last.body, body) || last.body == *body))
+        {
+            self.send_dated(conn, &cached.reply);
+            self.http.shared = Some(cached);
+            return;
         }
-        let reply = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning))?;
+        let Some(reply) = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning)) else {
+            return;
+        };
         let reply = compress(&mut self.http.compressor, reply, view.gzip);
         self.send_dated(conn, &reply);
-        if let ReplyResult::Body(body) = result
-            && shared
-            && reply.body.len() <= SHARED_MAX_BYTES
-        {
+        if let Some(body) = body {
             self.http.shared = Some(CachedResponse { body: Arc::clone(body), view, reply });
         }
-        None
     }
 
-    /// Renders a large reply on the event loop because the handler pool is full. The call has already taken effect, so
-    /// it must not fail as overloaded.
-    pub(in crate::server) fn render_here(&mut self, RenderJob { conn, view, result }: &RenderJob) {
-        let Some(reply) = self.guarded(*conn, |_| paths::render(view, result)) else { return };
-        self.http_send(*conn, reply, view.gzip);
+    /// Like [`StreamContext::send_dated`], and sends the response's body from `body` without copying it.
+    pub(in crate::server) fn send_shared(&mut self, conn: ConnId, reply: &HttpReply, body: SharedBody) {
+        self.count_answer(conn, reply.status);
+        let date = self.http.date(self.wall);
+        self.conns.with(self.now, conn, |now, c| c.http_reply_shared(now, reply, date, body));
     }
 
     /// Responds with status 500 and this text.

@@ -8,7 +8,7 @@ use crate::api::{Caller, Ctx};
 use crate::base::id::CallId;
 use crate::base::slab::Key;
 
-use super::http::RenderJob;
+use crate::server::budget::replies::SharedReply;
 use crate::server::io::work::{AppliedWrite, LargeRequest};
 use crate::server::io::{Job, Work};
 
@@ -26,7 +26,7 @@ pub(in crate::server) enum JobPurpose {
     /// A streaming call.
     Stream(Key),
     /// Rendering an HTTP response.
-    Show(RenderJob),
+    Show(Arc<SharedReply>),
     /// Re-encrypting variables under a new key, with the number of the run.
     Reencrypt(u64),
     /// Unpacking an archive to restore, with the number of the run.

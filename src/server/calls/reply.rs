@@ -1,5 +1,7 @@
 //! Delivers replies: words and classifies errors, updates metrics and logs, and writes the reply to the connection.
 
+use std::sync::Arc;
+
 use log::Level;
 
 use crate::api::Access;
@@ -10,6 +12,7 @@ use crate::conn::Answer;
 use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 
 use super::{accounting, audit};
+use crate::server::budget::replies::SharedReply;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
@@ -39,8 +42,8 @@ pub(in crate::server) fn deliver(
     cx: &mut ServerContext<'_>,
     call: &Call,
     parked: Option<&Query>,
-    result: &ReplyResult,
-    code: ErrorCode,
+    (result, code): (&ReplyResult, ErrorCode),
+    shared: Option<&Arc<SharedReply>>,
 ) {
     // A caller that sends one of holdfast's own fields also understands the error class.
     let understands_error_class = match &call.phase {
@@ -73,6 +76,9 @@ pub(in crate::server) fn deliver(
         Origin::Rpc { conn, stream, seq } => {
             cx.conns.set_busy(conn, stream, None);
             cx.conns.with(cx.now, conn, |now, c| {
+                if let Some(shared) = shared {
+                    return c.reply_shared(now, stream, seq, name, shared.clone());
+                }
                 let answer = match result {
                     ReplyResult::Body(body) => Answer::Body(body),
                     ReplyResult::Error(text) if understands_error_class => Answer::Coded(text, code.class, code.kind),

@@ -87,7 +87,11 @@ impl Connections {
                 conn.drain(now);
             }
             Connections::count_accepted(outputs, listener);
-            return self.table.insert(id, conn, ConnInfo::new(ConnOrigin::Accepted(listener), peer, None));
+            return self.table.insert(
+                id,
+                conn.budgeted(self.answer_bytes_max),
+                ConnInfo::new(ConnOrigin::Accepted(listener), peer, None),
+            );
         }
         let proxied = settings.proxy_protocol_from.iter().any(|network| network.contains(peer.ip()));
         let mut place = if proxied { ClientKey::Unnamed(peer.ip()) } else { ClientKey::Address(peer.ip()) };
@@ -109,7 +113,11 @@ impl Connections {
         if self.is_draining {
             conn.drain(now);
         }
-        self.table.insert(id, conn, ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)));
+        self.table.insert(
+            id,
+            conn.budgeted(self.answer_bytes_max),
+            ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)),
+        );
     }
 
     /// Handles a load balancer's PROXY header. From here on the connection is attributed to the client that it names.

@@ -63,6 +63,11 @@ pub(in crate::server) fn render_response(view: &RenderOptions, result: &ReplyRes
     compress(&mut Compressor::default(), paths::render(view, result), view.gzip)
 }
 
+/// Like [`render_response`], on the event loop. Returns `None` after a panic.
+pub(in crate::server) fn render_here(view: &RenderOptions, body: &Arc<[u8]>) -> Option<HttpReply> {
+    std::panic::catch_unwind(|| render_response(view, &ReplyResult::Body(Arc::clone(body)))).ok()
+}
+
 /// Compresses the response's body if the client accepts gzip.
 pub(in crate::server) fn compress(compressor: &mut Compressor, mut reply: HttpReply, gzip: bool) -> HttpReply {
     if gzip && !reply.body.is_empty() {

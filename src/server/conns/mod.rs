@@ -32,7 +32,6 @@ use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
-use self::backpressure::DeferredCalls;
 use self::busy::BusyStreams;
 use self::limits::{ClientKey, ConnCounts, OverLimitConns};
 use self::nodes::NodeConns;
@@ -78,8 +77,8 @@ pub(super) struct ConnInfo {
     stream_bytes: usize,
     /// Whether the connection counts towards its client's limit of unread bytes.
     has_unread: bool,
-    /// Calls whose replies wait for buffer space.
-    deferred: Option<Box<DeferredCalls>>,
+    /// Whether the connection's buffers count towards the memory budget.
+    has_buffers: bool,
     /// The current HTTP request, if requests are being logged.
     logged_request: Option<Box<LoggedRequest>>,
 }
@@ -104,7 +103,7 @@ impl ConnInfo {
             counted_as_streaming: false,
             stream_bytes: 0,
             has_unread: false,
-            deferred: None,
+            has_buffers: false,
             logged_request: None,
         }
     }
@@ -135,6 +134,8 @@ pub(super) struct Connections {
     /// Whether the server is shutting down, so that new connections are drained at once.
     pub(super) is_draining: bool,
     limits: Arc<Limits>,
+    /// Maximum size of another server's answer. Receiving one while another is sent takes nearly five times that.
+    answer_bytes_max: usize,
     rpc_counts: ConnCounts,
     http_counts: ConnCounts,
     consul_counts: ConnCounts,
@@ -151,6 +152,7 @@ impl Connections {
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
+            answer_bytes_max: settings.memory_bytes / 6,
             rpc_counts: counts(settings.rpc_max_conns_per_client),
             http_counts: counts(settings.http_max_conns_per_client),
             consul_counts: counts(settings.consul_max_conns_per_client),
@@ -174,7 +176,7 @@ impl Connections {
 
     /// Adds a connection that this server dialled.
     pub(super) fn adopt(&mut self, id: ConnId, via: ConnOrigin, peer: SocketAddr, conn: Conn) {
-        self.table.insert(id, conn, ConnInfo::new(via, peer, None));
+        self.table.insert(id, conn.budgeted(self.answer_bytes_max), ConnInfo::new(via, peer, None));
     }
 
     /// Frees a stream that has ended, and returns its occupant.

@@ -75,23 +75,6 @@ impl Unread {
         }
     }
 
-    /// Returns the time since which a counted connection has not been read.
-    pub(in crate::server) fn unread_since(&self, place: &ClientKey, conn: ConnId) -> Option<Instant> {
-        self.by_client.get(place)?.get(&conn).map(|waiting| waiting.since)
-    }
-
-    /// Returns how many more unread bytes a client may have, given that `conn` currently has `bytes`.
-    pub(in crate::server) fn spare_bytes(&self, place: &ClientKey, conn: ConnId, bytes: usize) -> usize {
-        let noted = self.by_client.get(place).and_then(|conns| conns.get(&conn)).map_or(0, |waiting| waiting.bytes);
-        let others = self.bytes(place).saturating_sub(noted);
-        UNREAD_BYTES_MAX.saturating_sub(others.saturating_add(bytes))
-    }
-
-    /// Returns whether a client is over its limit, given that `conn` currently has `bytes`.
-    pub(in crate::server) fn is_over(&self, place: &ClientKey, conn: ConnId, bytes: usize) -> bool {
-        self.spare_bytes(place, conn, bytes.saturating_sub(1)) == 0
-    }
-
     fn bytes(&self, place: &ClientKey) -> usize {
         self.by_client.get(place).into_iter().flat_map(BTreeMap::values).map(|waiting| waiting.bytes).sum()
     }

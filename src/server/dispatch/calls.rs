@@ -29,8 +29,8 @@ use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
 use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
+use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;
-use crate::server::io::{Output, Work};
 use crate::server::report::top;
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
@@ -42,6 +42,9 @@ use crate::state::session::results::StoredResult;
 use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
+use crate::wire::raft::disk::Shortage;
+
+use super::large_replies::TINY_BYTES;
 
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
@@ -65,24 +68,30 @@ impl Server {
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),
-            _ => (Arc::default(), Some(call.body)),
+            _ => {
+                let Some(claim) = self.claim_unparsed(now, conn, caller.peer.ip(), &call) else { return };
+                (Arc::default(), Some((call.body, claim)))
+            }
         };
         let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         match large {
-            Some(body) => self.parse_rpc(id, body.into()),
+            Some((body, claim)) => {
+                self.calls.set_claim(id, Some(claim));
+                self.parse_rpc(id, body.into());
+            }
             None => self.admit_call(now, id),
         }
     }
 
-    /// Routes a new call, unless it exceeds its address's quota.
+    /// Routes a new call, unless it exceeds the memory budget or its address's quota.
     pub(super) fn admit_call(&mut self, now: Instant, id: CallId) {
-        if self
-            .calls
-            .active(id)
-            .is_some_and(|active| active.query.method.heartbeat && active.query.method.row().registers)
-            && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
-        {
+        let Some(Query { method, body, .. }) = self.calls.active(id).map(|active| &active.query) else { return };
+        let (registers, bytes) = (method.heartbeat && method.row().registers, body.len());
+        if !self.charge_call(now, id, bytes) {
+            return;
+        }
+        if registers && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id) {
             accounting::over_quota(context!(self, now), id, &why);
             return self.answer_error(now, id, &why);
         }
@@ -90,10 +99,16 @@ impl Server {
     }
 
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
-    pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
+    pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest, lacks_body: bool) {
+        if !request.body.is_empty()
+            && !lacks_body
+            && let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0))
+        {
+            return self.on_http_body(now, id, request);
+        }
         self.http.info.fronts_nomad = self.forwarding.fronts_nomad();
         let state = self.current_state.load_full();
-        match self.stream_context(now).1.on_http(conn, request, &state) {
+        match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
                 self.refresh_gauges();
@@ -103,13 +118,18 @@ impl Server {
                 stream_cx.http_send(conn, reply, gzip);
                 self.outputs.metrics.set(Id::LongestTurn, 0.0);
             }
+            Some(HttpWork::Body) => self.demand_body(now, conn),
             Some(HttpWork::Call { method, body, view, unparsed }) => {
+                let bytes = body.len() + unparsed.as_ref().map_or(0, |request| request.body.len());
                 let Some(caller) = self.conns.caller_of(conn) else { return };
                 let id =
                     handlers::begin(context!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
                 self.conns.set_busy(conn, StreamId(0), Some(StreamUse::Call(id)));
                 if let Some(active) = self.calls.active(id) {
-                    active.unparsed = unparsed;
+                    (active.unparsed, active.lacks_body) = (unparsed, lacks_body);
+                }
+                if !self.charge_call(now, id, bytes) {
+                    return;
                 }
                 self.watch_lookup(now, id);
                 self.route_call(now, id);
@@ -254,7 +274,11 @@ impl Server {
                     return;
                 }
                 let state = self.current_state.load();
-                let refusal = self.space.refusal_from(space::refused_from_for_call(&command, &finish, &state));
+                let level = space::refused_from_for_call(&command, &finish, &state);
+                let refusal = self.space.refusal_from(level).or_else(|| {
+                    let bytes = self.calls.active(id).filter(|_| level == Shortage::Reserve)?.query.body.len();
+                    self.budget.state.refusal(&state, &self.ctx, bytes)
+                });
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
@@ -383,23 +407,27 @@ impl Server {
         if self.intercept_lookup_answer(now, id, (result, code)) {
             return;
         }
-        if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
-            return;
-        }
+        let shared = match result {
+            ReplyResult::Body(body) if body.len() > TINY_BYTES => match self.claim_reply(now, id, parked, body) {
+                ControlFlow::Continue(shared) => shared,
+                ControlFlow::Break(()) => return,
+            },
+            _ => None,
+        };
         self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
         if let Phase::Active(active) = &call.phase {
             self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
         }
-        reply::deliver(context!(self, now), &call, parked, result, code);
+        reply::deliver(context!(self, now), &call, parked, (result, code), shared.as_ref());
         let Origin::Http { conn, view } = call.origin else { return };
-        let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());
-        if let Some(large) = self.stream_context(now).1.http_answer(conn, view, (result, code), is_shared, &warning)
-            && let Some(caller) = self.conns.caller_of(conn)
-        {
-            self.submit_job(Work::Show { view, result: result.clone() }, caller, JobPurpose::Show(large));
+        if let Some(shared) = shared {
+            return self.respond_shared(now, conn, shared);
         }
+        let is_watched = !matches!(&call.phase, Phase::Active(active) if active.fields.min_query_index == 0);
+        let warning = self.space.warning();
+        self.stream_context(now).1.http_answer(conn, view, (result, code), is_watched, &warning);
     }
 
     pub(super) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {

@@ -191,7 +191,9 @@ impl Server {
             Event::Acked { stream, error } => {
                 self.with_streams(now, |streams, cx| streams.on_acked(cx, id, stream, &error))
             }
-            Event::Http(request) => self.on_http(now, id, request),
+            Event::Http(request) => self.on_http(now, id, request, false),
+            Event::HttpHead(head) => self.on_http(now, id, head, true),
+            Event::Demand(demand) => self.on_demand(now, id, demand),
             Event::Report(report) => self.conns.report(now, &mut self.outputs, id, &report),
             Event::Raft(frame) => self.with_peers(now, |peers, cx| peers.on_raft_frame(cx, id, *frame)),
             Event::Ready => match self.conns.via(id) {
@@ -225,8 +227,8 @@ impl Server {
             },
             Event::Closed => self.on_closed(now, id, true),
             Event::Settled => {
-                if let Some(late) = self.conns.on_settled(now, &mut self.outputs, &self.calls, id) {
-                    self.route_call(now, late);
+                if let Some((client, bytes)) = self.conns.on_settled(now, &mut self.outputs, id) {
+                    self.count_buffers(now, id, client, bytes);
                 }
             }
         }
@@ -235,6 +237,7 @@ impl Server {
     /// Cleans up after a connection has ended. `open` is true if its socket has yet to be closed.
     fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, info)) = self.conns.remove(id) else { return };
+        self.budget.forget_buffers(id);
         for (stream, busy) in info.busy.iter() {
             self.abandon_stream_use(now, id, stream, busy);
         }

@@ -45,6 +45,7 @@ impl Server {
     /// Updates all gauges to their current values.
     pub(super) fn refresh_gauges(&mut self) {
         self.conns.count(&mut self.outputs.metrics);
+        self.budget.count(&mut self.outputs.metrics);
         let state = self.current_state.load_full();
         let leads = self.ctx.is_leader;
         for (id, value) in [

@@ -4,7 +4,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
 use crate::server::io::Input;
-use crate::server::report::health::symptoms::Subjects;
+use crate::server::report::health::symptoms::{Subjects, Symptom};
 
 /// The effect of an input on the checks of health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,8 @@ impl Server {
             backups_fail: self.tasks.backups.is_failing(),
             keys: [self.tasks.reencryption.condition(), self.keys.files.condition()],
         };
-        let symptoms = self.health.observations.gather(context!(self, now), &subjects);
+        let mut symptoms = self.health.observations.gather(context!(self, now), &subjects);
+        symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();

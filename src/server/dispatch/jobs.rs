@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::http::reply::text_reply;
 use crate::api::outcome::{Finish, Outcome, Reply, StreamOutcome};
 use crate::api::var::write::queue_if_held;
 use crate::api::{Caller, RaftStatus};
@@ -17,6 +18,7 @@ use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::sessions;
+use crate::server::conns::http_cache::render_here;
 use crate::server::context::{Next, context};
 use crate::server::io::work::AppliedWrite;
 use crate::server::io::{JobOutcome, Output, Work};
@@ -197,9 +199,7 @@ impl Server {
                 let since = self.current_state.load().api_index().0;
                 self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
             }
-            (JobPurpose::Show(showing), JobOutcome::Shown(reply)) => {
-                self.stream_context(now).1.send_dated(showing.conn, &reply)
-            }
+            (JobPurpose::Show(reply), JobOutcome::Shown(response)) => self.on_rendered(now, &reply, response),
             (JobPurpose::Reencrypt(run), JobOutcome::Resealed(batch)) => {
                 self.drive_tasks(now, tasks::Input::Reencrypted { run, batch });
             }
@@ -207,7 +207,13 @@ impl Server {
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {
                 self.with_peers(now, |peers, cx| peers.on_digested(cx, index, digest))
             }
-            (JobPurpose::Show(showing), JobOutcome::Overloaded) => self.stream_context(now).1.render_here(&showing),
+            // The call has taken effect, so it must not fail as overloaded.
+            (JobPurpose::Show(reply), JobOutcome::Overloaded) => {
+                match reply.view.and_then(|view| render_here(&view, &reply.body)) {
+                    Some(response) => self.on_rendered(now, &reply, response),
+                    None => self.fail_job(now, JobPurpose::Show(reply), "internal error"),
+                }
+            }
             (wanted, JobOutcome::Overloaded) => {
                 self.outputs.metrics.count(Id::HandlerOverload);
                 self.fail_job(now, wanted, "server is overloaded: too many requests wait for a handler");
@@ -233,7 +239,7 @@ impl Server {
                 accounting::count_stream(context!(self, now), &mut self.streams, key, Some(text));
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(500, text)))
             }
-            JobPurpose::Show(showing) => self.stream_context(now).1.http_fail(showing.conn, text),
+            JobPurpose::Show(reply) => self.on_rendered(now, &reply, text_reply(500, text)),
             JobPurpose::Reencrypt(run) => self.drive_tasks(now, tasks::Input::ReencryptionFailed { run }),
             JobPurpose::Restore(run) => self.on_unpacked(now, run, Err(text.to_owned())),
             JobPurpose::Digest => self.peers.on_digest_failed(),

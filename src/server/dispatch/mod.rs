@@ -6,12 +6,14 @@
 // `context!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
 
+mod budget;
 mod calls;
 mod cluster;
 mod conns;
 mod gauges;
 mod health;
 mod jobs;
+mod large_replies;
 mod lookups;
 mod outbound;
 mod parked;
@@ -158,7 +160,7 @@ impl Server {
         [
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
-            ("connections", self.conns.table.poll_timeout()),
+            ("connections", self.conns.table.poll_timeout().into_iter().chain(self.budget.next()).min()),
             ("calls", self.calls.next().into_iter().chain(lookups).min()),
             ("sources", self.streams.next()),
             heartbeats,
@@ -290,6 +292,7 @@ impl Server {
         self.on_forwarding_due(now);
         self.on_lookups_due(now);
         self.with_relay(now, RelayRole::on_due);
+        self.on_budget_due(now);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);
     }

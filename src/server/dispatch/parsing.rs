@@ -9,7 +9,7 @@ use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::io::work::{LargeRequest, ParsedRequest};
 use crate::server::tables::calls::{Call, Origin, Step};
-use crate::wire::http::HttpReply;
+use crate::wire::http::{HttpReply, HttpRequest};
 
 impl Server {
     /// Submits the body of an RPC to the handler pool.
@@ -30,15 +30,30 @@ impl Server {
         let lags = leader_index > self.notified_index;
         match (!lags).then(|| parsing::check_token(context!(self, now), id, known)).flatten() {
             Some(next) => self.advance_call(now, id, next),
-            None => self.parse_http(id),
+            None => self.parse_http(now, id),
         }
         true
     }
 
-    fn parse_http(&mut self, id: CallId) {
+    /// Continues a call that began at the head of its request, now that the body has arrived.
+    pub(super) fn on_http_body(&mut self, now: Instant, id: CallId, request: HttpRequest) {
+        let Some(active) = self.calls.active(id) else { return };
+        active.restart_clock(now);
+        active.lacks_body = false;
+        let bytes = active.unparsed.insert(Box::new(request)).body.len();
+        self.calls.set_claim(id, None);
+        if self.charge_call(now, id, bytes) {
+            self.parse_http(now, id);
+        }
+    }
+
+    fn parse_http(&mut self, now: Instant, id: CallId) {
         self.calls.enter(id, Step::Running { seen: 0 });
         let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
         let Some(active) = self.calls.active(id) else { return };
+        if active.lacks_body {
+            return self.demand_body(now, conn);
+        }
         let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
         self.conns.fill_http_info(conn, &mut self.http.info);
         let info = self.http.info.clone();

@@ -58,7 +58,7 @@ impl Server {
 
     /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
-        if self.intercept_agent_stream(now, key) {
+        if !self.charge_stream(now, key) || self.intercept_agent_stream(now, key) {
             return;
         }
         self.forward_stream(now, key, |forwarding, cx, streams| forwarding.route_stream(cx, streams, key));

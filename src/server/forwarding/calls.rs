@@ -19,7 +19,9 @@ use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::wire::class::client::says_first_hop_has_no_leader;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER, says_session_is_full};
+use crate::wire::class::{
+    Class, ErrorCode, ErrorKind, NO_LEADER, OUTCOME_UNKNOWN, says_session_is_full, without_prefixes,
+};
 
 use super::Forwarding;
 use super::Purpose;
@@ -260,6 +262,15 @@ impl Forwarding {
         let kind = kind_of(active, cx.settings, &self.servers);
         if ended == ForwardFailure::ReplyTooLarge {
             return reply_too_large(retry::after(ended, kind));
+        }
+        if let (ForwardFailure::Error(text, class), ErrorKind::OverBudget) = (ended, error_kind) {
+            // The call has waited for memory already, so it is not repeated.
+            let is_harmless = kind == Idempotency::Read || class.surely_not_applied();
+            return Next::Fail(if is_harmless {
+                text.to_owned()
+            } else {
+                format!("{OUTCOME_UNKNOWN}: {}", without_prefixes(text))
+            });
         }
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();
         if let ForwardFailure::Error(text, class) = ended

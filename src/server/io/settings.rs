@@ -115,6 +115,8 @@ pub struct Settings {
     pub digest_entries: u64,
     /// Idle time after which a pooled connection to a server is closed.
     pub pool_idle_timeout: Duration,
+    /// The memory that this process may use, in bytes.
+    pub memory_bytes: usize,
     /// Limits for connections, frames and messages.
     pub conn: conn::Limits,
     /// TLS settings of the RPC listener.
@@ -218,6 +220,7 @@ impl Settings {
             shares_log: config.postgres.is_some(),
             digest_entries: config.digest_entries,
             pool_idle_timeout: config.pool_idle_timeout,
+            memory_bytes: if config.memory_bytes == 0 { usize::MAX } else { config.memory_bytes },
             conn: conn_limits(config),
             verify_tls_names: config.tls.checks_names(),
             rpc_max_conns_per_client: config.rpc_max_conns_per_client,

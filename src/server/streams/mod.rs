@@ -34,6 +34,7 @@ use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::conn::report::Cause;
 use crate::forward::resumable::{self, ResumableStream};
+use crate::server::budget::pool::Claim;
 use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::body::query::route_fields;
 use crate::wire::msgpack::Msg;
@@ -94,6 +95,8 @@ pub(super) struct ServedStream {
     granted: Option<Arc<[u8]>>,
     /// The account of the client, unless another server serves the stream.
     account: Option<Arc<Account>>,
+    /// The claim for the memory of the stream and its argument.
+    claim: Option<Claim>,
     kind: StreamKind,
 }
 
@@ -115,6 +118,7 @@ impl ServedStream {
             moving: None,
             granted: None,
             account: None,
+            claim: None,
             kind,
         }
     }
@@ -189,6 +193,13 @@ impl ServedStreams {
     /// Returns the next action.
     pub(super) fn poll_action(&mut self) -> Option<StreamAction> {
         self.actions.pop_front()
+    }
+
+    /// Returns the connection of a new stream, the size of its argument, and the place for its claim.
+    pub(super) fn unclaimed(&mut self, key: Key) -> Option<(ConnId, usize, &mut Option<Claim>)> {
+        let served = self.by_key.get_mut(key).filter(|served| served.claim.is_none())?;
+        let StreamKind::Starting { body, .. } = &served.kind else { return None };
+        Some((served.conn, body.len(), &mut served.claim))
     }
 
     /// Returns the earliest timer of any stream.

@@ -18,6 +18,7 @@ use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::forward::outbound::Ticket;
 use crate::forward::retry_budget::RetryBudget;
+use crate::server::budget::pool::Claim;
 use crate::server::usage::Account;
 use crate::state::ApplyResult;
 use crate::state::var::VarOutcome;
@@ -40,6 +41,8 @@ pub(in crate::server) struct Call {
     pub(in crate::server) phase: Phase,
     /// The account of the client, which is charged when the call ends.
     pub(in crate::server) account: Option<Arc<Account>>,
+    /// The claim for the memory of the call and its request.
+    claim: Option<Claim>,
 }
 
 /// The state of a call. The parked form is kept small, because very many calls may be parked.
@@ -61,6 +64,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) last_run: bool,
     /// A large HTTP request whose token has yet to be checked. Until it is parsed, `query` is only its outline.
     pub(in crate::server) unparsed: Option<Box<HttpRequest>>,
+    /// Whether `unparsed` is only the head of the request.
+    pub(in crate::server) lacks_body: bool,
     /// The details of a large request for the audit log.
     pub(in crate::server) audit: Option<Box<Extract>>,
     /// The hash of a large write's body, for its fingerprint.
@@ -98,6 +103,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) command: Option<Box<PendingCommand>>,
     /// Whether the call's audit line has been written.
     pub(in crate::server) is_audited: bool,
+    /// The memory that a read has waited for, until it has run again.
+    pub(in crate::server) reply_claim: Option<Claim>,
 }
 
 /// A command to a relay whose token the servers are checking.
@@ -116,6 +123,11 @@ impl ActiveCall {
     /// Returns whether the call asks to wait for a change or for a lock.
     pub(in crate::server) fn may_wait(&self) -> bool {
         self.fields.min_query_index > 0 || self.fields.wait_time > 0
+    }
+
+    /// Starts the call's time limits anew, after a wait for memory.
+    pub(in crate::server) fn restart_clock(&mut self, now: Instant) {
+        (self.since, self.retries) = (now, RetryBudget::new(now));
     }
 
     /// Returns the call's current step.
@@ -152,6 +164,7 @@ impl ActiveCall {
             since,
             last_run: false,
             unparsed: None,
+            lacks_body: false,
             audit: None,
             step,
             lock_wait: None,
@@ -171,6 +184,7 @@ impl ActiveCall {
             is_replayed: false,
             command: None,
             is_audited: false,
+            reply_claim: None,
         }
     }
 }
@@ -319,7 +333,7 @@ impl Calls {
         account: Option<Arc<Account>>,
     ) -> CallId {
         let active = ActiveCall::new(now, query, fields);
-        CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)), account }))
+        CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)), account, claim: None }))
     }
 
     pub(in crate::server) fn get(&self, id: CallId) -> Option<&Call> {
@@ -385,6 +399,11 @@ impl Calls {
                 elsewhere.deadline = deadline;
             }
         });
+    }
+
+    /// Replaces the claim for a call's memory, and returns the previous one.
+    pub(in crate::server) fn set_claim(&mut self, id: CallId, claim: Option<Claim>) -> Option<Claim> {
+        std::mem::replace(&mut self.table.get_mut(id.0)?.claim, claim)
     }
 
     /// Sets the rendering of the reply to an HTTP call.

@@ -25,6 +25,9 @@ const ANSWERS_A_STEP: usize = 256;
 /// Bytes of a reply that count as one more reply in a step, because rendering and copying them takes as long.
 const BYTES_AN_ANSWER: usize = 1024;
 
+/// Most bytes of replies that wait for a later step. They are not yet in the memory budget.
+const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Maximum number of groups run in one step of a wake-up, so that other connections are served in between.
 pub(in crate::server) const RUNS_A_STEP: usize = 64;
 
@@ -37,6 +40,8 @@ pub(in crate::server) struct Parking {
     pub(in crate::server) parked: Parked,
     woken: VecDeque<Key>,
     fanouts: VecDeque<Fanout>,
+    /// Size of the replies in `fanouts`.
+    queued_bytes: usize,
     /// Queries that wait to be rerouted, usually to a new leader.
     moving: VecDeque<CallId>,
 }
@@ -51,8 +56,11 @@ pub(in crate::server) struct Fanout {
 impl Fanout {
     /// Returns the share of [`ANSWERS_A_STEP`] that one waiter uses.
     fn weight(&self) -> usize {
-        let bytes = if let ReplyResult::Body(body) = &self.reply.result { body.len() } else { 0 };
-        (1 + bytes / BYTES_AN_ANSWER).min(ANSWERS_A_STEP)
+        (1 + self.bytes() / BYTES_AN_ANSWER).min(ANSWERS_A_STEP)
+    }
+
+    fn bytes(&self) -> usize {
+        if let ReplyResult::Body(body) = &self.reply.result { body.len() } else { 0 }
     }
 }
 
@@ -167,7 +175,7 @@ impl Parking {
 
     /// The next group that was woken.
     pub(in crate::server) fn pop_woken(&mut self) -> Option<Key> {
-        self.woken.pop_front()
+        self.woken.pop_front_if(|_| self.queued_bytes <= QUEUED_BYTES_MAX)
     }
 
     /// Marks a group as running and returns its query, or `None` if it is gone or already running.
@@ -210,14 +218,19 @@ impl Parking {
         let Some(query) = self.parked.query(group).cloned() else { return };
         let waiters = self.parked.resolve(group);
         outputs.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
-        self.fanouts.push_back(Fanout { query, reply, waiters: waiters.into_iter() });
+        let fanout = Fanout { query, reply, waiters: waiters.into_iter() };
+        self.queued_bytes += fanout.bytes();
+        self.fanouts.push_back(fanout);
     }
 
     /// Takes the batch of replies to send in this step. Some of their waiters may have gone in the meantime.
     pub(in crate::server) fn take_answers(&mut self) -> Vec<Fanout> {
         let (mut answers, mut left) = (Vec::new(), ANSWERS_A_STEP);
-        while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() * fanout.weight() <= left) {
-            left -= whole.waiters.len() * whole.weight();
+        while let Some(whole) = self.fanouts.pop_front_if(|fanout| {
+            fanout.waiters.len() * fanout.weight() <= left || self.queued_bytes > QUEUED_BYTES_MAX
+        }) {
+            left = left.saturating_sub(whole.waiters.len() * whole.weight());
+            self.queued_bytes = self.queued_bytes.saturating_sub(whole.bytes());
             answers.push(whole);
         }
         if let Some(rest) = self.fanouts.front_mut() {

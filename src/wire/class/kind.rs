@@ -88,6 +88,8 @@ kinds! {
     ReplyTooLarge = "reply-too-large",
     /// The write would exceed a quota.
     OverQuota = "over-quota",
+    /// A server or relay has no memory to spare for the request or its reply now.
+    OverBudget = "over-budget",
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";
@@ -107,6 +109,7 @@ const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("key ring is not ready", ErrorKind::MissingKey),
     ("writes are refused", ErrorKind::Overloaded),
     ("server is overloaded", ErrorKind::Overloaded),
+    ("no memory to spare", ErrorKind::OverBudget),
     ("too many writes", ErrorKind::Overloaded),
     ("the writes that wait", ErrorKind::Overloaded),
     ("timed out enqueuing", ErrorKind::Overloaded),

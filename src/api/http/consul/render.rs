@@ -1,5 +1,6 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
+use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
@@ -12,6 +13,9 @@ use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
 use crate::wire::msgpack::{Msg, Result};
+
+/// Largest list that is decoded as a whole, in bytes. An empty list is always smaller.
+const DECODED_BYTES_MAX: usize = 64 * 1024;
 
 /// The way a reply is rendered on the Consul listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         json_bytes_reply(200, out.into_bytes(), pretty)
     };
     Ok(match kind {
+        ConsulRendering::Entries | ConsulRendering::Names { .. } if body.len() > DECODED_BYTES_MAX => {
+            long_list(body, pretty)?
+        }
         ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {
             let KvReadResponse { mut entries, keys, meta } = Msg::from_bytes(body)?;
             let reply = match kind {
@@ -86,6 +93,27 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         }
         ConsulRendering::True => json(200, "true".to_owned()),
     })
+}
+
+/// Renders the entries or names of a list one by one, because decoding them all would take several times their size.
+fn long_list(body: &[u8], pretty: bool) -> Result<HttpReply> {
+    let mut out = JsonBuffer::for_value(body);
+    out.raw("[");
+    let meta = read_fields(body, |field, d| {
+        if !matches!(field, b"Entries" | b"Keys") {
+            return Ok(false);
+        }
+        for nth in 0..d.array()?.unwrap_or(0) {
+            out.raw(if nth > 0 { "," } else { "" });
+            match field {
+                b"Keys" => _ = out.text(d.str()?.as_bytes()),
+                _ => push_entry(&KvEntry::decode(d)?, &mut out),
+            }
+        }
+        Ok(true)
+    })?;
+    out.raw("]");
+    Ok(with_meta(json_bytes_reply(200, out.into_bytes(), pretty), &meta))
 }
 
 /// Renders an error, without the prefixes of forwarding: Patroni matches the start of the text.

@@ -182,7 +182,8 @@ pub(super) fn error(view: &RenderOptions, text: &str, code: ErrorCode) -> HttpRe
         _ => error_reply(text, code),
     };
     // R8.7: a retry may soon succeed.
-    if (code.class == Class::NotLeader || code.kind == ErrorKind::NoLeader) && reply.status >= 500 {
+    let lacks_leader = code.class == Class::NotLeader || code.kind == ErrorKind::NoLeader;
+    if (lacks_leader && reply.status >= 500) || code.kind == ErrorKind::OverBudget {
         reply.headers.push(("Retry-After", view.retry_after_seconds.to_string()));
     }
     reply

@@ -1,0 +1,42 @@
+//! Estimates of memory, by which a server keeps its state and its largest replies within `limits.memory`.
+
+use crate::state::State;
+
+use super::Ctx;
+use super::answer::{HandlerError, coded};
+
+/// Memory that a row takes beyond its size in a snapshot, in bytes.
+const ROW_OVERHEAD_BYTES: u64 = 320;
+/// Size up to which a list is always built, in bytes.
+const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
+/// Memory for building one list while another is being sent, as a multiple of their size.
+const LIST_COPIES: usize = 7;
+
+/// Returns the estimated memory of the state.
+pub(crate) fn state_bytes(state: &State) -> usize {
+    usize::try_from(state.bytes_about() + state.row_count() as u64 * ROW_OVERHEAD_BYTES).unwrap_or(usize::MAX)
+}
+
+/// The size of the largest list that there is memory for. It is computed once a list is large.
+pub(super) struct ListLimit(usize);
+
+impl ListLimit {
+    pub(super) fn new() -> ListLimit {
+        ListLimit(SMALL_LIST_BYTES)
+    }
+
+    /// Refuses a list that has reached `bytes`, if that is too much.
+    pub(super) fn check(&mut self, bytes: usize, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+        if bytes > self.0 {
+            self.0 = (ctx.memory_bytes.saturating_sub(state_bytes(state)) / LIST_COPIES).max(2 * SMALL_LIST_BYTES);
+        }
+        if bytes <= self.0 {
+            return Ok(());
+        }
+        let mib = self.0 >> 20;
+        Err(coded(
+            400,
+            format_args!("the list is too large, limits.memory allows {mib} MiB: use a longer prefix, or pages"),
+        ))
+    }
+}

@@ -1,0 +1,76 @@
+//! Limits the memory of the jobs that run at once to an eighth of `limits.memory`, or to that of one larger job.
+//!
+//! A job waits only for running jobs, which never block, and jobs begin in the order in which they were taken.
+
+use std::sync::{Condvar, Mutex, PoisonError};
+
+use crate::api::Access;
+use crate::api::outcome::ReplyResult;
+use crate::edge::sys::panics::lock;
+use crate::server::io::{Job, Work};
+use crate::state::State;
+
+/// Size up to which a job runs without being counted, in bytes.
+const FREE_BYTES: usize = 1024 * 1024;
+/// Memory for decoding a request and for building a reply, as multiples of their size.
+const REQUEST_COPIES: usize = 6;
+const REPLY_COPIES: usize = 3;
+
+#[derive(Default)]
+struct Running {
+    bytes: usize,
+    /// Number of jobs that have arrived, and of those that have begun.
+    arrived: u64,
+    begun: u64,
+}
+
+/// The memory of the running jobs.
+#[derive(Default)]
+pub(super) struct WorkingMemory {
+    running: Mutex<Running>,
+    changed: Condvar,
+}
+
+/// Returns the most memory that a job may take. A read may list the whole state.
+pub(super) fn estimate(job: &Job, state: &State) -> usize {
+    match &job.work {
+        Work::Call { method, body, .. } => {
+            let listed = if method.access == Access::Write { 0 } else { state.bytes_about() };
+            usize::try_from(listed * REPLY_COPIES as u64).unwrap_or(usize::MAX).max(body.len() * REQUEST_COPIES)
+        }
+        Work::Streaming { body, .. } => body.len() * REQUEST_COPIES,
+        Work::Parse(request) => request.bytes() * REQUEST_COPIES,
+        Work::Show { result: ReplyResult::Body(body), .. } => body.len() * REPLY_COPIES,
+        _ => 0,
+    }
+}
+
+impl WorkingMemory {
+    /// Runs `work`, which must not panic, once there is room for `bytes`.
+    pub(super) fn run<T>(&self, bytes: usize, memory_bytes: usize, work: impl FnOnce() -> T) -> T {
+        if bytes <= FREE_BYTES {
+            return work();
+        }
+        let mut running = lock(&self.running);
+        let place = running.arrived;
+        running.arrived += 1;
+        while running.begun != place || (running.bytes > 0 && running.bytes.saturating_add(bytes) > memory_bytes / 8) {
+            running = self.changed.wait(running).unwrap_or_else(PoisonError::into_inner);
+        }
+        running.begun += 1;
+        running.bytes += bytes;
+        self.wake(&running);
+        drop(running);
+        let result = work();
+        let mut running = lock(&self.running);
+        running.bytes -= bytes;
+        self.wake(&running);
+        result
+    }
+
+    fn wake(&self, running: &Running) {
+        if running.arrived > running.begun {
+            self.changed.notify_all();
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Claims the memory of requests from the budget, resumes the work that waits for it, and refuses the rest.
+
+use std::net::IpAddr;
+
+use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::http::reply::text_reply;
+use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::metric::Id;
+use crate::base::slab::Key;
+use crate::base::time::Instant;
+use crate::conn::report::Cause;
+use crate::conn::{Answer, Demand, Protocol, RpcCall};
+use crate::server::Server;
+use crate::server::budget::pool::{Claim, Waiter};
+use crate::server::budget::{Part, Paused};
+use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::io::Listener;
+use crate::wire::class::{Class, ErrorKind, with_status};
+
+/// Copies of a message that exist at once: as it arrived, decoded or patched, and in a log entry or on its way.
+const COPIES: usize = 3;
+/// Estimated memory of a call without its request, in bytes.
+const CALL_BYTES: usize = 512;
+/// Number of calls, and size of each in bytes, up to which calls claim nothing.
+const FREE_CALLS: usize = 1024;
+const FREE_BYTES: usize = 2048;
+
+impl Server {
+    /// Counts and logs a refusal for lack of memory, and returns its status and text. Every refusal passes through here.
+    pub(super) fn refuse_memory(&mut self, now: Instant, part: Part, client: IpAddr, bytes: usize) -> (u16, String) {
+        let (status, text) = self.budget.refusal(part, client, bytes);
+        self.outputs.metrics.count(Id::BudgetRefused);
+        self.outputs.log_cause(now, Cause::OverBudget, format_args!("client={client} error={text:?}"));
+        (status, text)
+    }
+
+    /// Claims the memory of a routable call with a request of `bytes`. Returns `false` if the call has been refused.
+    #[inline]
+    pub(super) fn charge_call(&mut self, now: Instant, id: CallId, bytes: usize) -> bool {
+        (bytes <= FREE_BYTES && self.calls.len() <= FREE_CALLS) || self.claim_for_call(now, id, bytes)
+    }
+
+    fn claim_for_call(&mut self, now: Instant, id: CallId, bytes: usize) -> bool {
+        let Some(active) = self.calls.active(id) else { return false };
+        let (client, waits) = (active.query.caller.peer.ip(), active.may_wait());
+        if !waits && bytes <= SMALL_BODY_BYTES && active.query.method.row().is_vital() {
+            return true;
+        }
+        let cost = CALL_BYTES + COPIES * bytes;
+        // A call that may wait for minutes must not keep others from being received.
+        let claim = match self.calls.set_claim(id, None) {
+            _ if waits => self.budget.pool(Part::Calls).take(client, cost),
+            None => self.claim_received(client, bytes),
+            held => held,
+        };
+        if claim.is_none() {
+            let (status, text) = self.refuse_memory(now, Part::Calls, client, cost);
+            self.answer_error(now, id, &with_status(status, text));
+            return false;
+        }
+        self.calls.set_claim(id, claim);
+        true
+    }
+
+    /// Claims the memory of a streaming call, unless it has. Returns `false` if the call has been refused.
+    pub(super) fn charge_stream(&mut self, now: Instant, key: Key) -> bool {
+        let Some((conn, bytes, claim)) = self.streams.unclaimed(key) else { return true };
+        let Some(client) = self.conns.caller_of(conn).map(|caller| caller.peer.ip()) else { return true };
+        let cost = CALL_BYTES + COPIES * bytes;
+        *claim = self.budget.pool(Part::Calls).take(client, cost);
+        if claim.is_some() {
+            return true;
+        }
+        let (status, text) = self.refuse_memory(now, Part::Calls, client, cost);
+        self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(status, text)));
+        false
+    }
+
+    /// Claims the memory of a request that has arrived. A large one takes the place of the grants that it has returned.
+    fn claim_received(&mut self, client: IpAddr, bytes: usize) -> Option<Claim> {
+        let (cost, requests) = (CALL_BYTES + COPIES * bytes, self.budget.pool(Part::Requests));
+        let claim =
+            if bytes > SMALL_BODY_BYTES { requests.take_any(client, cost, true) } else { requests.take(client, cost) };
+        claim.or_else(|| self.budget.pool(Part::Calls).take(client, cost))
+    }
+
+    /// Claims the memory of an RPC that has yet to be parsed, or refuses it.
+    pub(super) fn claim_unparsed(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        client: IpAddr,
+        call: &RpcCall,
+    ) -> Option<Claim> {
+        let claim = self.claim_received(client, call.body.len());
+        if claim.is_none() {
+            let (status, text) = self.refuse_memory(now, Part::Requests, client, COPIES * call.body.len());
+            let text = with_status(status, text);
+            // Only the body tells whether an earlier attempt may have been applied, so the class leaves that open.
+            let answer = Answer::Coded(&text, Class::NotSent, ErrorKind::OverBudget);
+            self.conns.with(now, conn, |now, c| c.reply(now, call.stream, call.seq, &call.method, answer));
+        }
+        claim
+    }
+
+    /// Asks for the memory of an HTTP body that has not been read.
+    pub(super) fn demand_body(&mut self, now: Instant, conn: ConnId) {
+        if let Some((demand, _)) = self.conns.table.conn(conn).and_then(|c| c.pending_body(now)) {
+            self.on_demand(now, conn, demand);
+        }
+    }
+
+    /// Grants memory to a paused message, or makes it wait.
+    pub(super) fn on_demand(&mut self, now: Instant, conn: ConnId, demand: Demand) {
+        let Some(client) = self.conns.caller_of(conn).map(|caller| caller.peer.ip()) else { return };
+        let (part, bytes) = match self.conns.via(conn) {
+            Some(ConnOrigin::Pool(_)) => (Part::Answers, demand.bytes),
+            _ => (Part::Requests, CALL_BYTES + COPIES * demand.bytes),
+        };
+        let waiter = Waiter { client, bytes, since: now, work: Paused::Message(conn, demand) };
+        match self.budget.pool(part).take_any(client, bytes, false) {
+            None => self.await_memory(now, part, waiter),
+            claim => self.end_wait(now, part, &waiter, claim),
+        }
+    }
+
+    pub(super) fn await_memory(&mut self, now: Instant, part: Part, waiter: Waiter<Paused>) {
+        if let Err(waiter) = self.budget.wait(part, waiter) {
+            self.end_wait(now, part, &waiter, None);
+        }
+    }
+
+    /// Resumes work with its claim, or refuses it if it has none.
+    fn end_wait(&mut self, now: Instant, part: Part, waiter: &Waiter<Paused>, claim: Option<Claim>) {
+        let is_there = match waiter.work {
+            Paused::Message(conn, demand) => self.conns.table.conn(conn).is_some_and(|c| c.still_demands(demand)),
+            Paused::Read(id) => self.calls.active(id).is_some(),
+        };
+        match (waiter.work, claim) {
+            _ if !is_there => {}
+            (Paused::Message(conn, demand), Some(claim)) => {
+                // The deadline of its call limits the time that another server's answer takes.
+                if part != Part::Answers {
+                    self.budget.watch(now, (conn, demand.stream), part, waiter.client, claim.is_overdraft);
+                }
+                let bytes = if claim.is_overdraft { usize::MAX } else { demand.bytes };
+                self.conns.with(now, conn, |now, c| c.grant(now, demand, bytes, Box::new(claim)));
+            }
+            (Paused::Read(id), claim @ Some(_)) => {
+                if let Some(active) = self.calls.active(id) {
+                    active.restart_clock(now);
+                    active.reply_claim = claim;
+                }
+                self.route_call(now, id);
+            }
+            (work, None) => {
+                let (status, text) = self.refuse_memory(now, part, waiter.client, waiter.bytes);
+                match work {
+                    Paused::Read(id) => self.answer_error(now, id, &with_status(status, text)),
+                    Paused::Message(conn, demand) => self.deny_message(now, (conn, demand), status, &text),
+                }
+            }
+        }
+    }
+
+    fn deny_message(&mut self, now: Instant, (conn, demand): (ConnId, Demand), status: u16, text: &str) {
+        if self.conns.table.conn(conn).is_some_and(|c| c.protocol() != Protocol::Http) {
+            self.conns.with(now, conn, |now, c| c.deny(now, demand, &with_status(status, text)));
+        } else if let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0)) {
+            self.answer_error(now, id, &with_status(status, text));
+        } else {
+            let is_consul = self.conns.via(conn) == Some(ConnOrigin::Accepted(Listener::Consul));
+            self.stream_context(now).1.send_dated(conn, &text_reply(if is_consul { 500 } else { status }, text));
+        }
+    }
+
+    /// Ends the transfers that hold up other work, and serves the waiters.
+    pub(super) fn on_budget_due(&mut self, now: Instant) {
+        if self.budget.next().is_none_or(|at| at > now) {
+            return;
+        }
+        if self.budget.begin_review(now) {
+            for (conn, stream, part) in
+                self.budget.take_slow(|conn, stream| self.conns.table.conn(conn)?.transferred(stream))
+            {
+                self.note_cut_off(now, conn, part);
+                self.conns.with(now, conn, |now, c| c.reset(now, stream));
+                // The message may have been a node's answer.
+                self.with_outbound(now, |calls, _| calls.on_lost(now, conn, stream, true));
+            }
+        }
+        for part in Part::ALL {
+            while let Some((waiter, claim)) = self.budget.pool(part).pop(now) {
+                self.end_wait(now, part, &waiter, claim);
+            }
+        }
+    }
+
+    /// Records the size of a connection's buffers, and closes connections while all buffers together are too large.
+    pub(super) fn count_buffers(&mut self, now: Instant, conn: ConnId, client: IpAddr, bytes: usize) {
+        if bytes == 0 {
+            return self.budget.forget_buffers(conn);
+        }
+        self.budget.count_buffers(conn, client, bytes);
+        while let Some(largest) = self.budget.pop_overflowing() {
+            self.note_cut_off(now, largest, Part::Buffers);
+            self.conns.with(now, largest, |now, c| c.close(now));
+        }
+    }
+
+    fn note_cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
+        if let Some(caller) = self.conns.caller_of(conn) {
+            self.refuse_memory(now, part, caller.peer.ip(), 0);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Tests of the memory budget: who waits, who is refused, and which replies are shared.
+
+use std::time::Duration;
+
+use super::large_bodies::{request, response};
+use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
+use super::rig::{Rig, node_id, query_options, registration};
+use crate::base::id::ConnId;
+use crate::server::budget::pool::WAIT_MAX;
+use crate::server::io::{Input, Listener, Settings};
+use crate::wire::body::node_call::NodeSpecificRequest;
+use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::rpc::RequestHead;
+use crate::wire::yamux::{FrameType, Header, SYN};
+
+const LARGE: usize = 900_000;
+const TXN: &str = "PUT /v1/holdfast/txn";
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a server at which one message of [`LARGE`] bytes exceeds a client's share.
+fn small() -> Rig {
+    with_settings(Settings { memory_bytes: 8 << 20, ..roomy() })
+}
+
+fn send(rig: &mut Rig, listener: Listener, bytes: impl AsRef<[u8]>) -> ConnId {
+    let conn = rig.accept(listener, "192.0.2.7:4000");
+    rig.say(conn, bytes.as_ref());
+    conn
+}
+
+fn ask(rig: &mut Rig, line: &str, body: &str) -> (u16, String) {
+    let conn = send(rig, Listener::Http, request(line, "", body));
+    response(rig, conn)
+}
+
+fn head(line: &str, token: &str, length: usize) -> String {
+    request(line, token, "").replace("Length: 0", &format!("Length: {length}"))
+}
+
+fn call(method: &str, body: &impl Msg) -> Vec<u8> {
+    [RequestHead { seq: 1, service_method: method.to_owned() }.to_bytes(), body.to_bytes()].concat()
+}
+
+fn frame(stream: u32, bytes: &[u8]) -> Vec<u8> {
+    let header = Header { frame_type: FrameType::Data, flags: SYN, stream, length: bytes.len() as u32 };
+    [&header.encode()[..], bytes].concat()
+}
+
+fn is_open(rig: &Rig, conn: ConnId) -> bool {
+    rig.server.conns.table.conn(conn).is_some()
+}
+
+#[test]
+fn a_useless_body_is_refused_at_the_head_and_skipped() {
+    let mut rig = with_acls();
+    for (listener, line, token, status) in [
+        (Listener::Http, TXN, "", 403),
+        (Listener::Http, "PUT /v1/nothing", ROOT, 404),
+        (Listener::Http, "PUT /v1/var/a", ROOT, 413),
+        (Listener::Consul, "PUT /v1/kv/a", ROOT, 413),
+    ] {
+        let conn = send(&mut rig, listener, head(line, token, 3_000_000));
+        assert_eq!(response(&mut rig, conn).0, status, "{line}");
+        rig.say(conn, ("x".repeat(3_000_000) + &request("GET /v1/status/leader", "", "")).as_bytes());
+        assert_eq!(response(&mut rig, conn).0, 200, "{line}");
+    }
+}
+
+#[test]
+fn a_chunked_body_continues_after_its_grant() {
+    let mut rig = small();
+    let conn =
+        send(&mut rig, Listener::Http, "PUT /v1/var/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
+    for part in ["{", &" ".repeat(100_000), r#""Items":{"k":"v"}}"#, ""] {
+        rig.say(conn, format!("{:x}\r\n{part}\r\n", part.len()).as_bytes());
+    }
+    assert_eq!(response(&mut rig, conn).0, 200);
+}
+
+#[test]
+fn a_silent_sender_keeps_its_memory_only_while_nobody_waits() {
+    let mut rig = small();
+    let silent = send(&mut rig, Listener::Http, head(TXN, "", LARGE));
+    rig.wait(10 * SECOND);
+    let body = " ".repeat(500_000) + r#"{"Items":{"k":"v"}}"#;
+    let expects = head("PUT /v1/var/a", "", body.len()).replace("Host", "Expect: 100-continue\r\nHost");
+    let next = send(&mut rig, Listener::Http, expects);
+    assert!(is_open(&rig, silent) && rig.received(next).is_empty());
+    rig.wait(3 * SECOND);
+    assert!(!is_open(&rig, silent) && response(&mut rig, next).0 == 100);
+    rig.say(next, body.as_bytes());
+    assert_eq!(response(&mut rig, next).0, 200);
+}
+
+#[test]
+fn a_wait_ends_with_its_cause_on_every_port() {
+    let mut rig = small();
+    let steady = send(&mut rig, Listener::Http, head(TXN, "", 16_000_000));
+    let http = send(&mut rig, Listener::Http, head(TXN, "", LARGE));
+    let consul = send(&mut rig, Listener::Consul, head("PUT /v1/kv/a", "", 500_000));
+    let rpc = rig.dial(1);
+    rig.say(rpc, &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..100_000]);
+    assert!(!rig.server.conns.table.conn(rpc).unwrap().wants_read());
+    for _ in 0..WAIT_MAX.as_secs() + 3 {
+        rig.say(steady, &vec![b' '; 200_000]);
+        assert_eq!(ask(&mut rig, "PUT /v1/var/a", r#"{"Items":{"k":"v"}}"#).0, 200);
+        rig.wait(SECOND);
+    }
+    for (conn, expected) in [(http, 503), (consul, 500)] {
+        let (status, text) = response(&mut rig, conn);
+        assert!(status == expected && text.starts_with("no memory to spare"), "{status} {text}");
+    }
+    assert!(rig.answer::<Raw>(rpc).unwrap_err().contains("503,no memory to spare") && is_open(&rig, steady));
+}
+
+#[test]
+fn only_equal_replies_with_equal_views_are_rendered_once() {
+    let mut rig = with_settings(roomy());
+    for (nth, letter) in [(1, "a"), (2, "b")] {
+        rig.call("Node.Register", &registration(nth, &letter.repeat(LARGE)));
+    }
+    let reads = [(1, ""), (2, ""), (1, ""), (1, "?pretty"), (2, "")];
+    let read = |(nth, query)| request(&format!("GET /v1/node/{}{query}", node_id(nth)), "", "");
+    let (jobs, conns) = jobs_of(&mut rig, |rig| reads.map(|it| send(rig, Listener::Http, read(it))));
+    assert_eq!(jobs, ["show"; 3]);
+    for ((nth, query), conn) in reads.into_iter().zip(conns) {
+        let (_, body) = response(&mut rig, conn);
+        assert!(body.len() > LARGE && body.contains(&node_id(nth)) && body.contains("    ") != query.is_empty());
+    }
+}
+
+#[test]
+fn a_read_waits_until_an_unread_reply_is_cut_off() {
+    let mut rig = small();
+    let read = |nth| NodeSpecificRequest { node_id: node_id(nth), query: query_options(), ..Default::default() };
+    for nth in [1, 2] {
+        rig.call("Node.Register", &registration(nth, &"n".repeat(LARGE)));
+    }
+    let deaf = rig.dial(3);
+    rig.say(deaf, &frame(1, &call("Node.GetNode", &read(1))));
+    let [equal, other] = [1, 2].map(|nth| rig.call("Node.GetNode", &read(nth)));
+    assert!(rig.received(equal).len() > LARGE && rig.received(other).is_empty());
+    rig.wait(10 * SECOND);
+    assert!(rig.received(other).len() > LARGE && is_open(&rig, deaf));
+    assert_eq!(rig.server.calls.len(), 0);
+}
+
+#[test]
+fn many_small_partial_requests_cost_only_their_own_connection() {
+    let mut rig = small();
+    let part = &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..60_000];
+    let (modest, greedy) = (rig.dial(3), rig.dial(3));
+    rig.say(modest, &frame(1, part));
+    (0..10).for_each(|nth| rig.say(greedy, &frame(2 * nth + 1, part)));
+    assert!(is_open(&rig, modest) && !is_open(&rig, greedy));
+}
+
+#[test]
+fn parked_calls_and_streams_have_a_share() {
+    for path in ["vars?index=999999&prefix=", "event/stream?topic=Node:"] {
+        let mut rig = small();
+        let watch = request(&format!("GET /v1/{path}{}", "p".repeat(10_000)), "", "");
+        let conns = [(); 20].map(|()| send(&mut rig, Listener::Http, &watch));
+        assert_eq!(response(&mut rig, conns[19]).0, 429, "{path}");
+        let other = rig.accept(Listener::Http, "192.0.2.8:4000");
+        rig.say(other, watch.as_bytes());
+        rig.feed(Input::Eof { conn: conns[0] });
+        let next = send(&mut rig, Listener::Http, &watch);
+        assert!([other, next].into_iter().all(|conn| response(&mut rig, conn).0 <= 200), "{path}");
+    }
+}
+
+#[test]
+fn a_state_at_half_of_the_memory_refuses_growth_until_it_shrinks() {
+    let mut rig = small();
+    let items = format!(r#"{{"Items":{{"k":"{}"}}}}"#, "v".repeat(60_000));
+    let written = (0..100).take_while(|nth| ask(&mut rig, &format!("PUT /v1/var/v{nth}"), &items).0 == 200).count();
+    assert!((65..80).contains(&written), "{written}");
+    assert!(ask(&mut rig, "PUT /v1/var/a", &items).1.starts_with("writes are refused: the data takes"));
+    assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
+    assert!((0..20).all(|nth| ask(&mut rig, &format!("DELETE /v1/var/v{nth}"), "").0 < 300));
+    assert_eq!(ask(&mut rig, "PUT /v1/var/a", &items).0, 200);
+    assert!(!ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
+}

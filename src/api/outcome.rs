@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::operator::archive_stream::ArchiveStream;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
@@ -376,6 +377,8 @@ pub enum StreamOutcome {
     Monitor(MonitorOptions),
     /// Send these bytes as they are, then close (Operator.SnapshotSave: a message, then the archive).
     Send(Vec<Arc<[u8]>>),
+    /// Send this message, then an archive that is too large to hold, then close (Operator.SnapshotSave).
+    Download(Arc<[u8]>, ArchiveStream),
     /// Take an archive in frames, then restore it (Operator.SnapshotRestore).
     Restore,
     /// Bridge to a node: open a streaming stream there with this method, send the argument, then pass bytes both ways.

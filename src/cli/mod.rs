@@ -277,18 +277,34 @@ fn input_name(file: &Path) -> &Path {
 /// Fails if the file cannot be read, or if standard input was already read.
 pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
     if file.as_os_str() != "-" {
-        return fs::read(file).map_err(|error| match error.kind() {
-            // The user gave the file's content in place of its name.
-            io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if secret::is_content(file) => {
-                Failure::Usage(format!("{}: write the name of a file, not its content", secret::path(file)))
-            }
-            _ => Failure::in_file(file, error),
-        });
+        return fs::read(file).map_err(|error| unreadable(file, error));
     }
     claim_standard_input()?;
     let mut bytes = Vec::new();
     let read = io::stdin().read_to_end(&mut bytes);
     read.map(|_| bytes).map_err(|error| Failure::Usage(format!("standard input: {error}")))
+}
+
+/// Opens a file, or standard input for `-`.
+///
+/// # Errors
+/// The file cannot be opened, or standard input is already in use.
+pub(crate) fn open_input(file: &Path) -> Result<Box<dyn Read>, Failure> {
+    if file.as_os_str() != "-" {
+        return Ok(Box::new(fs::File::open(file).map_err(|error| unreadable(file, error))?));
+    }
+    claim_standard_input()?;
+    Ok(Box::new(io::stdin()))
+}
+
+fn unreadable(file: &Path, error: io::Error) -> Failure {
+    match error.kind() {
+        // The user gave the file's content in place of its name.
+        io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if secret::is_content(file) => {
+            Failure::Usage(format!("{}: write the name of a file, not its content", secret::path(file)))
+        }
+        _ => Failure::in_file(file, error),
+    }
 }
 
 /// Reads a text file, or standard input for `-`, accepting the encodings that editors use.

@@ -8,7 +8,7 @@ use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::{Decoder, Result as Decoded};
 
 /// Encoded rows, each one msgpack value.
-pub(super) type Rows<'a> = Box<dyn Iterator<Item = Vec<u8>> + 'a>;
+pub(super) type Rows<'a> = Box<dyn Iterator<Item = Vec<u8>> + Send + 'a>;
 
 /// Describes one table of the state. No field has a default, so that a new table must decide on each.
 pub(super) struct Section {

@@ -1,5 +1,6 @@
 //! Handlers for operators: status, health, Raft configuration, autopilot, the keyring and snapshots.
 
+pub(crate) mod archive_stream;
 pub(crate) mod autopilot;
 pub(super) mod health;
 pub(crate) mod keyring;

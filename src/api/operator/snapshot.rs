@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
-use crate::wire::archive::{self, Configuration, Meta, Server};
+use crate::wire::archive::{Configuration, Envelope, Meta, Server, Tally};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, split_status};
@@ -18,6 +18,7 @@ use crate::wire::msgpack::Msg;
 
 use crate::api::answer::{HandlerError, arguments, query_meta};
 use crate::api::auth::access::access;
+use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::outcome::StreamOutcome;
 use crate::api::stream_error::response;
 use crate::api::{Ctx, Request};
@@ -26,24 +27,35 @@ use crate::state::acl::rules::OperatorCapability;
 /// Prefix of the error text of a failed restore.
 pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 
+/// Size of the largest archive that is held in memory whole.
+const KEPT_BYTES_MAX: u64 = 256 * 1024;
+
 /// Operator.SnapshotSave.
 pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
-    match archive_messages(request, state, ctx) {
-        Ok(messages) => StreamOutcome::Send(messages),
-        Err(failure) => refuse(&failure),
-    }
+    download(request, state, ctx).unwrap_or_else(|failure| refuse(&failure))
 }
 
-fn archive_messages(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
+fn download(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<StreamOutcome, HandlerError> {
     let args: GenericRequest = arguments(request)?;
     check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
     may_save(&args.query.auth_token, state, ctx)?;
-    let archive = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
-    let archive = archive.map_err(|error| error.to_string())?;
-    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(archive.sha256));
+    let envelope = Envelope::new(meta(state, ctx), snapshot::write(state), nomad_rows::write(state));
+    let envelope = envelope.map_err(|error| error.to_string())?;
+    // The checksum precedes the archive, so a large one is compressed twice instead of kept.
+    let (mut tally, mut kept) = (Tally::default(), Vec::new());
+    for piece in envelope.clone().pieces(snapshot::write(state), nomad_rows::write(state)) {
+        tally.add(&piece);
+        kept.extend((tally.bytes <= KEPT_BYTES_MAX).then(|| Arc::from(piece)));
+    }
+    let is_kept = tally.bytes <= KEPT_BYTES_MAX;
+    let sha256 = tally.finish().map_err(|error| error.to_string())?;
+    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(sha256));
     let meta = query_meta(ctx, state.api_index().0);
     let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
-    Ok([Arc::from(first.to_bytes())].into_iter().chain(archive.pieces).collect())
+    if is_kept {
+        return Ok(StreamOutcome::Send([first.to_shared()].into_iter().chain(kept).collect()));
+    }
+    Ok(StreamOutcome::Download(first.to_shared(), ArchiveStream::new(envelope, state.clone())))
 }
 
 /// Requires the operator capability `snapshot-save`.

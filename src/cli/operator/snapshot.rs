@@ -1,6 +1,6 @@
 //! `holdfast operator snapshot`: save, inspect, restore.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,11 +11,10 @@ use crate::cli::args::SnapshotCommand;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
-use crate::cli::{Context, Exit, Failure, read_bytes};
+use crate::cli::{Context, Exit, Failure, open_input, read_bytes};
 use crate::client::Error;
 use crate::console::log_line;
-use crate::state;
-use crate::state::service::Status;
+use crate::state::snapshot::summary::summarize;
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::class::client::says_restore_is_unknown;
@@ -94,56 +93,52 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
 }
 
 fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
-    let bytes = read_bytes(file)?;
-    let (meta, state) = archive::read(&bytes).map_err(|error| Failure::in_file(file, error))?;
-    let held = state::snapshot::read(&state).map_err(|error| Failure::in_file(file, error))?;
-    let mut figures = vec![
-        ("Nodes", held.node_count()),
-        ("Variables", held.var_count()),
-        ("Locks", held.lock_count()),
-        ("Tokens", held.tokens_from("").count()),
-        ("Policies", held.policies_from("").count()),
-        ("Namespaces", held.namespaces_from("").count()),
-    ];
-    if held.kv_index().max(held.kv_sessions_index()).0 > 0 {
-        let keys = usize::try_from(held.kv_usage().variables).unwrap_or(usize::MAX);
-        figures.extend([("Consul keys", keys), ("Consul sessions", held.kv_session_count())]);
-    }
-    let instances: usize = Status::ALL.into_iter().map(|status| held.instance_count(status)).sum();
-    figures.extend((instances > 0).then_some(("Service instances", instances)));
-    let keys: Vec<String> = held.signing_keys().iter().map(|key| key.key_id.clone()).collect();
+    let (meta, held, archive_bytes) =
+        summarize(open_input(file)?, |_| ()).map_err(|why| Failure::in_file(file, why))?;
+    let figures = held.counts();
+    let keys: Vec<&str> = held.keys().iter().map(|key| &*key.key_id).collect();
     let is_readable = held.has_readable_secrets();
     let counts: serde_json::Map<String, serde_json::Value> =
         figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
     let value = json!({
-        "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": state.len(),
-        "archive_bytes": bytes.len(), "holds": counts, "keys": keys, "readable_secrets": is_readable,
+        "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": held.bytes,
+        "archive_bytes": archive_bytes, "holds": counts, "keys": keys, "readable_secrets": is_readable,
     });
 
     let mut pairs = vec![
         ("ID", output::clean(&meta.id)),
         ("Index", meta.index.to_string()),
         ("Term", meta.term.to_string()),
-        ("Bytes", format!("{} ({} compressed)", state.len(), bytes.len())),
+        ("Bytes", format!("{} ({archive_bytes} compressed)", held.bytes)),
     ];
     pairs.extend(figures.iter().map(|(name, count)| (*name, count.to_string())));
     pairs.push(("Secrets", if is_readable { "readable" } else { "protected" }.to_owned()));
-    let required: Vec<&str> = keys.iter().map(String::as_str).filter(|key_id| held.is_key_used(key_id)).collect();
+    let required: Vec<&str> = held.required_keys().map(|key| &*key.key_id).collect();
     pairs.push(("Required keys", output::or_dash(&required.join(", "))));
     context.print_pairs(out, &value, &pairs)
 }
 
 fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
-    let bytes = read_bytes(file)?;
+    // A pipe cannot be read twice.
+    let piped = (file.as_os_str() == "-" || !file.is_file()).then(|| read_bytes(file)).transpose()?;
+    let open = || -> Result<Box<dyn Read + '_>, Failure> {
+        Ok(match &piped {
+            Some(bytes) => Box::new(bytes.as_slice()),
+            None => open_input(file)?,
+        })
+    };
     let progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
-    archive::read(&bytes).map_err(|error| Failure::in_file(file, error))?;
+    let (_, bytes) = archive::scan(open()?, |_| ()).map_err(|error| Failure::in_file(file, error))?;
+    let mut source = open()?;
     let mut stream = context
         .client()
         .stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force, write: context.write() })?;
-    progress.begin("Uploading", Some(bytes.len() as u64));
+    progress.begin("Uploading", Some(bytes));
     let mut sent = Ok(());
-    for piece in bytes.chunks(PIECE_BYTES) {
+    let mut buffer = vec![0; PIECE_BYTES];
+    while let len @ 1.. = source.read(&mut buffer).map_err(|error| Failure::in_file(file, error))? {
+        let piece = &buffer[..len];
         let frame = StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) };
         sent = stream.send_within(&frame.to_bytes(), SILENCE_MAX);
         if sent.is_err() {

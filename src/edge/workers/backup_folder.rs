@@ -2,7 +2,7 @@
 //! thread (R8.16).
 //!
 //! A backup is written under a temporary name, synced and renamed, and the directory is synced. It counts only after it
-//! has been read back and validated as a restore would validate it. Files with other names are never touched, and a
+//! has been read back and validated as the upload of a restore is. Files with other names are never touched, and a
 //! good backup is removed only when `keep` newer good ones exist. The server state machine decides when to take one.
 
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -11,15 +11,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use ring::digest::{SHA256, digest};
-
 use crate::base::time::WallTime;
 use crate::config::Config;
 use crate::server::tasks::backups::{Backup, BackupReport, BackupRequest};
-use crate::server::tasks::restore::look_through;
 use crate::state::State;
+use crate::state::snapshot::summary::summarize;
 use crate::state::snapshot::{self, nomad_rows};
-use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
+use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
@@ -140,7 +138,7 @@ impl BackupFolder {
             }
             let path = self.path.join(&named.name);
             match check(&path) {
-                Ok(bytes) => found.good.push((named.clone(), bytes)),
+                Ok((_, bytes)) => found.good.push((named.clone(), bytes)),
                 // The file was removed after the listing.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => found.damaged.push((named.clone(), format!("{}: {error}", path.display()))),
@@ -192,10 +190,9 @@ impl BackupFolder {
     ) -> Result<(BackupFile, u64), String> {
         self.check_free_space(0, state)?;
         let index = meta.index;
-        let compressed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
-        let compressed = compressed.map_err(|error| format!("{}: {error}", self.path.display()))?;
-        let bytes: u64 = compressed.pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.check_free_space(bytes, state)?;
+        let id = meta.id.clone();
+        let envelope = Envelope::new(meta, snapshot::write(state), nomad_rows::write(state));
+        let envelope = envelope.map_err(|error| format!("{}: {error}", self.path.display()))?;
         // Names must sort in the order of creation, even if two are taken in one second or clocks differ a little.
         let after = found
             .all
@@ -205,7 +202,7 @@ impl BackupFolder {
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
         let name = format!("holdfast-{}-{}-{index}.snap", self.region, at.basic_utc());
         let (path, unfinished) = (self.path.join(&name), self.path.join(format!("{name}{UNFINISHED}")));
-        let written = write(&unfinished, &compressed.pieces).map_err(|error| unusable("writing", &unfinished, &error));
+        let written = self.write(&unfinished, envelope, state);
         let renamed = written
             .and_then(|()| fs::rename(&unfinished, &path).map_err(|error| unusable("renaming", &unfinished, &error)));
         if let Err(error) = renamed {
@@ -214,16 +211,25 @@ impl BackupFolder {
             return Err(error);
         }
         let sound = sync_folder(&self.path).and_then(|()| {
-            let read = read(&path).and_then(|held| check_bytes(&held).map(|()| held));
-            let read = read.map_err(|error| format!("reading back {}: {error}", path.display()))?;
-            let same = digest(&SHA256, &read).as_ref() == compressed.sha256;
-            same.then_some(()).ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
+            let (read, bytes) = check(&path).map_err(|error| format!("reading back {}: {error}", path.display()))?;
+            let same = (read.id, read.index) == (id, index);
+            same.then_some(bytes)
+                .ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
         });
-        if let Err(error) = sound {
-            let _ = fs::remove_file(&path);
-            return Err(error);
-        }
+        let bytes = sound.inspect_err(|_| _ = fs::remove_file(&path))?;
         Ok((BackupFile { is_past: true, at: self.time_of(&name).unwrap_or(at), name }, bytes))
+    }
+
+    /// Writes and syncs an archive, unless it would take the space that must stay free.
+    fn write(&self, path: &Path, envelope: Envelope, state: &State) -> Result<(), String> {
+        let failed = |error: io::Error| unusable("writing", path, &error);
+        let pieces = |envelope: Envelope| envelope.pieces(snapshot::write(state), nomad_rows::write(state));
+        // The exact size takes a second compression, which only a nearly full disk is worth.
+        if self.check_free_space(envelope.max_archive_bytes(), state).is_err() {
+            self.check_free_space(pieces(envelope.clone()).map(|piece| piece.len() as u64).sum(), state)?;
+        }
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+        pieces(envelope).try_for_each(|piece| file.write_all(&piece)).and_then(|()| file.sync_all()).map_err(failed)
     }
 
     /// Checks that writing `bytes` leaves the configured minimum of free space and, on the data disk, space for a
@@ -261,31 +267,10 @@ impl BackupFolder {
     }
 }
 
-fn write(path: &Path, pieces: &[impl AsRef<[u8]>]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    for piece in pieces {
-        file.write_all(piece.as_ref())?;
-    }
-    file.sync_all()
-}
-
-/// Validates a backup as a restore would, and returns its size.
-fn check(path: &Path) -> io::Result<u64> {
-    let bytes = read(path)?;
-    check_bytes(&bytes)?;
-    Ok(bytes.len() as u64)
-}
-
-fn check_bytes(bytes: &[u8]) -> io::Result<()> {
-    look_through(bytes).map(drop).map_err(io::Error::other)
-}
-
-/// Reads a file's on-disk contents, not what the page cache holds.
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let most = u64::try_from(MAX_ARCHIVE_BYTES).unwrap_or(u64::MAX).saturating_add(1);
-    let mut bytes = Vec::new();
-    direct_read::open(path)?.take(most).read_to_end(&mut bytes)?;
-    Ok(bytes)
+/// Validates a backup's on-disk contents, not what the page cache holds. Returns its metadata and its size.
+fn check(path: &Path) -> io::Result<(Meta, u64)> {
+    let file = direct_read::open(path)?.take(MAX_ARCHIVE_BYTES as u64);
+    summarize(file, |_| ()).map(|(meta, _, bytes)| (meta, bytes)).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -177,7 +177,7 @@ fn large_bytes(job: &Job) -> usize {
         Work::Call { body, .. } | Work::Streaming { body, .. } => body.len(),
         Work::Parse(request) => request.bytes(),
         Work::Finish(write) => write.bytes(),
-        Work::Show { .. } | Work::Reseal { .. } | Work::Digest { .. } | Work::Restore { .. } => 0,
+        Work::Show { .. } | Work::Reseal { .. } | Work::Digest { .. } | Work::Compress(_) | Work::Restore { .. } => 0,
     };
     if bytes > SMALL_BODY_BYTES { bytes } else { 0 }
 }

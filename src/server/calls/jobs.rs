@@ -31,6 +31,8 @@ pub(in crate::server) enum JobPurpose {
     Reencrypt(u64),
     /// Unpacking an archive to restore, with the number of the run.
     Restore(u64),
+    /// Compressing a piece of this stream's archive.
+    Download(Key),
     /// A digest of the state.
     Digest,
 }

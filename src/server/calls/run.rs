@@ -57,6 +57,7 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Show { view, result } => JobOutcome::Shown(render_response(view, result)),
         Work::Reseal { most } => JobOutcome::Resealed(reencrypt(*most, state, &job.ctx)),
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },
+        Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
         Work::Restore { archive } => {
             let cipher = job.ctx.sealer.as_deref().filter(|_| state.stores_digests());
             JobOutcome::Unpacked(unpack(archive, cipher).map(Arc::new))

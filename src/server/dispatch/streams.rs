@@ -47,6 +47,9 @@ impl Server {
         while let Some(action) = self.streams.poll_action() {
             match action {
                 StreamAction::Route(key) => self.route_stream(now, key),
+                StreamAction::Compress(key, archive) => {
+                    self.run_own(Work::Compress(archive), JobPurpose::Download(key))
+                }
                 StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
                 StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, streams| {
                     forwarding.no_node_here(cx, streams, key, &to_node)

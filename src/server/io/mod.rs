@@ -14,6 +14,7 @@ use log::Level;
 
 use crate::api::auth::identity::Signer;
 use crate::api::http::RenderOptions;
+use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
 use crate::api::var::encryption::VariableCipher;
 use crate::api::{Caller, Ctx, Method, StreamingMethod};
@@ -348,6 +349,8 @@ pub enum Work {
         /// The state to digest.
         state: Arc<State>,
     },
+    /// Compresses the next piece of a download.
+    Compress(ArchiveStream),
     /// Decompresses and validates a snapshot archive.
     Restore {
         /// The archive.
@@ -375,6 +378,8 @@ pub enum JobOutcome {
         /// The tables' digests.
         digest: Vec<u8>,
     },
+    /// Result of [`Work::Compress`]; `None` after the last piece.
+    Compressed(Option<Arc<[u8]>>),
     /// Result of [`Work::Restore`], or the error message for the caller.
     Unpacked(Result<Arc<Unpacked>, String>),
     /// The handler panicked: a fault of ours. The text is for the log; the caller sees `internal error`.

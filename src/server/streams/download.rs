@@ -1,19 +1,29 @@
-//! Snapshot downloads: how long they may stall, and how they count towards their client's unread bytes.
+//! Snapshot downloads: how many run at once, how long they may stall, and when their next piece is compressed.
 //!
-//! An archive may be larger than a client's whole limit of unread bytes, which would close its connection after a pause
-//! of one second. A few downloads at a time are therefore exempt from that limit, and every download has a deadline.
+//! A download holds a few pieces and one version of the state. It bounds its own memory, so it is exempt from its
+//! client's limit of unread bytes, which would close the connection after a pause of one second.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::operator::archive_stream::ArchiveStream;
+use crate::api::stream_error;
+use crate::base::metric::Id;
 use crate::base::progress::extended;
+use crate::base::slab::Key;
 use crate::base::time::Instant;
 
 use super::ServedStreams;
+use super::context::StreamContext;
 
 /// Time without progress after which a download is aborted.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of simultaneous downloads whose archives do not count as unread bytes.
-const EXEMPT_MAX: usize = 2;
+/// Number of simultaneous downloads whose archives do not count as unread bytes. Further large ones are refused.
+const EXEMPT_MAX: usize = 8;
+/// Unsent bytes below which the next piece is compressed.
+const AHEAD_BYTES: usize = 384 * 1024;
+/// Delay before a piece is requested again from a full handler pool.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// The progress of a snapshot download.
 pub(super) struct Download {
@@ -21,9 +31,22 @@ pub(super) struct Download {
     pub(super) deadline: Instant,
     left_bytes: usize,
     is_exempt: bool,
+    /// The part of the archive that has not been compressed.
+    rest: Option<ArchiveStream>,
+    is_compressing: bool,
 }
 
 impl Download {
+    pub(super) fn has_more(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// Returns the archive if its next piece should be compressed now.
+    pub(super) fn poll_piece(&mut self) -> Option<ArchiveStream> {
+        let is_due = self.left_bytes < AHEAD_BYTES && !std::mem::replace(&mut self.is_compressing, true);
+        self.rest.clone().filter(|_| is_due)
+    }
+
     /// Records that `left_bytes` remain to be sent, and returns how many of them count as unread.
     pub(super) fn advance(&mut self, now: Instant, left_bytes: usize) -> usize {
         let sent = std::mem::replace(&mut self.left_bytes, left_bytes).saturating_sub(left_bytes);
@@ -33,10 +56,53 @@ impl Download {
 }
 
 impl ServedStreams {
-    /// Returns the state of a download that begins now.
-    pub(super) fn new_download(&self, now: Instant) -> Download {
+    /// Sends `messages`, and then the `rest` of their archive.
+    pub(super) fn begin_download(
+        &mut self,
+        cx: &mut StreamContext<'_>,
+        key: Key,
+        messages: Vec<Arc<[u8]>>,
+        rest: Option<ArchiveStream>,
+    ) {
         let downloads = self.by_key.iter().filter_map(|(_, served)| served.download.as_ref());
         let is_exempt = downloads.filter(|download| download.is_exempt).count() < EXEMPT_MAX;
-        Download { deadline: now + DOWNLOAD_TIMEOUT, left_bytes: 0, is_exempt }
+        if !is_exempt && rest.is_some() {
+            let text = format!("{EXEMPT_MAX} other snapshots are being saved: try again later");
+            return self.send_last(cx, key, stream_error::response(429, &text).into());
+        }
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        cx.outputs.metrics.count(Id::SnapshotSaved);
+        let deadline = cx.now + DOWNLOAD_TIMEOUT;
+        served.download = Some(Box::new(Download { deadline, left_bytes: 0, is_exempt, rest, is_compressing: false }));
+        served.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+        self.end_after_sending(cx, key);
+    }
+
+    /// Sends a piece that has been compressed. `None` ends the archive.
+    pub(in crate::server) fn on_piece(&mut self, cx: &mut StreamContext<'_>, key: Key, piece: Option<Arc<[u8]>>) {
+        let Some(served) = self.by_key.get_mut(key) else { return };
+        let Some(download) = &mut served.download else { return };
+        download.is_compressing = false;
+        match piece {
+            Some(piece) => {
+                download.left_bytes += piece.len();
+                served.unsent.push_back((piece, 0));
+            }
+            None => download.rest = None,
+        }
+        self.pump(cx, key);
+    }
+
+    /// Requests a piece again later, because the handler pool was full.
+    pub(in crate::server) fn retry_piece(&mut self, now: Instant, key: Key) {
+        if let Some(download) = self.by_key.get_mut(key).and_then(|served| served.download.as_mut()) {
+            download.is_compressing = false;
+            self.set_due(key, Some(now + RETRY));
+        }
+    }
+
+    /// Resets a download, so that its client does not take the archive for complete.
+    pub(in crate::server) fn abort_download(&mut self, cx: &mut StreamContext<'_>, key: Key) {
+        self.remove_stream(cx, key, None);
     }
 }

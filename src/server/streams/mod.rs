@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::outcome::{EventFilter, MonitorOptions, StreamOutcome, ToNode};
 use crate::api::stream_error;
 use crate::api::{self, StreamingMethod};
@@ -162,6 +163,8 @@ pub(super) enum StreamAction {
     Route(Key),
     /// Search other servers for the call's node, which is not connected here.
     NoNode(Key, ToNode),
+    /// Compress the next piece of the call's archive.
+    Compress(Key, ArchiveStream),
     /// Avoid the server at this address, which has closed a stream or stayed silent.
     ServerFailed(Arc<str>),
 }
@@ -308,14 +311,8 @@ impl ServedStreams {
                 self.pump(cx, key);
             }
             StreamOutcome::ToNode(to_node) => self.bridge(cx, key, &to_node, early),
-            StreamOutcome::Send(messages) => {
-                cx.outputs.metrics.count(Id::SnapshotSaved);
-                let download = self.new_download(cx.now);
-                let Some(served) = self.by_key.get_mut(key) else { return };
-                served.download = Some(Box::new(download));
-                served.unsent.extend(messages.into_iter().map(|message| (message, 0)));
-                self.end_after_sending(cx, key);
-            }
+            StreamOutcome::Send(messages) => self.begin_download(cx, key, messages, None),
+            StreamOutcome::Download(first, archive) => self.begin_download(cx, key, vec![first], Some(archive)),
             StreamOutcome::Restore => {
                 let max_frame = served.http.is_none().then_some(cx.settings.conn.max_message_bytes);
                 served.kind = StreamKind::Restore(Upload::new(max_frame));
@@ -414,6 +411,9 @@ impl ServedStreams {
             }
             self.set_timer(key);
             let Some(served) = self.by_key.get_mut(key) else { return };
+            if let Some(download) = served.download.as_mut().filter(|download| download.has_more()) {
+                return self.actions.extend(download.poll_piece().map(|archive| StreamAction::Compress(key, archive)));
+            }
             if served.ending {
                 if !blocked {
                     self.close_stream(cx, key);

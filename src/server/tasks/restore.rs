@@ -20,8 +20,9 @@ use crate::base::id::Index;
 use crate::base::slab::Key;
 use crate::consensus::Resolution;
 use crate::state::keyring::SigningKey;
-use crate::state::{ApplyResult, State};
-use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
+use crate::state::snapshot::summary::{Summary, summarize};
+use crate::state::{ApplyResult, State, snapshot};
+use crate::wire::archive::{MAX_ARCHIVE_BYTES, Meta};
 use crate::wire::class::NO_LEADER;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
@@ -30,7 +31,7 @@ use crate::wire::raft::KeyFile;
 use crate::wire::streaming::StreamErrWrapper;
 
 /// Bytes of the state per log entry.
-const CHUNK_BYTES: usize = 512 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum number of a restore's entries in flight.
 const IN_FLIGHT: usize = 4;
 /// Time without data after which an upload is aborted.
@@ -85,7 +86,7 @@ struct Writing {
 /// The encoded state from a snapshot archive.
 #[derive(PartialEq, Eq)]
 pub struct Unpacked {
-    /// The encoded state, which has been decoded once to validate it.
+    /// The encoded state.
     pub state: Vec<u8>,
     /// SHA-256 digest of `state`.
     pub sha256: [u8; 32],
@@ -111,19 +112,18 @@ impl fmt::Debug for Unpacked {
 /// # Errors
 /// Returns the reason why the archive cannot be restored.
 pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
-    looked_through(bytes).map(|(meta, state, _)| (meta, state))
+    let (meta, state, _) = looked_through(bytes)?;
+    snapshot::read(&state).map_err(|error| error.to_string())?;
+    Ok((meta, state))
 }
 
-fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
+fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, Summary), String> {
     if bytes.len() > MAX_ARCHIVE_BYTES {
         return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
     }
-    let (meta, state) = archive::read(bytes).map_err(|error| error.to_string())?;
-    let read = crate::state::snapshot::read(&state).map_err(|error| error.to_string())?;
-    if read.api_index().0 != meta.index {
-        return Err(format!("state is of index {}, not {}", read.api_index(), meta.index));
-    }
-    Ok((meta, state, read))
+    let mut state = Vec::with_capacity(bytes.len());
+    let (meta, summary, _) = summarize(bytes, |piece| state.extend_from_slice(piece))?;
+    Ok((meta, state, summary))
 }
 
 /// Unpacks an archive and validates the state in it. With a `cipher`, that state then has no readable secret.
@@ -131,17 +131,20 @@ fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
 /// # Errors
 /// Returns the reason why the archive cannot be restored, worded for the caller.
 pub(in crate::server) fn unpack(bytes: &[u8], cipher: Option<&VariableCipher>) -> Result<Unpacked, String> {
-    let (_, mut state, mut read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
-    if let Some(cipher) = cipher.filter(|_| read.has_readable_secrets()) {
-        read.protect_secrets(|copy| cipher.reencrypt_secret(copy))
-            .map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
-        state = crate::state::snapshot::write(&read).flatten().collect();
+    let failed = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
+    let (meta, mut state, summary) = looked_through(bytes).map_err(|error| failed(&error))?;
+    let (mut keys, mut newest_command) = (summary.required_keys().cloned().collect(), summary.newest_command);
+    if let Some(cipher) = cipher.filter(|_| summary.has_readable_secrets()) {
+        let mut read = snapshot::read(&state).map_err(|error| failed(&error))?;
+        read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
+        state.clear();
+        snapshot::write(&read).for_each(|chunk| state.extend(chunk));
+        keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();
+        newest_command = read.newest_command();
     }
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
-    let keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();
-    let (index, date) = (read.api_index().0, read.date_unix_nanos());
-    Ok(Unpacked { state, sha256, newest_command: read.newest_command(), index, date, keys })
+    Ok(Unpacked { state, sha256, newest_command, index: meta.index, date: summary.date_unix_nanos(), keys })
 }
 
 /// Returns the error of a restore that would do harm unless the caller prepares or forces it.
@@ -306,6 +309,8 @@ impl Restores {
         if writing.in_flight == 0 && !writing.ending {
             writing.ending = true;
             writing.in_flight = 1;
+            // The last entry decodes the state, and needs the memory.
+            writing.unpacked = Arc::new(Unpacked { state: Vec::new(), keys: Vec::new(), ..*unpacked });
             commands.push(writing.plan.last_command(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
         }
         self.actions.extend(commands.into_iter().map(|command| RestoreAction::Propose(command, id)));

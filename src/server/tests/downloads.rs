@@ -3,11 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::rig::Rig;
+use super::rig::{Rig, query_options};
 use crate::api::outcome::StreamOutcome;
 use crate::base::id::{ConnId, StreamId};
+use crate::base::rng::Rng;
 use crate::server::conns::StreamUse;
-use crate::wire::msgpack::Msg;
+use crate::state::snapshot::summary::summarize;
+use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::entry::Command;
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
+use crate::wire::json::push_base64;
+use crate::wire::msgpack::{Decoder, Msg, SharedBytes};
 use crate::wire::streaming::StreamingHeader;
 
 /// Starts the download of 64 MiB to a client that reads nothing by itself.
@@ -33,4 +39,26 @@ fn a_large_download_survives_pauses_but_not_a_stall() {
     }
     rig.wait(Duration::from_secs(61));
     assert!(rig.server.conns.table.conn(conn).is_none());
+}
+
+#[test]
+fn a_streamed_archive_matches_the_checksum_that_precedes_it() {
+    let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
+    let bytes = SharedBytes((0..1 << 18).flat_map(|_| rng.next_u64().to_le_bytes()).collect());
+    let sealed = Some(EncryptedItems { key_id: "key".into(), bytes });
+    let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
+    rig.apply_and_notify(Command::VarApply(VarApply { ops: vec![op] }));
+    let conn = rig.dial(5);
+    rig.say(conn, &StreamingHeader { method: "Operator.SnapshotSave".to_owned() }.to_bytes());
+    rig.received(conn);
+    rig.say(conn, &query_options().to_bytes());
+    let received = rig.received(conn);
+    let mut d = Decoder::new(&received);
+    let first = SnapshotSaveResponse::decode(&mut d).unwrap();
+    let (archive, mut sum) = (&received[d.position()..], "sha-256=".to_owned());
+    push_base64(ring::digest::digest(&ring::digest::SHA256, archive).as_ref(), &mut sum);
+    assert_eq!(first.snapshot_checksum, sum);
+    let (_, summary, bytes) = summarize(archive, |_| ()).unwrap();
+    assert_eq!(bytes, archive.len() as u64);
+    assert!(summary.counts().contains(&("Variables", 1)) && summary.bytes > 2 << 20);
 }

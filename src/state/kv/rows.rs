@@ -17,9 +17,9 @@ use super::{Kv, KvRow, KvSession};
 /// Kinds of rows. Never reuse one.
 const ROW_INDEXES: u64 = 0;
 const ROW_HISTORY: u64 = 1;
-const ROW_SESSION: u64 = 2;
+pub(in crate::state) const ROW_SESSION: u64 = 2;
 const ROW_DELAY: u64 = 3;
-const ROW_KEY: u64 = 4;
+pub(in crate::state) const ROW_KEY: u64 = 4;
 
 wire_structs! {
     /// The first row.

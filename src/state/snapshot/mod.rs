@@ -9,6 +9,7 @@ pub(crate) mod digests;
 pub(crate) mod nomad_rows;
 pub(crate) mod read;
 mod sections;
+pub(crate) mod summary;
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;

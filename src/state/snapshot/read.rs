@@ -8,6 +8,7 @@ use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::section::{Section, fields};
 use crate::state::snapshot::sections::{MAX_SECTIONS, SECTIONS};
+use crate::state::snapshot::summary::Summary;
 use crate::state::snapshot::{
     CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHeader,
 };
@@ -81,6 +82,8 @@ pub struct StateReader {
     pending: Option<VecDeque<PendingTable>>,
     state: State,
     has_ended: bool,
+    /// Set if rows are counted instead of kept.
+    summary: Option<Summary>,
 }
 
 /// A table that is being read, with the number of rows still expected and its index.
@@ -94,6 +97,17 @@ impl StateReader {
     /// Creates a reader at the start of a snapshot.
     pub fn new() -> StateReader {
         StateReader::default()
+    }
+
+    /// Creates a reader for [`StateReader::finish_summary`], whose memory does not grow with the snapshot.
+    pub(super) fn for_summary() -> StateReader {
+        StateReader { summary: Some(Summary::default()), ..StateReader::default() }
+    }
+
+    /// Like [`StateReader::finish`], for a summary.
+    pub(super) fn finish_summary(mut self) -> Result<Summary, SnapshotError> {
+        let (summary, bytes) = (self.summary.take().unwrap_or_default(), self.offset);
+        Ok(summary.finish(self.finish()?, bytes))
     }
 
     /// Consumes the next bytes of the snapshot.
@@ -262,7 +276,10 @@ impl StateReader {
     fn read_row(&mut self, d: &mut Decoder<'_>) -> Decoded<()> {
         let at = d.error("bytes after the last record");
         let coming = self.pending.as_mut().and_then(VecDeque::front_mut).ok_or(at)?;
-        (coming.section.restore_row)(&mut self.state, d)?;
+        match &mut self.summary {
+            Some(summary) => summary.add_row(coming.section, &mut self.state, d)?,
+            None => (coming.section.restore_row)(&mut self.state, d)?,
+        }
         coming.rows -= 1;
         Ok(())
     }
@@ -272,6 +289,7 @@ impl StateReader {
         let Some(coming) = &mut self.pending else { return };
         while let Some(PendingTable { section, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
             (section.restore_index)(&mut self.state, index);
+            self.summary.iter_mut().for_each(|summary| summary.end_table(section, index));
         }
     }
 }

@@ -24,15 +24,58 @@ pub(super) fn wrap_chunk(chunk: &[u8]) -> Vec<u8> {
     [&OWN[..], &len.to_be_bytes(), chunk].concat()
 }
 
-/// Extracts holdfast's state from a complete `state.bin`. Returns `None` if it is malformed.
-pub(super) fn extract_state(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = bytes.strip_prefix(&[HEADER])?;
-    let mut state = Vec::new();
-    while let Some(row) = rest.strip_prefix(&OWN) {
-        let (len, row) = row.split_first_chunk::<4>()?;
-        let (chunk, later) = row.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)?;
-        state.extend_from_slice(chunk);
-        rest = later;
+/// Extracts holdfast's state from the rows after the header, which arrive in pieces of any size.
+#[derive(Default)]
+pub(super) struct Unwrapper {
+    /// The start of the next row, up to the end of its length.
+    head: Vec<u8>,
+    /// Bytes of the current chunk that have not arrived.
+    left_bytes: usize,
+}
+
+impl Unwrapper {
+    /// Passes the state in `bytes` to `sink`. Ignores everything from the first row of another kind on.
+    pub(super) fn take(&mut self, mut bytes: &[u8], sink: &mut dyn FnMut(&[u8])) {
+        while !bytes.is_empty() && self.head.len() < OWN.len() + 4 {
+            let (chunk, rest) = bytes.split_at(self.left_bytes.min(bytes.len()));
+            sink(chunk);
+            self.left_bytes -= chunk.len();
+            let (head, rest) = rest.split_at((OWN.len() + 4 - self.head.len()).min(rest.len()));
+            self.head.extend_from_slice(head);
+            bytes = rest;
+            if let Some(len) = self.head.strip_prefix(&OWN).and_then(<[u8]>::first_chunk) {
+                self.left_bytes = u32::from_be_bytes(*len) as usize;
+                self.head.clear();
+            }
+        }
     }
-    Some(state)
+
+    /// Returns whether the last chunk is complete.
+    pub(super) fn is_whole(&self) -> bool {
+        self.left_bytes == 0 && !self.head.starts_with(&OWN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn chunks_are_found_however_the_rows_are_cut(
+            chunks in vec(vec(any::<u8>(), 0..40), 1..5), others in vec(any::<u8>(), 0..40), step in 1..60usize,
+        ) {
+            let unwrap = |bytes: &[u8]| {
+                let (mut rows, mut state) = (Unwrapper::default(), Vec::new());
+                bytes.chunks(step).for_each(|piece| rows.take(piece, &mut |chunk| state.extend_from_slice(chunk)));
+                rows.is_whole().then_some(state)
+            };
+            let own: Vec<u8> = chunks.iter().flat_map(|chunk| wrap_chunk(chunk)).collect();
+            prop_assert_eq!(unwrap(&own[..own.len() - 1]), None);
+            prop_assert_eq!(unwrap(&[own, others].concat()), Some(chunks.concat()));
+        }
+    }
 }

@@ -1,7 +1,12 @@
 //! Tests that written archives are read back, and that anything else is rejected (R1.95).
 
-use proptest::prelude::*;
+use std::io::Read;
 
+use flate2::bufread::GzDecoder;
+use proptest::prelude::*;
+use ring::digest::{SHA256, digest};
+
+use super::tar::{checksum, header};
 use super::*;
 
 fn meta() -> Meta {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::super::snapshot_out::tests::large_state;
 use super::*;
+use crate::server::tasks::restore::look_through;
 
 const KEEP: usize = 3;
 /// 2026-11-22 03:15:00.

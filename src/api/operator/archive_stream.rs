@@ -1,0 +1,49 @@
+//! The archive of a download, which is compressed piece by piece as the client reads it.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use crate::state::State;
+use crate::state::snapshot::{self, nomad_rows};
+use crate::wire::archive::Envelope;
+
+type Pieces<'a> = Box<dyn Iterator<Item = Vec<u8>> + Send + 'a>;
+
+self_cell::self_cell! {
+    struct Encoding {
+        owner: State,
+        #[covariant]
+        dependent: Pieces,
+    }
+}
+
+/// The unsent part of an archive. Clones share it, and only one job at a time uses it.
+#[derive(Clone)]
+pub struct ArchiveStream(Arc<Mutex<Encoding>>);
+
+impl ArchiveStream {
+    /// Begins the archive of the state that `envelope` has measured.
+    pub(super) fn new(envelope: Envelope, state: State) -> ArchiveStream {
+        let encoding =
+            Encoding::new(state, |state| Box::new(envelope.pieces(snapshot::write(state), nomad_rows::write(state))));
+        ArchiveStream(Arc::new(Mutex::new(encoding)))
+    }
+
+    /// Compresses the next piece. Returns `None` after the last one.
+    pub fn next_piece(&self) -> Option<Arc<[u8]>> {
+        let mut encoding = self.0.lock().expect("a download ends with its first panic");
+        encoding.with_dependent_mut(|_, pieces| pieces.next()).map(Arc::from)
+    }
+}
+
+impl PartialEq for ArchiveStream {
+    fn eq(&self, other: &ArchiveStream) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl fmt::Debug for ArchiveStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ArchiveStream")
+    }
+}

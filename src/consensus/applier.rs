@@ -5,11 +5,13 @@
 //! The engine decides what is committed and passes it in by index and term. This module emits no output itself: the
 //! engine calls [`Applier::publish`] once per input.
 
+pub(super) mod background;
 mod calendar;
 mod clock;
 
 use std::sync::Arc;
 
+use self::background::Background;
 use self::calendar::Calendar;
 use self::clock::EntryClock;
 use crate::base::id::{CallId, Index, ReplicaId, Term};
@@ -50,6 +52,7 @@ pub(crate) struct Applier {
     /// This server's position among the members, which staggers their snapshots.
     rank: u32,
     round: Round,
+    background: Option<Background>,
     /// Whether an entry or the state has had a readable secret since [`Applier::take_exposure`].
     is_exposed: bool,
 }
@@ -130,6 +133,7 @@ impl Applier {
             limits: limits.clone(),
             snapshots: Snapshots::from(&state),
             rank: 0,
+            background: None,
             round: Round::default(),
             is_exposed: exposes_secrets(&state),
             state,
@@ -305,7 +309,7 @@ impl Applier {
 
     fn apply_entry(&mut self, index: Index, term: Term, entry: &Entry, bytes: usize) {
         let offset = self.state.index_offset();
-        let done = self.state.apply(index, term, entry);
+        let done = self.advance_state(index, term, entry);
         self.is_exposed = self.is_exposed || has_secret(&entry.command) || exposes_secrets(&self.state);
         self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
@@ -332,6 +336,7 @@ impl Applier {
     /// Replaces the state with a snapshot, skipping all entries up to its index.
     pub(crate) fn install(&mut self, state: &State) {
         let offset = std::mem::replace(&mut self.state, state.clone()).index_offset();
+        self.background = None;
         self.is_exposed |= exposes_secrets(state);
         self.notify_offset(offset);
         let index = self.index();

@@ -106,6 +106,8 @@ pub struct LeaseReplica {
     /// Reads at the holder that wait for the append in flight, which a follower may have read already.
     behind_append: Vec<CallId>,
     tail: Tail,
+    /// Ticket of a completed append that counts as in flight until its slow entry has been applied.
+    deferred: Option<u64>,
     continuity: Continuity,
     failures: Failures,
     succession: Succession,
@@ -138,6 +140,7 @@ impl LeaseReplica {
             reads: Reads::new(now),
             behind_append: Vec::new(),
             tail: Tail::new(Index(0)),
+            deferred: None,
             continuity: Continuity::default(),
             failures: Failures::default(),
             succession: Succession::default(),
@@ -263,6 +266,7 @@ impl Replica for LeaseReplica {
                 let before = self.applier.snapshot_written(index);
                 self.outputs.extend(before.filter(|before| before.0 > 0).map(Output::Compact));
             }
+            Input::Applied(result) => self.on_applied(now, result),
             Input::ReadIndex { id } => self.read_index(now, id),
             Input::Transfer { id, to } => self.transfer(now, id, to),
             Input::MaySetCalendar(may) => self.applier.allow_calendar(may),

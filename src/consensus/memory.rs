@@ -181,7 +181,7 @@ impl Replica for MemoryReplica {
                 self.stopping = true;
                 self.applier.settle_until(now + SETTLE_WAIT);
             }
-            Input::Raft(_) | Input::Lease(_) => {}
+            Input::Applied(_) | Input::Raft(_) | Input::Lease(_) => {}
         }
         self.finish_round(now);
     }

@@ -26,6 +26,7 @@ use crate::state::{ApplyResult, State};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 
+pub use self::applier::background::{SlowEntry, SlowResult};
 #[doc(hidden)]
 pub use self::compat::*;
 
@@ -79,6 +80,8 @@ pub enum Input {
         /// The last index it holds.
         index: Index,
     },
+    /// The answer to [`Output::Apply`].
+    Applied(Box<SlowResult>),
     /// Requests a linearizable read. Answered with [`Notice::ReadReady`].
     ReadIndex {
         /// ID that identifies the read in the answer.
@@ -145,6 +148,8 @@ pub enum Output {
     Append(Append),
     /// Write this snapshot to disk in the background, then answer with [`Input::SnapshotWritten`].
     WriteSnapshot(SnapshotMeta, Arc<State>),
+    /// Call [`SlowEntry::apply`] in the background, then answer with its result.
+    Apply(Box<SlowEntry>),
     /// The log up to this index is in a snapshot on disk and can be dropped.
     Compact(Index),
     /// An output of the raft engine.

@@ -41,6 +41,7 @@ use raft::{Config, RawNode, StateRole};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::applier::Applier;
+use crate::consensus::applier::background::LARGE_RESTORE_BYTES;
 use crate::consensus::{self, Leadership, Limits, Membership, Recovered, Replica};
 use crate::state::State;
 use crate::wire::entry::Entry;
@@ -130,6 +131,9 @@ pub struct RaftReplica {
     next_tick: Option<Instant>,
     /// Time at which applying was paused with committed entries remaining.
     unapplied_since: Option<Instant>,
+    /// Committed entries, of which the first is being applied in the background. `None` during the replay at startup,
+    /// which applies every entry at once.
+    deferred: Option<Vec<raft::eraftpb::Entry>>,
     stopping: bool,
     failed: bool,
 }
@@ -190,6 +194,7 @@ impl RaftReplica {
             steps,
             next_tick: None,
             unapplied_since: None,
+            deferred: None,
             stopping: false,
             failed: false,
         };
@@ -206,6 +211,7 @@ impl RaftReplica {
         while replica.unapplied_since.is_some() {
             replica.advance(now);
         }
+        replica.deferred = Some(Vec::new());
         replica.finish_round(now);
         Ok(replica)
     }
@@ -254,7 +260,10 @@ impl RaftReplica {
         let number = ready.number();
         // Only a leader sends before its writes are durable. Its messages are published with the entries applied below.
         let mut messages = ready.take_messages();
-        let applied = ready.committed_entries().last().map_or(self.applier.index().0, |entry| entry.index);
+        // The end of a large restore is applied later. Its beginning is always in an earlier batch.
+        const { assert!(COMMITTED_BYTES < LARGE_RESTORE_BYTES) };
+        let last = ready.committed_entries().last().filter(|_| !self.applier.has_large_restore());
+        let applied = last.map_or(self.applier.index().0, |entry| entry.index);
         commit_broadcast::limit_to_applied(&mut messages, applied, self.is_of_current_term(applied));
         self.send(messages);
         self.hold(number, ready.take_persisted_messages());
@@ -412,6 +421,7 @@ impl Replica for RaftReplica {
             // The in-memory log already contains the entries, so the replica cannot continue after any kind of failure.
             consensus::Input::AppendFailed { error, .. } => return self.stop_at_once(now, error.to_string()),
             consensus::Input::SnapshotWritten { index } => self.snapshot_written(index),
+            consensus::Input::Applied(result) => self.on_applied(now, result),
             consensus::Input::ReadIndex { id } => self.read(now, id),
             consensus::Input::Transfer { id, to } => self.transfer(now, id, to),
             consensus::Input::MaySetCalendar(may) => self.applier.allow_calendar(may),

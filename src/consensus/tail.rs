@@ -72,6 +72,11 @@ impl Tail {
         self.in_flight.is_some() || self.is_unsure()
     }
 
+    /// Returns the entries of the append with this ticket.
+    pub(crate) fn entries_of(&self, ticket: u64) -> &[LogEntry] {
+        self.in_flight.as_ref().filter(|append| append.ticket == ticket).map_or(&[], |append| &append.entries)
+    }
+
     /// Completes the append with this ticket and returns its entries.
     pub(crate) fn persisted(&mut self, ticket: u64) -> Option<Vec<LogEntry>> {
         let done = self.in_flight.take_if(|in_flight| in_flight.ticket == ticket)?;

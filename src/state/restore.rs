@@ -77,6 +77,11 @@ impl State {
         self.restore.0.as_ref().map(|staged| staged.id)
     }
 
+    /// Returns the size of the snapshot that is being restored, or 0.
+    pub(crate) fn restore_bytes(&self) -> u64 {
+        self.restore.0.as_ref().map_or(0, |staged| staged.total_bytes)
+    }
+
     /// Applies `RestoreEnd`: replaces the state with the staged snapshot, if that is complete and valid.
     pub(super) fn end_restore(&mut self, end: &RestoreEnd) -> Applied {
         match self.restore.take(end) {

@@ -107,6 +107,7 @@ fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recover
         match output {
             Output::Raft(raft::Output::Install { .. } | raft::Output::Step(_))
             | Output::Append(_)
+            | Output::Apply(_)
             | Output::Lease(_) => {}
             Output::Raft(raft::Output::Persist(persist)) => {
                 left.write(&persist.entries);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::state::ApplyResult;
+use crate::wire::entry::restore::{RestoreBegin, RestoreEnd};
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::SharedBytes;
 
@@ -20,6 +21,12 @@ pub(in crate::consensus) fn limits() -> Limits {
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 100,
     }
+}
+
+/// The first and the last command of a restore that counts as large. It fails for lack of chunks.
+pub(in crate::consensus) fn large_restore() -> [Command; 2] {
+    let begin = RestoreBegin { id: 1, total_bytes: background::LARGE_RESTORE_BYTES };
+    [Command::RestoreBegin(begin), Command::RestoreEnd(RestoreEnd { id: 1, ..RestoreEnd::default() })]
 }
 
 /// A command that acquires a lock for a minute.

@@ -4,7 +4,9 @@ use crate::base::id::{CallId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::proposals::PendingProposal;
 use crate::consensus::raft::MemberChange;
-use crate::consensus::{AppendError, Leadership, LogEntry, Membership, Notice, Proposal, Resolution, SnapshotMeta};
+use crate::consensus::{
+    AppendError, Leadership, LogEntry, Membership, Notice, Proposal, Resolution, SlowResult, SnapshotMeta,
+};
 use crate::state::State;
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
@@ -96,7 +98,31 @@ impl LeaseReplica {
         }
     }
 
+    /// Applies a holder's append up to a slow entry, and returns whether that one is being applied in the background.
+    fn defers(&mut self, ticket: u64) -> bool {
+        if self.role != Role::Leading || !self.applier.has_large_restore() {
+            return false;
+        }
+        let entries = self.tail.entries_of(ticket);
+        let is_slow = |entry: &LogEntry| entry.kind != MEMBERS && self.applier.is_slow(&entry.data);
+        let Some(at) = entries.iter().position(is_slow) else { return false };
+        let (before, slow) = (entries[..at].to_vec(), entries[at].clone());
+        self.apply_all(&before);
+        slow.index.0 == self.applier.index().0 + 1 && self.applier.defers(slow.term, &slow.data, &mut self.outputs)
+    }
+
+    pub(super) fn on_applied(&mut self, now: Instant, result: Box<SlowResult>) {
+        self.applier.on_applied(result);
+        if let Some(ticket) = self.deferred.take() {
+            self.persisted(now, ticket);
+        }
+    }
+
     pub(super) fn persisted(&mut self, now: Instant, ticket: u64) {
+        if self.defers(ticket) {
+            self.deferred = Some(ticket);
+            return;
+        }
         let Some(entries) = self.tail.persisted(ticket) else { return };
         self.failures.on_written();
         let follows_on = entries.first().is_some_and(|first| first.index.0 <= self.applier.index().0 + 1);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::io::{Claim, MEMBERS};
 use super::*;
 use crate::consensus::applier::tests::applied;
+use crate::consensus::applier::tests::large_restore;
 use crate::consensus::applier::tests::{limits, lock};
 use crate::consensus::raft::MemberChange;
 use crate::consensus::{Append, AppendError, LogEntry, Proposal, Resolution, SnapshotMeta};
@@ -33,6 +34,7 @@ struct Rig {
     append: Option<Append>,
     notices: Vec<Notice>,
     /// The snapshots that are being written.
+    applied: Option<Input>,
     snapshots: Vec<(SnapshotMeta, Arc<State>)>,
 }
 
@@ -52,6 +54,7 @@ impl Rig {
             append: None,
             notices: Vec::new(),
             snapshots: Vec::new(),
+            applied: None,
         };
         rig.poll();
         rig
@@ -89,6 +92,7 @@ impl Rig {
                 Output::Lease(io::Output::Release { lost, .. }) => {
                     (self.released, self.lost) = (true, self.lost.max(lost))
                 }
+                Output::Apply(entry) => self.applied = Some(entry.apply()),
                 Output::WriteSnapshot(meta, state) => self.snapshots.push((meta, state)),
                 Output::Compact(_) | Output::Lease(io::Output::RememberTimeline(_)) => {}
                 other => panic!("{other:?}"),
@@ -334,4 +338,22 @@ fn a_server_that_got_the_keys_but_no_membership_succeeds_the_only_member() {
     assert!(!rig.replica.may_succeed(later));
     rig.input(Input::Lease(io::Input::KeysLoaded(vec!["k".to_owned()])));
     assert!(rig.replica.may_succeed(later));
+}
+
+#[test]
+fn a_holder_renews_its_lease_while_the_end_of_a_restore_is_applied() {
+    let mut rig = Rig::leading();
+    for (id, command) in (1..).zip(large_restore()) {
+        rig.input(Input::Propose(vec![crate::consensus::Proposal { id: CallId(id), session: None, command }]));
+        rig.write();
+    }
+    rig.propose(3);
+    for _ in 0..20 {
+        rig.claimed(Claim::Held(rig.replica.epoch));
+    }
+    assert!(rig.replica.leadership().ready && rig.ends().len() == 1);
+    let answer = rig.applied.take().unwrap();
+    rig.input(answer);
+    rig.write();
+    assert_eq!((rig.ends().len(), rig.replica.root().restore_under_way()), (2, None));
 }

@@ -43,7 +43,7 @@ impl Rig {
                 Output::Publish { notices, .. } => self.notices.extend(notices),
                 Output::WriteSnapshot(meta, state) => self.snapshot = Some((meta, State::clone(&state))),
                 Output::Compact(index) => self.log.entries.retain(|entry| entry.index > index),
-                other @ (Output::Raft(_) | Output::Lease(_)) => panic!("{other:?}"),
+                other @ (Output::Apply(_) | Output::Raft(_) | Output::Lease(_)) => panic!("{other:?}"),
             }
         }
     }

@@ -4,12 +4,25 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType};
 
 use super::RaftReplica;
 use crate::base::id::{Index, Term};
+use crate::base::time::Instant;
+use crate::consensus::SlowResult;
 use crate::consensus::raft::changes::read_change;
 
 impl RaftReplica {
     /// Applies entries in order. One that cannot be read breaks an invariant and ends the replica.
     pub(super) fn apply(&mut self, committed: Vec<RaftEntry>) {
-        for raft_entry in committed {
+        if let Some(waiting) = self.deferred.as_mut().filter(|waiting| !waiting.is_empty()) {
+            return waiting.extend(committed);
+        }
+        let mut committed = committed.into_iter();
+        while let Some(raft_entry) = committed.next() {
+            if let Some(waiting) = &mut self.deferred
+                && raft_entry.get_entry_type() == EntryType::EntryNormal
+                && self.applier.defers(Term(raft_entry.term), &raft_entry.data, &mut self.outputs)
+            {
+                waiting.extend([raft_entry].into_iter().chain(committed));
+                break;
+            }
             if let Err(why) = self.apply_one(&raft_entry) {
                 self.fail(format!("entry {} of the log cannot be applied: {why}", raft_entry.index));
                 return;
@@ -17,6 +30,16 @@ impl RaftReplica {
         }
         self.node.advance_apply_to(self.applier.index().0);
         self.forget_applied();
+    }
+
+    /// Continues with the entries that have waited for the background.
+    pub(super) fn on_applied(&mut self, now: Instant, result: Box<SlowResult>) {
+        self.applier.on_applied(result);
+        if let Some(waiting) = self.deferred.as_mut().filter(|waiting| !waiting.is_empty()).map(std::mem::take) {
+            self.apply(waiting);
+            self.answer_reads(now);
+            self.note_leadership(now);
+        }
     }
 
     fn apply_one(&mut self, raft_entry: &RaftEntry) -> Result<(), String> {

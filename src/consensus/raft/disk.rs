@@ -148,6 +148,7 @@ impl RaftReplica {
             self.begin_purge();
         }
         self.node.mut_store().install(meta.index.0, meta.term.0);
+        self.deferred = Some(Vec::new());
         self.disk.pending.entries.clear();
         self.disk.pending_must_sync = false;
         self.disk.install = Some(Install { meta, state, number });

@@ -57,6 +57,7 @@ pub(super) struct Rig {
     /// Messages for other replicas.
     pub(super) outbox: Vec<RaftMessage>,
     pub(super) pending_snapshot: Option<(SnapshotMeta, State)>,
+    pub(super) pending_apply: Option<Input>,
     pub(super) compacted: Vec<Index>,
     pub(super) purge_steps: Vec<&'static str>,
     pub(super) state: Arc<State>,
@@ -88,6 +89,7 @@ impl Rig {
             pending_install: None,
             outbox: Vec::new(),
             pending_snapshot: None,
+            pending_apply: None,
             compacted: Vec::new(),
             purge_steps: Vec::new(),
             notices: Vec::new(),
@@ -137,6 +139,7 @@ impl Rig {
                     assert!(self.pending_snapshot.is_none(), "one at a time");
                     self.pending_snapshot = Some((meta, State::clone(&state)));
                 }
+                Output::Apply(entry) => assert!(self.pending_apply.replace(entry.apply()).is_none()),
                 Output::Compact(index) => {
                     self.compacted.push(index);
                     self.disk.entries.retain(|entry| entry.index > index);

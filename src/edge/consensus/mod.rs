@@ -15,6 +15,7 @@ mod takeover;
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvError, Sender, after, bounded, never, select};
@@ -26,13 +27,21 @@ pub use crate::consensus::driver::intake::ConsensusCommand;
 use crate::consensus::driver::intake::Intake;
 use crate::consensus::lease::io as lease;
 use crate::consensus::raft::{self, Log, Persist};
-use crate::consensus::{Append, Input, Membership, Notice, Output, Replica, SnapshotMeta};
+use crate::consensus::{Append, Input, Membership, Notice, Output, Replica, SlowEntry, SnapshotMeta};
 use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
 use crate::edge::storage::secret_markers;
 use crate::edge::sys::panics::catch_panic;
 use crate::state::State;
+
+/// Answers of other threads that may wait. The replica has one request of each kind at a time.
+const BACKGROUND_MAX: usize = 4;
+/// Time for which the thread of a slow entry keeps the replaced state, so that no other thread has to free it.
+const REPLACED_STATE_KEPT: Duration = Duration::from_secs(2);
+
+/// The input that answers a request, or the text of a panic.
+type Answer = Result<Input, String>;
 
 /// A function that writes and syncs a snapshot. Its error names the path.
 pub type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
@@ -116,7 +125,9 @@ pub(super) fn spawn_on(
             unsent_notices: Vec::new(),
             members: Membership::default(),
             snapshot: None,
+            background: bounded(BACKGROUND_MAX),
             snapshot_syncs: 0,
+            awaited: 0,
             intake: Intake::default(),
             pace: SyncPace::default(),
             emptied_inputs: false,
@@ -150,8 +161,12 @@ struct ConsensusThread {
     /// The membership last reported. A single server writes its log on this thread.
     members: Membership,
     snapshot: Option<PendingSnapshot>,
+    /// Channel of the answers of other threads, apart from writes.
+    background: (Sender<Answer>, Receiver<Answer>),
     /// Number of snapshot syncs that the replica has been told of.
     snapshot_syncs: u64,
+    /// Number of answers that `background` has yet to bring.
+    awaited: usize,
     intake: Intake,
     pace: SyncPace,
     /// Whether the last step drained `inputs`.
@@ -212,6 +227,7 @@ impl ConsensusThread {
         let (no_snapshot, no_store, no_lease) = (never(), never(), never());
         let replies = self.lease.as_ref().map_or(&no_lease, |lease| &lease.answers);
         let written = self.snapshot.as_ref().map_or(&no_snapshot, |writing| &writing.done);
+        let background = if self.awaited > 0 { &self.background.1 } else { &no_snapshot };
         let stored = self.disk.done().unwrap_or(&no_store);
         // While stopping, a channel that nobody fills would wake the thread for ever.
         let quiet = never();
@@ -242,6 +258,10 @@ impl ConsensusThread {
                 Err(_) => self.stored(broken("the threads that speak with the database have ended")),
             },
             recv(written) -> written => self.snapshot_written(written),
+            recv(background) -> answer => {
+                self.awaited -= 1;
+                self.input(answer.expect("this thread has a sender").map_err(ExitReason::Failed)?)
+            }
             recv(timer) -> _ => {
                 self.intake.on_timeout();
                 self.timeout()
@@ -299,6 +319,7 @@ impl ConsensusThread {
                 Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
                     self.write(Job::Install(ticket, meta, state, hard_state))?;
                 }
+                Output::Apply(entry) => self.apply_in_background(entry)?,
                 Output::Compact(index) => self.write(Job::Compact(index))?,
                 Output::Raft(raft::Output::MarkSecrets(index)) => {
                     self.local.iter().for_each(|local| local.mark_secrets(index))
@@ -364,6 +385,22 @@ impl ConsensusThread {
         let delivered = self.notices.send(std::mem::take(&mut self.unsent_notices)).is_ok();
         (self.wake)();
         if fatal || !delivered { Err(ExitReason::Reported) } else { Ok(()) }
+    }
+
+    /// Returns the sender for one answer.
+    fn await_answer(&mut self) -> Sender<Answer> {
+        self.awaited += 1;
+        self.background.0.clone()
+    }
+
+    fn apply_in_background(&mut self, entry: Box<SlowEntry>) -> Result<(), ExitReason> {
+        let answer = self.await_answer();
+        let job = move || {
+            let _ = answer.send(catch_panic(|| entry.apply()));
+            std::thread::sleep(REPLACED_STATE_KEPT);
+        };
+        let thread = Builder::new().name("restore".to_owned()).spawn(job);
+        thread.map(drop).map_err(|e| ExitReason::Failed(format!("starting the thread of a restore: {e}")))
     }
 
     fn write_snapshot(&mut self, meta: SnapshotMeta, state: Arc<State>) -> Result<(), ExitReason> {

@@ -225,6 +225,7 @@ impl Process {
                         return false;
                     }
                 }
+                Output::Apply(entry) => self.hand_in(cx, entry.apply()),
                 Output::Compact(index) => {
                     self.send_notices(cx);
                     cx.trace.step("compact", &[index.0]);

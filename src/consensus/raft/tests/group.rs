@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Disk, Rig, applied, limits};
 use crate::base::id::{CallId, ReplicaId};
-use crate::consensus::applier::tests::lock;
+use crate::consensus::applier::tests::{large_restore, lock};
 use crate::consensus::raft::io;
 use crate::consensus::{Input, Limits, Notice, Proposal, Replica, Resolution};
 use crate::wire::entry::Command;
@@ -314,4 +314,26 @@ fn followers_erase_their_secrets_also_if_a_snapshot_skips_the_conversion() {
     group.rigs[absent].input(sent.unwrap().into());
     group.deliver();
     assert!(group.rigs.iter().all(|rig| rig.purge_steps == ["mark", "erase"]));
+}
+
+#[test]
+fn a_leader_stays_while_the_end_of_a_restore_is_applied() {
+    let (mut group, leader) = Group::led(&limits());
+    let [begin, end] = large_restore();
+    group.write(leader, begin);
+    let (index, leadership) = (group.rigs[leader].state.index().0, group.rigs[leader].replica.leadership().clone());
+    group.rigs[leader].input(Input::Propose(vec![Proposal { id: CallId(2), session: None, command: end }]));
+    group.rigs[leader].propose([3]);
+    group.run(50);
+    assert_eq!(group.rigs.iter().filter(|rig| rig.pending_apply.is_some()).count(), 1, "no follower is ahead");
+    for nth in 0..3 {
+        let rig = &mut group.rigs[(leader + nth) % 3];
+        assert_eq!(rig.state.index().0, index);
+        let answer = rig.pending_apply.take().unwrap();
+        rig.input(answer);
+        assert_eq!((rig.state.index().0, rig.state.restore_under_way()), (index + 2, None));
+        group.run(50);
+    }
+    assert_eq!(*group.rigs[leader].replica.leadership(), leadership);
+    assert_eq!(group.rigs[leader].resolved().len(), 3);
 }

@@ -316,6 +316,7 @@ impl World {
                 self.hosts[n].disk.snapshot = Some((meta.clone(), (*state).clone()));
                 self.consensus(n, consensus::Input::SnapshotWritten { index: meta.index });
             }
+            consensus::Output::Apply(entry) => self.consensus(n, entry.apply()),
             consensus::Output::Compact(index) => self.hosts[n].disk.entries.retain(|entry| entry.index > index),
         }
     }

@@ -1,7 +1,7 @@
 //! The raft engine: drives the raft crate and turns its `Ready` batches into outputs. It uses no connection, file or
 //! clock.
 //!
-//! The log is mirrored in memory (`log.rs`), so the crate never blocks. Writes accumulate while one disk request is in
+//! The recent log is in memory (`log.rs`), so the crate never blocks. Writes accumulate while one disk request is in
 //! flight and go out with the next, so that they share a sync. A single-member group elects itself immediately and
 //! needs no ticks, so when idle it has no timeout.
 //!
@@ -12,6 +12,7 @@
 //! 9.6; raft crate 0.7.)
 
 mod apply;
+mod catch_up;
 pub(crate) mod changes;
 mod check;
 mod commit_broadcast;
@@ -47,6 +48,7 @@ use crate::state::State;
 use crate::wire::entry::Entry;
 
 use self::log::MemoryLog;
+use catch_up::CatchUp;
 use commit_broadcast::CommitBroadcast;
 use disk::Disk;
 use leading::LeaderTransfer;
@@ -96,6 +98,7 @@ pub struct RaftReplica {
     disks: Disks,
     space: Space,
     purge: Purge,
+    catch_up: CatchUp,
     /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
     handing_over: Option<LeaderTransfer>,
@@ -171,6 +174,7 @@ impl RaftReplica {
             disks: Disks::default(),
             space: Space::default(),
             purge: Purge::default(),
+            catch_up: CatchUp::default(),
             changing: None,
             change_until: None,
             handing_over: None,
@@ -371,6 +375,7 @@ impl RaftReplica {
             return;
         }
         self.ask_disk(now);
+        self.page_log();
         if may_snapshot {
             self.ask_snapshot();
         }
@@ -395,6 +400,7 @@ impl RaftReplica {
             Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
             Input::LostEntries(index) => self.lose_entries(now, index.0),
             Input::SnapshotSynced => self.disk.on_snapshot_synced(now),
+            Input::Read(entries) => self.on_read(entries),
             Input::SecretsMarked => self.begin_purge(),
             Input::Disks(disks) => self.disks = disks,
             Input::Space(disk) => self.note_space(now, disk),
@@ -420,7 +426,7 @@ impl Replica for RaftReplica {
             consensus::Input::Persisted { ticket } => self.persisted(now, ticket),
             // The in-memory log already contains the entries, so the replica cannot continue after any kind of failure.
             consensus::Input::AppendFailed { error, .. } => return self.stop_at_once(now, error.to_string()),
-            consensus::Input::SnapshotWritten { index } => self.snapshot_written(index),
+            consensus::Input::SnapshotWritten { index } => self.snapshot_written(now, index),
             consensus::Input::Applied(result) => self.on_applied(now, result),
             consensus::Input::ReadIndex { id } => self.read(now, id),
             consensus::Input::Transfer { id, to } => self.transfer(now, id, to),

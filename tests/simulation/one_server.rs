@@ -105,7 +105,7 @@ fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recover
         RaftReplica::new(ReplicaId(1), seed, limits, recovered, Some(vec![ReplicaId(1)]), Instant::ZERO).unwrap();
     while let Some(output) = replica.poll_output() {
         match output {
-            Output::Raft(raft::Output::Install { .. } | raft::Output::Step(_))
+            Output::Raft(raft::Output::Install { .. } | raft::Output::Step(_) | raft::Output::Read(_))
             | Output::Append(_)
             | Output::Apply(_)
             | Output::Lease(_) => {}

@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::ProgressState;
 use raft::eraftpb::{Entry as RaftEntry, Message, MessageType, Snapshot};
 
 use super::stalls::SyncTimer;
@@ -195,11 +194,13 @@ impl RaftReplica {
         self.answer_reads(now);
     }
 
-    pub(super) fn snapshot_written(&mut self, index: Index) {
-        let Some(reachable) = self.applier.snapshot_written(index) else { return };
-        let (entries, bytes) = self.tail(index.0);
-        self.node.mut_store().compact(index.0, entries, bytes);
-        self.on_new_snapshot(reachable);
+    pub(super) fn snapshot_written(&mut self, now: Instant, index: Index) {
+        let Some(previous) = self.applier.snapshot_written(index) else { return };
+        let (needed, up_to) = self.retain_log(now, index, previous);
+        let (entries, bytes) = self.tail();
+        let cut = needed.unwrap_or(index.0);
+        self.node.mut_store().compact(cut, entries.saturating_sub(index.0 - cut), bytes);
+        self.on_new_snapshot(up_to);
     }
 
     /// Drops most applied entries from memory in a single-member group, without waiting for a snapshot. A joining
@@ -211,18 +212,12 @@ impl RaftReplica {
         }
     }
 
-    /// Returns the number and bytes of entries to keep in memory before a snapshot at `index`. They serve replicas that
-    /// lag slightly, and those that are receiving a snapshot and will continue from its end.
-    fn tail(&self, index: u64) -> (u64, u64) {
+    /// Returns the number and bytes of entries to keep before a snapshot, for replicas that were briefly away.
+    fn tail(&self) -> (u64, u64) {
         if self.is_alone() {
             return (TAIL_ENTRIES, TAIL_BYTES);
         }
-        let (entries, bytes) = (self.limits.snapshot_entries / 2, self.limits.snapshot_bytes / 2);
-        let sending = self.node.raft.prs().iter().filter(|(_, one)| one.state == ProgressState::Snapshot);
-        match sending.map(|(_, one)| one.pending_snapshot).min() {
-            Some(from) => (entries.max(index.saturating_sub(from)), self.limits.snapshot_bytes),
-            None => (entries, bytes),
-        }
+        (self.limits.snapshot_entries / 2, self.limits.snapshot_bytes / 2)
     }
 
     pub(super) fn ask_disk(&mut self, now: Instant) {

@@ -1,6 +1,7 @@
 //! The inputs, outputs and notices specific to the raft engine, its durable state, and the trait of its on-disk log.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +61,8 @@ pub enum Input {
     },
     /// An earlier process left the marker of an [`Output::MarkSecrets`].
     SecretsMarked,
+    /// The answer to [`Output::Read`].
+    Read(Result<Vec<LogEntry>, String>),
 }
 
 impl From<Input> for consensus::Input {
@@ -122,6 +125,8 @@ pub enum Output {
     MarkSecrets(Index),
     /// Call [`Log::erase`] with this index, up to which the log is compacted, then remove the markers up to it.
     EraseSecrets(Index),
+    /// Call [`Log::read`] for these entries, which are durable, then answer with [`Input::Read`].
+    Read(RangeInclusive<Index>),
 }
 
 impl From<Output> for consensus::Output {
@@ -207,6 +212,14 @@ pub trait Log {
     /// # Errors
     /// Returns the I/O error with its path, and what is known about the log's state afterwards.
     fn persist(&mut self, what: &Persist) -> Result<(), AppendError>;
+
+    /// Reads entries for a follower that lags.
+    ///
+    /// # Errors
+    /// The entries are gone or damaged, or this log cannot be read back. The follower then gets a snapshot.
+    fn read(&mut self, _range: RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
+        Err("this log cannot be read back".to_owned())
+    }
 
     /// Drops entries up to an index.
     ///

@@ -60,6 +60,7 @@ impl RaftReplica {
         }
         self.next_tick = Some(now + self.limits.tick);
         self.tick_node();
+        self.watch_followers(now);
         if self.node.raft.state == StateRole::Leader {
             self.ticks_since_beat += 1;
             if self.ticks_since_beat >= self.limits.heartbeat_ticks {

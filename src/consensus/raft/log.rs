@@ -1,10 +1,10 @@
-//! The in-memory copy of the log since the last snapshot, so that the raft crate never waits for a disk. The disk's
-//! copy is read only at startup. This module does no I/O: writes leave as
-//! [`Output::Persist`](super::io::Output::Persist).
+//! The log as the raft crate reads it, without ever waiting for a disk. Recent entries are in memory. Of older ones,
+//! which only a lagging follower needs, the data is *evicted*, and `catch_up.rs` brings it back a page at a time. This
+//! module does no I/O: writes leave as [`Output::Persist`](super::io::Output::Persist).
 //!
-//! **Invariant:** indexes are contiguous from the one after `before` to the last.
+//! **Invariant:** indexes are contiguous from the one after `before`, through the evicted entries, to the last.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use protobuf::{Message as _, ProtobufEnum as _};
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
@@ -18,13 +18,35 @@ use super::io;
 
 /// The log as the raft crate reads it.
 pub(crate) struct MemoryLog {
+    evicted: VecDeque<Evicted>,
     entries: VecDeque<Entry>,
+    /// Sum of the sizes of `entries`.
+    held_bytes: u64,
+    /// For each lagging follower, the evicted entries that it gets next.
+    pub(super) pages: BTreeMap<u64, Vec<Entry>>,
     /// Index and term of the entry in front of the first one.
     before: (u64, u64),
     hard_state: HardState,
     conf_state: ConfState,
     /// Metadata of the snapshot offered to a replica that is too far behind. The state itself bypasses the crate.
     offer: Option<SnapshotMetadata>,
+}
+
+/// An entry whose data is only on disk.
+struct Evicted {
+    term: u64,
+    bytes: u64,
+}
+
+/// Returns the bytes that an entry takes in the log.
+pub(super) fn disk_bytes(entry: &Entry) -> u64 {
+    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
+}
+
+/// Returns the part of a page that begins at `index`, if the page has that entry.
+pub(super) fn page_from(page: &[Entry], index: u64) -> Option<&[Entry]> {
+    let offset = usize::try_from(index.checked_sub(page.first()?.index)?).ok()?;
+    page.get(offset..).filter(|rest| !rest.is_empty())
 }
 
 impl MemoryLog {
@@ -35,6 +57,9 @@ impl MemoryLog {
     pub(crate) fn recover(recovered: &Recovered) -> Result<MemoryLog, String> {
         let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();
         let mut log = MemoryLog {
+            evicted: VecDeque::new(),
+            held_bytes: 0,
+            pages: BTreeMap::new(),
             entries: VecDeque::with_capacity(recovered.entries.len()),
             before: (meta.index.0, meta.term.0),
             hard_state: HardState::default(),
@@ -53,7 +78,7 @@ impl MemoryLog {
                     entry.index, entry.term
                 ));
             }
-            log.entries.push_back(to_raft(entry)?);
+            log.append(&[to_raft(entry)?]);
         }
         log.set_hard_state(recovered.hard_state)?;
         Ok(log)
@@ -94,7 +119,7 @@ impl MemoryLog {
             entries.push(LogEntry { index: Index(index), term, kind: 1, data });
         }
         for entry in &entries {
-            self.entries.push_back(to_raft(entry)?);
+            self.append(&[to_raft(entry)?]);
         }
         let hard_state = io::HardState { term, vote: ReplicaId(0), commit: Index(self.last_index_or_before()) };
         self.set_hard_state(hard_state)?;
@@ -108,7 +133,7 @@ impl MemoryLog {
 
     /// Drops all entries and restarts the log after a snapshot.
     pub(crate) fn install(&mut self, index: u64, term: u64) {
-        self.entries = VecDeque::new();
+        (self.evicted, self.entries, self.held_bytes) = (VecDeque::new(), VecDeque::new(), 0);
         self.before = (index, term);
         self.offer = None;
     }
@@ -121,8 +146,11 @@ impl MemoryLog {
     /// Appends entries; they overwrite what is at their indexes and after.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let keep = first.index.saturating_sub(self.before.0 + 1);
-        self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+        let keep = first.index.saturating_sub(self.last_evicted() + 1);
+        while self.entries.len() as u64 > keep {
+            self.held_bytes -= self.entries.pop_back().as_ref().map_or(0, disk_bytes);
+        }
+        self.held_bytes += entries.iter().map(disk_bytes).sum::<u64>();
         debug_assert_eq!(first.index, self.last_index_or_before() + 1, "the log has no gap");
         self.entries.extend(entries.iter().cloned());
     }
@@ -133,37 +161,73 @@ impl MemoryLog {
         let mut cut = index.min(self.last_index_or_before());
         let mut bytes = 0;
         while cut > self.before.0 && index - cut < tail_entries {
-            let Some(entry) = self.entry(cut) else { break };
-            bytes += entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
+            bytes += self.bytes_of(cut);
             if bytes > tail_bytes {
                 break;
             }
             cut -= 1;
         }
-        while self.before.0 < cut {
-            let Some(entry) = self.entries.pop_front() else { break };
-            self.before = (entry.index, entry.term);
-        }
+        self.evict(cut, 0);
+        self.forget_evicted(cut);
+        self.evicted.shrink_to(self.evicted.len() * 2);
         self.entries.shrink_to(self.entries.len() * 2);
     }
 
-    /// The entries after `index`.
+    /// Drops the data of entries up to `index`, which must be applied, while more than `kept_bytes` are in memory.
+    pub(super) fn evict(&mut self, index: u64, kept_bytes: u64) {
+        while self.held_bytes > kept_bytes
+            && let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index)
+        {
+            let bytes = disk_bytes(&entry);
+            self.held_bytes -= bytes;
+            self.evicted.push_back(Evicted { term: entry.term, bytes });
+        }
+    }
+
+    /// Forgets the evicted entries up to `index`.
+    pub(super) fn forget_evicted(&mut self, index: u64) {
+        while self.before.0 < index
+            && let Some(entry) = self.evicted.pop_front()
+        {
+            self.before = (self.before.0 + 1, entry.term);
+        }
+    }
+
+    /// Returns the index in front of the first entry in memory.
+    pub(super) fn last_evicted(&self) -> u64 {
+        self.before.0 + self.evicted.len() as u64
+    }
+
+    pub(super) fn is_evicted(&self, index: u64) -> bool {
+        self.evicted_at(index).is_some()
+    }
+
+    fn evicted_at(&self, index: u64) -> Option<&Evicted> {
+        self.evicted.get(usize::try_from(index.checked_sub(self.before.0 + 1)?).ok()?)
+    }
+
+    /// Returns the size of an entry, or 0 if the log lacks it.
+    pub(super) fn bytes_of(&self, index: u64) -> u64 {
+        self.evicted_at(index).map_or_else(|| self.entry(index).map_or(0, disk_bytes), |entry| entry.bytes)
+    }
+
+    /// The entries in memory after `index`.
     pub(crate) fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
-        let skip = usize::try_from(index.saturating_sub(self.before.0)).unwrap_or(usize::MAX);
+        let skip = usize::try_from(index.saturating_sub(self.last_evicted())).unwrap_or(usize::MAX);
         self.entries.iter().skip(skip)
     }
 
     fn entry(&self, index: u64) -> Option<&Entry> {
-        let offset = index.checked_sub(self.before.0 + 1)?;
+        let offset = index.checked_sub(self.last_evicted() + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
     fn last_index_or_before(&self) -> u64 {
-        self.entries.back().map_or(self.before.0, |entry| entry.index)
+        self.entries.back().map_or(self.last_evicted(), |entry| entry.index)
     }
 
     fn last_term(&self) -> u64 {
-        self.entries.back().map_or(self.before.1, |entry| entry.term)
+        self.term(self.last_index_or_before()).unwrap_or(self.before.1)
     }
 }
 
@@ -193,7 +257,13 @@ impl Storage for MemoryLog {
             bytes += entry.data.len() as u64;
             max_size.is_none_or(|max| before <= max)
         };
-        let mut entries: Vec<Entry> = self.after(low - 1).take(wanted).take_while(may_fit).cloned().collect();
+        let mut entries: Vec<Entry> = if low <= self.last_evicted() {
+            let page = self.pages.values().find_map(|page| page_from(page, low));
+            let page = page.ok_or(raft::Error::Store(StorageError::LogTemporarilyUnavailable))?;
+            page.iter().take(wanted).take_while(may_fit).cloned().collect()
+        } else {
+            self.after(low - 1).take(wanted).take_while(may_fit).cloned().collect()
+        };
         raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }
@@ -205,7 +275,8 @@ impl Storage for MemoryLog {
         if index < self.before.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        self.entry(index).map(|entry| entry.term).ok_or(raft::Error::Store(StorageError::Unavailable))
+        let term = self.entry(index).map(|entry| entry.term).or_else(|| Some(self.evicted_at(index)?.term));
+        term.ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {

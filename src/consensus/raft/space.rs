@@ -12,11 +12,11 @@ use std::time::Duration;
 use raft::GetEntriesContext;
 use raft::eraftpb::{Entry as RaftEntry, Message};
 
+use super::log::disk_bytes;
 use super::{RaftReplica, io};
 use crate::base::backoff::Backoff;
 use crate::base::id::Index;
 use crate::base::time::Instant;
-use crate::consensus::applier::ENTRY_OVERHEAD_BYTES;
 use crate::consensus::{Notice, Output};
 use crate::wire::raft::DiskStatus;
 
@@ -35,7 +35,7 @@ pub(super) struct Space {
     /// Bytes of a leader's entries that were accepted but are not included in the last reading.
     unmeasured_bytes: u64,
     /// Index up to which this process has dropped the log and the snapshots.
-    compacted: Index,
+    pub(super) compacted: Index,
     /// The time since which a snapshot is wanted ahead of its schedule, to free space.
     early_since: Option<Instant>,
     /// After a snapshot ran out of space: the time of the next attempt, and the backoff.
@@ -79,18 +79,13 @@ impl Space {
     }
 
     /// Whether the free space is less than one and a half times the reserve, or a snapshot has run out of space.
-    fn is_tight(&self) -> bool {
+    pub(super) fn is_tight(&self) -> bool {
         let is_near = |disk: DiskStatus| {
             let needed = disk.floor_bytes.saturating_add(disk.snapshot_bytes);
             disk.is_short || disk.free_bytes < needed.saturating_add(needed / 2) || !disk.fits(disk.snapshot_bytes)
         };
         self.retry.is_some() || self.disk.is_some_and(is_near)
     }
-}
-
-/// Returns the bytes that an entry takes in the log.
-fn disk_bytes(entry: &RaftEntry) -> u64 {
-    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 /// Returns the bytes that an early snapshot must free to be worth writing.
@@ -130,6 +125,7 @@ impl RaftReplica {
         let up_to = if self.space.is_tight() { self.applier.last_snapshot() } else { up_to };
         if up_to > self.space.compacted {
             self.space.compacted = up_to;
+            self.node.mut_store().forget_evicted(up_to.0);
             self.outputs.push_back(Output::Compact(up_to));
         }
     }

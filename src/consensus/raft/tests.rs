@@ -139,6 +139,10 @@ impl Rig {
                     assert!(self.pending_snapshot.is_none(), "one at a time");
                     self.pending_snapshot = Some((meta, State::clone(&state)));
                 }
+                Output::Raft(io::Output::Read(range)) => {
+                    let entries = self.disk.entries.iter().filter(|entry| range.contains(&entry.index));
+                    self.input(io::Input::Read(Ok(entries.cloned().collect())).into());
+                }
                 Output::Apply(entry) => assert!(self.pending_apply.replace(entry.apply()).is_none()),
                 Output::Compact(index) => {
                     self.compacted.push(index);

@@ -1,14 +1,15 @@
 //! Performs log writes in order, each on the thread that its [`Writer`] selects. Every write is one sync.
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::base::id::Index;
-use crate::consensus::raft::{HardState, Log, Persist};
+use crate::consensus::raft::{self, HardState, Log, Persist};
 use crate::consensus::{AppendError, SnapshotMeta};
-use crate::edge::consensus::SnapshotWriter;
+use crate::edge::consensus::{Answer, SnapshotWriter};
 use crate::edge::sys::panics::{catch_panic, lock};
 use crate::edge::sys::receive::next_message;
 use crate::state::State;
@@ -21,6 +22,8 @@ pub(in crate::edge) enum Job {
     Persist(Persist),
     Compact(Index),
     Erase(Index),
+    /// Reads entries, in order with the compactions, and sends them on this channel.
+    Read(RangeInclusive<Index>, Sender<Answer>),
     /// Installs a leader's snapshot and restarts the log after it.
     Install(u64, SnapshotMeta, Arc<State>, HardState),
 }
@@ -30,7 +33,7 @@ impl Job {
         match self {
             Job::Persist(persist) => Some(persist.ticket),
             Job::Install(ticket, ..) => Some(*ticket),
-            Job::Compact(_) | Job::Erase(_) => None,
+            Job::Compact(_) | Job::Erase(_) | Job::Read(..) => None,
         }
     }
 }
@@ -184,6 +187,10 @@ impl Store {
             Job::Persist(persist) => log.persist(&persist),
             Job::Compact(index) => log.compact(index).map_err(AppendError::Broken),
             Job::Erase(index) => log.erase(index).map(drop).map_err(AppendError::Broken),
+            Job::Read(range, answer) => {
+                let _ = answer.send(Ok(raft::Input::Read(log.read(range)).into()));
+                Ok(())
+            }
             Job::Install(_, meta, state, hard_state) => {
                 // The snapshot first: a crash between finds it whole, and drops what the old log holds behind it.
                 let written = (self.write_snapshot)(&meta, &state).and_then(|()| log.begin_anew(hard_state));

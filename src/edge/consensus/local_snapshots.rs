@@ -1,8 +1,10 @@
 //! The snapshot files of a raft replica, whose disk may be too small for another one.
 
+use std::ops::RangeInclusive;
+
 use crate::base::id::Index;
 use crate::consensus::raft::{self, HardState, Log, Persist};
-use crate::consensus::{AppendError, Input, SnapshotMeta};
+use crate::consensus::{AppendError, Input, LogEntry, SnapshotMeta};
 use crate::edge::storage::secret_markers;
 use crate::edge::storage::snapshots::{SnapshotFiles, SnapshotWriteError};
 use crate::state::State;
@@ -46,6 +48,10 @@ pub(super) struct LogWithSnapshots(pub(super) Box<dyn Log + Send>, pub(super) Sn
 impl Log for LogWithSnapshots {
     fn persist(&mut self, what: &Persist) -> Result<(), AppendError> {
         self.0.persist(what)
+    }
+
+    fn read(&mut self, range: RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
+        self.0.read(range)
     }
 
     fn compact(&mut self, up_to: Index) -> Result<(), String> {

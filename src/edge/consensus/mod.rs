@@ -319,6 +319,10 @@ impl ConsensusThread {
                 Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
                     self.write(Job::Install(ticket, meta, state, hard_state))?;
                 }
+                Output::Raft(raft::Output::Read(range)) => {
+                    let answer = self.await_answer();
+                    self.write(Job::Read(range, answer))?;
+                }
                 Output::Apply(entry) => self.apply_in_background(entry)?,
                 Output::Compact(index) => self.write(Job::Compact(index))?,
                 Output::Raft(raft::Output::MarkSecrets(index)) => {

@@ -1,10 +1,11 @@
 //! The Raft log on disk: raft-engine in `<data_dir>/raft`, with one write and one sync for each [`Persist`].
 //!
-//! The log is read only at startup. It is never used again after an error, because what the kernel kept of the failed
-//! write is unknown. (raft-engine 0.4.2; its file access goes through `log_files`.)
+//! The log is read at startup, and for followers that lag. It is never used again after a failed write, because what the
+//! kernel kept of it is unknown. (raft-engine 0.4.2; its file access goes through `log_files`.)
 
 use std::fs;
 use std::mem;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -133,13 +134,7 @@ impl RaftEngineLog {
                 self.folder.display()
             ));
         }
-        let mut entries: Vec<Entry> = Vec::new();
-        let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, index.0 + 1, last + 1, None, &mut entries);
-        guarded(fetch).map_err(|e| {
-            let (file, byte) = self.files.last_read();
-            format!("{} is damaged in the record at byte {byte}: {e}", file.display())
-        })?;
-        Ok(entries.iter().map(from_raft).collect())
+        self.read(Index(index.0 + 1)..=Index(last))
     }
 
     /// Returns the entries that follow the snapshot at `index` and `term`. If the process ended just before that
@@ -222,6 +217,18 @@ impl Log for RaftEngineLog {
             .and_then(|entries| self.batch.add_entries::<RaftEntries>(GROUP, &entries).map_err(|e| e.to_string()));
         // The kernel may have kept any part of a failed write.
         added.map_err(|e| self.fail(e)).and_then(|()| self.write(what.hard_state)).map_err(AppendError::Broken)
+    }
+
+    fn read(&mut self, range: RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
+        let engine = self.engine.as_ref().ok_or("the log failed before")?;
+        let (first, end) = (range.start().0, range.end().0 + 1);
+        let mut entries: Vec<Entry> = Vec::new();
+        let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, first, end, None, &mut entries);
+        guarded(fetch).map_err(|e| {
+            let (file, byte) = self.files.last_read();
+            format!("{} is damaged in the record at byte {byte}: {e}", file.display())
+        })?;
+        Ok(entries.iter().map(from_raft).collect())
     }
 
     fn compact(&mut self, up_to: Index) -> Result<(), String> {

@@ -10,7 +10,7 @@
 //! place. The disk never waits and uses no randomness: the simulator decides when a sync ends and where a write is
 //! torn.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::{Index, ReplicaId, Term};
@@ -206,20 +206,7 @@ impl Disk {
             let state = snapshot::read(bytes).map_err(|e| format!("snapshot {}: {e:?}", meta.index))?;
             recovered.snapshot = Some((meta.clone(), state));
         }
-        let mut entries: Vec<LogEntry> = Vec::new();
-        let mut at = 0;
-        while let Some((kind, payload, end)) = self.record_at(at) {
-            match kind {
-                KIND_PERSIST => read_persist(payload, &mut entries, &mut recovered.hard_state)
-                    .ok_or_else(|| format!("the record at byte {at} makes no sense"))?,
-                KIND_COMPACT => {
-                    let up_to = payload.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-                    entries.retain(|entry| entry.index.0 > up_to);
-                }
-                other => return Err(format!("the record at byte {at} is of kind {other}")),
-            }
-            at = end;
-        }
+        let (mut entries, at) = self.replay(&mut recovered.hard_state)?;
         self.log.truncate(at);
         self.synced = self.synced.min(at);
         self.missing.retain_mut(|lost| {
@@ -235,6 +222,31 @@ impl Disk {
         entries.retain(|entry| entry.index.0 > after);
         recovered.entries = entries;
         Ok(recovered)
+    }
+
+    /// Returns the entries of the log, and the end of its last whole record.
+    fn replay(&self, hard_state: &mut HardState) -> Result<(Vec<LogEntry>, usize), String> {
+        let mut entries: Vec<LogEntry> = Vec::new();
+        let mut at = 0;
+        while let Some((kind, payload, end)) = self.record_at(at) {
+            match kind {
+                KIND_PERSIST => read_persist(payload, &mut entries, hard_state)
+                    .ok_or_else(|| format!("the record at byte {at} makes no sense"))?,
+                KIND_COMPACT => {
+                    let up_to = payload.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+                    entries.retain(|entry| entry.index.0 > up_to);
+                }
+                other => return Err(format!("the record at byte {at} is of kind {other}")),
+            }
+            at = end;
+        }
+        Ok((entries, at))
+    }
+
+    /// Reads entries as a running process does.
+    pub(super) fn entries_in(&self, range: &RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
+        let (entries, _) = self.replay(&mut HardState::default())?;
+        Ok(entries.into_iter().filter(|entry| range.contains(&entry.index)).collect())
     }
 
     fn record(&mut self, kind: u8, payload: &[u8]) {

@@ -225,6 +225,10 @@ impl Process {
                         return false;
                     }
                 }
+                Output::Raft(raft::Output::Read(range)) => {
+                    let entries = cx.site(self.site).disk.entries_in(&range);
+                    self.hand_in(cx, raft::Input::Read(entries).into());
+                }
                 Output::Apply(entry) => self.hand_in(cx, entry.apply()),
                 Output::Compact(index) => {
                     self.send_notices(cx);

@@ -1,5 +1,6 @@
 //! Several replicas over messages handed from one to another: the rules that a group of one never needs.
 
+mod catch_up;
 mod window;
 
 use std::time::Duration;

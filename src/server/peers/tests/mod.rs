@@ -316,6 +316,10 @@ impl World {
                 self.hosts[n].disk.snapshot = Some((meta.clone(), (*state).clone()));
                 self.consensus(n, consensus::Input::SnapshotWritten { index: meta.index });
             }
+            consensus::Output::Raft(raft::Output::Read(range)) => {
+                let entries = self.hosts[n].disk.entries.iter().filter(|entry| range.contains(&entry.index));
+                self.consensus(n, raft::Input::Read(Ok(entries.cloned().collect())).into());
+            }
             consensus::Output::Apply(entry) => self.consensus(n, entry.apply()),
             consensus::Output::Compact(index) => self.hosts[n].disk.entries.retain(|entry| entry.index > index),
         }

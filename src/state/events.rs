@@ -120,6 +120,17 @@ impl Payload {
         json
     }
 
+    /// Drops the large items of a variable, which no event shows, so that the payload does not keep them in memory.
+    pub(crate) fn drop_items(&mut self) {
+        /// Size up to which items cost less than a copy of their variable.
+        const SMALL_BYTES: usize = 256;
+        if let Payload::Variable(var, _) = self
+            && var.sealed.as_ref().is_some_and(|sealed| sealed.bytes.0.len() > SMALL_BYTES)
+        {
+            Arc::make_mut(var).sealed = None;
+        }
+    }
+
     /// Estimates the bytes of memory that the payload keeps alive.
     pub fn held_bytes(&self) -> usize {
         match self {

@@ -85,6 +85,8 @@ const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
+    #[cfg(target_env = "gnu")]
+    super::sys::allocator::configure();
     let read = if super::event_loop::upgrade::is_successor() { source.read_as_successor() } else { source.read_all() };
     let loaded = match read {
         Ok(loaded) => loaded,

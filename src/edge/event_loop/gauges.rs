@@ -167,8 +167,11 @@ impl<M: Machine> EventLoop<M> {
         if self.disk_is_short {
             self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }
+        let resident_bytes = procfs::resident_bytes();
+        #[cfg(target_env = "gnu")]
+        crate::edge::sys::allocator::trim_soon(resident_bytes);
         let stats = ProcessStats {
-            resident_bytes: procfs::resident_bytes(),
+            resident_bytes,
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.facts(),
             tls: self.services.expiry.status(),

@@ -1,5 +1,7 @@
 //! Operating system services: clocks, randomness, signals, the process and systemd.
 
+#[cfg(target_env = "gnu")]
+pub(super) mod allocator;
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;

@@ -1,5 +1,5 @@
-//! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, and
-//! job control.
+//! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, job
+//! control, and the controls of glibc's allocator.
 
 #![allow(unsafe_code)]
 
@@ -115,6 +115,12 @@ unsafe extern "C" {
     safe fn getpgrp() -> c_int;
     fn sigaction(signal: c_int, new: *const SavedAction, old: *mut SavedAction) -> c_int;
     fn signal(signal: c_int, handler: usize) -> usize;
+}
+
+#[cfg(target_env = "gnu")]
+unsafe extern "C" {
+    pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+    pub(super) safe fn malloc_trim(kept_bytes: usize) -> c_int;
 }
 
 /// Returns this process's group, or `None` if the group's leader is outside of this PID namespace. rustix 1.1 assumes

@@ -77,10 +77,11 @@ impl EventBuffer {
     ///
     /// Events of an entry that counts as dropped are ignored: a starting process is notified again of entries that it
     /// has already applied.
-    pub fn push(&mut self, index: u64, events: Events) -> usize {
+    pub fn push(&mut self, index: u64, mut events: Events) -> usize {
         if index <= self.gone_up_to {
             return 0;
         }
+        events.iter_mut().for_each(|event| event.payload.drop_items());
         self.events += events.len();
         self.bytes += events.iter().map(event_bytes).sum::<usize>();
         self.batches.push_back(Batch { index, events, whole: None, skipped_from: None });
@@ -263,6 +264,10 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
+    use crate::state::events::Payload;
+    use crate::state::var::Var;
+    use crate::wire::entry::var::EncryptedItems;
+    use crate::wire::msgpack::SharedBytes;
 
     fn event() -> Events {
         smallvec![Event {
@@ -271,7 +276,7 @@ mod tests {
             key: "a".into(),
             filter_keys: Vec::new(),
             namespace: "".into(),
-            payload: crate::state::events::Payload::Node(Arc::default()),
+            payload: Payload::Node(Arc::default()),
         }]
     }
 
@@ -282,6 +287,16 @@ mod tests {
             index,
             ..EventFilter::default()
         }
+    }
+
+    #[test]
+    fn events_do_not_keep_the_items_of_deleted_variables() {
+        let items = SharedBytes(vec![0; 30_000].into());
+        let var = Var { sealed: Some(EncryptedItems { key_id: "k".into(), bytes: items.clone() }), ..Var::default() };
+        let (mut buffer, mut events) = (EventBuffer::new(1 << 20, 0), event());
+        events[0].payload = Payload::Variable(Arc::new(var), true);
+        buffer.push(1, events);
+        assert_eq!((buffer.len(), Arc::strong_count(&items.0)), (1, 1));
     }
 
     // R4.17: who goes on from another server is told what this one no longer has.

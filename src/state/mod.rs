@@ -272,6 +272,7 @@ impl State {
             Command::LocksGrace { grace } => self.vars.grace(at, *grace),
             Command::LockBreak { namespace, path } => self.vars.break_lock(at, namespace, path),
             Command::FencesForget { namespace } => self.vars.forget_fences(namespace),
+            Command::FencesExemptHeld => self.vars.exempt_held(at.index),
 
             Command::AclBootstrap { token, reset_index } => self.acl.bootstrap(at, token, *reset_index),
             Command::AclUpsertTokens { tokens } => self.acl.upsert_tokens(at, tokens),

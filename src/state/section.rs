@@ -91,6 +91,7 @@ pub(super) mod tag {
     pub(in crate::state) const SERVICES: u64 = 17;
     pub(in crate::state) const SECRET_COPIES: u64 = 18;
     pub(in crate::state) const LIVENESS: u64 = 19;
+    pub(in crate::state) const RECORDED_FENCES: u64 = 23;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

@@ -392,6 +392,8 @@ commands! {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
     },
+    /// Exempts the fences of held locks from the floors of forgotten fences, in all later writes to variables.
+    68 "VarApplyStateRequestType" FencesExemptHeld,
 }
 
 impl Command {

@@ -285,6 +285,7 @@ impl Server {
                 if let Command::RootKeyDelete { key_id } = &command {
                     self.retire_key(&state, key_id);
                 }
+                self.exempt_held_fences(&state, &command);
                 let command = self.peers.newest_form(&state, command);
                 self.lock_queue.note_write(id, &command);
                 proposing::propose(context!(self, now), id, command, finish);

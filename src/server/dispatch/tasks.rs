@@ -137,6 +137,15 @@ impl Server {
         }
     }
 
+    /// Exempts held locks from the floor of fences ahead of a write that may meet one, once every member supports that.
+    pub(super) fn exempt_held_fences(&mut self, state: &State, write: &Command) {
+        if state.needs_fence_exemption(write)
+            && self.peers.check_all_support(state, CommandTag::FencesExemptHeld as u64).is_ok()
+        {
+            self.writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);
+        }
+    }
+
     /// Puts loaded or generated keys to use.
     pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, cipher: Arc<VariableCipher>) {
         if self.settings.shares_log {

@@ -57,6 +57,7 @@ sections! {
     service::rows::SECTION => services,
     secret::copies::SECTION => secret_copies,
     liveness::SECTION => liveness,
+    var::floor::SECTION,
 }
 
 // Checks the list at compile time.

@@ -114,3 +114,52 @@ fn fence_below_the_floor_conflicts() {
     world.ok(delete("a"));
     assert_eq!(world.state.vars.fences.len(), 0);
 }
+
+/// Returns a world with a floor of 100, and the fences of two held locks and of a released one below it.
+fn under_a_floor() -> (World, [u64; 3]) {
+    let mut world = World::default();
+    let fences = ["old", "newer", "ended"].map(|path| world.ok(acquire(path, ID)).unwrap().fence);
+    world.ok(release("ended", ID));
+    world.ok(fenced(50, set("recorded")));
+    world.ok(fenced(200, delete("deleted")));
+    assert!(!world.state.needs_fence_exemption(&all([set("a")])));
+    world.state.vars.fences.raise_floor_of("default", 100);
+    assert!(!passes(&mut world, fences[0], "a") && world.state.needs_fence_exemption(&all([set("a")])));
+    world.apply(Command::FencesExemptHeld);
+    assert!(!world.state.needs_fence_exemption(&all([set("a")])));
+    (world, fences)
+}
+
+fn passes(world: &mut World, fence: u64, path: &str) -> bool {
+    matches!(world.write(fenced(fence, set(path))), VarOutcome::Ok(_))
+}
+
+#[test]
+fn a_floor_refuses_only_locks_that_have_ended() {
+    let (mut world, [old, newer, ended]) = under_a_floor();
+    world.ok(set("unfenced"));
+    for path in ["unused", "unfenced"] {
+        for (fence, is_taken) in [(ended, false), (old, true), (old, true), (ended, false), (newer, true), (old, false)]
+        {
+            assert_eq!(passes(&mut world, fence, path), is_taken, "{fence} at {path}");
+            world.state = snapshot::read(&snapshot::write(&world.state).flatten().collect::<Vec<_>>()).unwrap();
+        }
+    }
+    assert!(!passes(&mut world, old, "recorded") && !passes(&mut world, old, "deleted"));
+    world.ok(acquire("unfenced", OTHER));
+    world.ok(release("unfenced", OTHER));
+    assert!(!passes(&mut world, newer, "unfenced"), "a lock records its fence");
+    world.ok(fenced(newer, delete("unused")));
+    world.apply(Command::LockBreak { namespace: "default".into(), path: "old".into() });
+    assert!(!passes(&mut world, old, "unused") && passes(&mut world, newer, "unused"));
+}
+
+#[test]
+fn a_restore_keeps_floors_apart_from_recorded_fences() {
+    let (mut world, [old, newer, ended]) = under_a_floor();
+    let saved = World::of([all([set("gone"), set("taken")])]).state;
+    world.ok(fenced(newer, set("taken")));
+    assert_eq!(world.restore(&saved, 0), ApplyResult::Done);
+    assert!(passes(&mut world, old, "gone") && !passes(&mut world, ended, "gone"));
+    assert!(passes(&mut world, newer, "taken") && !passes(&mut world, old, "taken"));
+}

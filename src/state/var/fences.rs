@@ -2,7 +2,7 @@
 //!
 //! The fence of an existing variable is in its row, never here. Enough fences are kept to refuse writers with an old
 //! lock for a long time. Over the limit, the namespace with the most fences drops its lowest, which becomes its floor:
-//! the fence of all its paths that have none. Other namespaces are unaffected.
+//! the fence of all its paths that have none. Other namespaces are unaffected, and so are held locks (`floor.rs`).
 //!
 //! **Invariant:** every stored fence is above both its namespace's floor and the global floor.
 
@@ -43,6 +43,11 @@ impl Fences {
     /// Returns the fence of a path that has no variable.
     pub(in crate::state) fn of(&self, key: &str) -> u64 {
         self.by_key.get(key).copied().unwrap_or_else(|| self.floor_of(namespace_of(key)))
+    }
+
+    /// Like [`Fences::of`], without the floors.
+    pub(super) fn recorded(&self, key: &str) -> u64 {
+        self.by_key.get(key).copied().unwrap_or(0)
     }
 
     /// Returns the lowest fence that a path without a variable can have in this namespace.

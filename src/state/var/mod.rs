@@ -8,6 +8,7 @@
 
 mod changes;
 pub(super) mod fences;
+pub(super) mod floor;
 pub(super) mod locks;
 mod restore;
 pub(super) mod rows;

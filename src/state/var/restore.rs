@@ -14,8 +14,10 @@ impl Vars {
     /// Gives these variables of a snapshot the locks of the `current` ones, and the higher fence of each path.
     pub(super) fn reconcile(&mut self, current: &Vars, restore: Restoring) {
         self.review_saved_locks(current, restore.at);
-        self.add_live_locks(current, restore.at);
-        self.raise_fences(current);
+        self.keeping_recorded_fences(current, |vars| {
+            vars.add_live_locks(current, restore.at);
+            vars.raise_fences(current);
+        });
         self.table.mark_restored(&current.table, restore, |var| &mut var.modify_index);
     }
 

@@ -117,7 +117,7 @@ impl Vars {
     }
 }
 
-fn encode_fence(key: &str, fence: u64, e: &mut Encoder) {
+pub(super) fn encode_fence(key: &str, fence: u64, e: &mut Encoder) {
     e.array(2);
     e.str(key);
     e.u64(fence);

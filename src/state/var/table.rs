@@ -16,6 +16,7 @@ use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::Fences;
+use crate::state::var::floor::Exemption;
 use crate::state::var::locks::Locks;
 use crate::state::var::usage::{UsageByNamespace, VarUsage};
 use crate::state::var::{DueLock, Var};
@@ -30,6 +31,7 @@ pub(in crate::state) struct Vars {
     pub(in crate::state) fences: Fences,
     pub(in crate::state) key_uses: KeyUseCounts,
     pub(in crate::state) usage: UsageByNamespace,
+    pub(super) exemption: Exemption,
     pub(super) deleted: Tombstones,
 }
 
@@ -134,6 +136,7 @@ impl Vars {
     pub(super) fn replace_unseen(&mut self, key: &str, row: Arc<Var>) {
         if let Some(place) = self.table.row_mut(key) {
             self.usage.change(Some(place), Some(&row));
+            self.exemption.change(Some(place), &row);
             *place = row;
         }
     }
@@ -150,6 +153,7 @@ impl Vars {
         record_change(&row, false, applied);
         self.fences.forget(key);
         self.usage.change(None, Some(&row));
+        self.exemption.change(None, &row);
         self.table.put(at.index, key.into(), row);
     }
 

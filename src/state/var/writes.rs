@@ -61,8 +61,10 @@ impl Vars {
     fn write_at(&mut self, at: EntryPosition, op: &VarOp, key: &str, applied: &mut Applied) -> VarOutcome {
         let stored = self.table.row(key).cloned();
         let fence = stored.as_ref().map_or_else(|| self.fences.of(key), |var| var.fence);
+        let recorded = self.below_floor(key, fence);
+        let is_exempt = || recorded.is_some_and(|recorded| op.fence >= recorded) && self.is_fence_held(op.fence);
         // R8.1: a stale fence is reported before any other conflict.
-        if op.fence > 0 && op.fence < fence {
+        if op.fence > 0 && op.fence < fence && !is_exempt() {
             return VarOutcome::Conflict(stored);
         }
         let is_check = matches!(op.kind, VarOpKind::Cas | VarOpKind::DeleteCas);
@@ -70,12 +72,16 @@ impl Vars {
             return VarOutcome::Conflict(stored);
         }
         let write = Write { at, op, key, stored, fence: fence.max(op.fence) };
-        match op.kind {
+        let outcome = match op.kind {
             VarOpKind::Set | VarOpKind::Cas => self.set(&write, applied),
             VarOpKind::Delete | VarOpKind::DeleteCas => self.delete(&write, applied),
             VarOpKind::LockAcquire => self.acquire(&write, applied),
             VarOpKind::LockRelease => self.release(&write, applied),
+        };
+        if let (Some(recorded), VarOutcome::Ok(_)) = (recorded, &outcome) {
+            self.record_fence(key, op, recorded);
         }
+        outcome
     }
 
     /// Writes the items. Writing a locked variable requires its lock ID.

@@ -145,6 +145,7 @@ pub fn entries() -> Vec<Entry> {
     liveness(&mut log);
     purge_nodes(&mut log);
     pingless_liveness(&mut log);
+    log.push(Command::FencesExemptHeld);
     log.entries
 }
 

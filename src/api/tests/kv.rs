@@ -284,6 +284,7 @@ proptest! {
                 _ => {}
             }
             world.state.check_kv_invariants();
+            world.state.check_summary();
             let read = snapshot::read(&snapshot::write(&world.state).flatten().collect::<Vec<_>>()).unwrap();
             read.check_kv_invariants();
             prop_assert_eq!(&read, &world.state);

@@ -344,7 +344,7 @@ fn a_server_that_got_the_keys_but_no_membership_succeeds_the_only_member() {
 fn a_holder_renews_its_lease_while_the_end_of_a_restore_is_applied() {
     let mut rig = Rig::leading();
     for (id, command) in (1..).zip(large_restore()) {
-        rig.input(Input::Propose(vec![crate::consensus::Proposal { id: CallId(id), session: None, command }]));
+        rig.input(Input::Propose(vec![Proposal { id: CallId(id), session: None, command }]));
         rig.write();
     }
     rig.propose(3);

@@ -5,6 +5,7 @@ mod budget;
 mod departed_writers;
 mod downloads;
 mod events;
+mod fences;
 mod health;
 mod http;
 mod keys;

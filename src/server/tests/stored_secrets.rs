@@ -162,6 +162,7 @@ fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_e
         let written = [logged(rig), saved(rig)].concat();
         assert_eq!((old.found_in(&written), new.found_in(&written)), (0, 0));
         rig.current_state.load().check_secret_copies();
+        rig.current_state.load().check_summary();
     }
 }
 

@@ -138,6 +138,7 @@ fn passes(world: &mut World, fence: u64, path: &str) -> bool {
 fn a_floor_refuses_only_locks_that_have_ended() {
     let (mut world, [old, newer, ended]) = under_a_floor();
     world.ok(set("unfenced"));
+    world.state.check_summary();
     for path in ["unused", "unfenced"] {
         for (fence, is_taken) in [(ended, false), (old, true), (old, true), (ended, false), (newer, true), (old, false)]
         {

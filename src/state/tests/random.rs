@@ -112,6 +112,7 @@ proptest! {
             if nth == restored_at {
                 let bytes: Vec<u8> = snapshot::write(&second.state).flatten().collect();
                 second.state = snapshot::read(&bytes).unwrap();
+                second.state.check_summary();
             }
             let entry = Entry { time_unix_nanos: 0, session: None, command };
             let copy = Entry::decode(&entry.encode()).unwrap();

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use flate2::bufread::GzDecoder;
 use proptest::prelude::*;
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, SHA256};
 
 use super::tar::{checksum, header};
 use super::*;
@@ -20,7 +20,7 @@ fn archive_of(state: &[u8]) -> Vec<u8> {
     let bytes = archive.pieces.concat();
     let mut sum = Context::new(&SHA256);
     sum.update(&bytes);
-    assert_eq!(archive.sha256, bytes_of(sum), "the sum is that of the whole");
+    assert_eq!(archive.sha256, sum.finish().as_ref(), "the sum is that of the whole");
     bytes
 }
 

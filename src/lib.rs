@@ -126,8 +126,9 @@
 //! modules see other threads only through messages and immutable snapshots of the state. Any order of events that the
 //! threads can produce is therefore an order of messages, and `sim` tests such orders for a whole cluster, generated
 //! from a seed. The exception is one mutex that the handler threads share, around the cache of verified node
-//! identities (`src/api/auth/cache.rs`), which saves time and does not change answers. Inside [`edge`], a few more
-//! mutexes guard queues, the log store, and the takeover of the consensus thread during a slow write.
+//! identities (`src/api/auth/cache.rs`), which saves time and does not change answers. The mutex of a download only
+//! passes it from job to job. Inside [`edge`], a few more mutexes guard queues, the log store, and the takeover of the
+//! consensus thread during a slow write.
 //!
 //! Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
 //! has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines

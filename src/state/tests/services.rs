@@ -217,6 +217,7 @@ proptest! {
                     prop_assert!(listed.remove(id));
                 }
             }
+            world.state.check_summary();
             let stored = world.state.instances_from("").filter(|instance| instance.is_listed());
             prop_assert!(stored.map(|instance| &*instance.spec.name.id).eq(listed.iter().map(String::as_str)));
         }

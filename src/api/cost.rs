@@ -74,11 +74,30 @@ pub(super) fn kv_write(body: &[u8], _: &State) -> bool {
     !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
 }
 
+/// For a method that may read much of even a small state.
+pub(super) fn never(_: &[u8], _: &State) -> bool {
+    false
+}
+
+/// Whether the read of a Consul key is small.
+pub(super) fn kv_read(body: &[u8], state: &State) -> bool {
+    let fits = |bytes: u64| bytes <= SMALL_READ_BYTES as u64;
+    fits(state.kv_usage().bytes)
+        || text_at(body, &["Key"]).and_then(|key| state.kv(key)).is_none_or(|row| fits(row.usage().bytes))
+}
+
 /// Whether a list of Consul's keys is small. Patroni lists its few keys all the time, however many others there are.
 pub(super) fn kv_list(body: &[u8], state: &State) -> bool {
-    let mut rows = state.kv_under(text_at(body, &["Prefix"]).unwrap_or_default(), "");
+    is_small_prefix(text_at(body, &["Prefix"]).unwrap_or_default(), state)
+        && text_at(body, &["Redirect", "Key"]).is_none_or(|prefix| is_small_prefix(prefix, state))
+}
+
+fn is_small_prefix(prefix: &str, state: &State) -> bool {
+    let mut rows = state.kv_under(prefix, "");
     let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
-    rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
+    rows.next().is_none()
+        && bytes <= SMALL_READ_BYTES as u64
+        && state.kv_tombstones(prefix).nth(SMALL_LIST_ROWS).is_none()
 }
 
 /// Whether the lookup of a service is small. It reads one service, however many others there are.
@@ -115,8 +134,11 @@ pub(crate) fn is_small_finish(finish: &Finish, resolved: &Resolved) -> bool {
     }
 }
 
-/// Whether the conflicting variables of a write, which its reply shows, may be decrypted on the event loop.
+/// Whether the conflicting variables or the keys that a write's reply shows may be decrypted on the event loop.
 pub(crate) fn is_small_result(result: &ApplyResult) -> bool {
+    if let ApplyResult::KvResults(outcome) = result {
+        return outcome.read_bytes() <= SMALL_READ_BYTES as u64;
+    }
     let ApplyResult::Vars(outcomes) = result else { return true };
     let shown = outcomes.iter().filter_map(|outcome| match outcome {
         VarOutcome::Conflict(Some(var)) => var.sealed.as_ref(),

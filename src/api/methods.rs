@@ -225,14 +225,18 @@ methods! {
         "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
         Audit::with(&[Name("Prefix")]).records(WithValues);
-    "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
+    "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),
+        Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionNode" Heavy => kv::session::list_of_node, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
         "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVTxn" Light small(cost::kv_write) => kv::write::txn, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVTxn" Light small(cost::kv_write) => kv::txn::write, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
+        COMMON.records(WithValues);
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;

@@ -216,7 +216,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
         Finish::SessionKept { id, ttl } => session::finish_keep_alive(*id, *ttl, index),
-        Finish::KvWrite => kv::write::finish(resolved),
+        Finish::KvWrite => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
         Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, index),

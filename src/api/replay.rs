@@ -337,6 +337,7 @@ fn may_see(
                     && ((is_key_trusted && state.stores_digests()) || is_by_node(node_id, run_again()))
             })
         }
+        Finish::KvWrite => super::kv::txn::may_replay(&answered.result, request, state, ctx),
         // The exchange has used up its only credential.
         Finish::Exchanged(accessor) => may_see_by_key(accessor),
         Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),

@@ -57,6 +57,8 @@ pub struct ServerInfo {
     pub max_token_ttl: Duration,
     /// The namespace whose policies and quotas apply to Consul's keys.
     pub consul_namespace: String,
+    /// Maximum size of the value of a Consul key, in bytes.
+    pub consul_max_value_bytes: usize,
     /// Whether the log is in a database, so that the leader needs no majority of the servers.
     pub shares_log: bool,
     /// Quotas per namespace and per client address.

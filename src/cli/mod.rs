@@ -81,7 +81,7 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
 
 /// Parses a command line. Also returns whether it has `--region`.
 fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
-    let matches = Cli::command().try_get_matches_from(line)?;
+    let matches = Cli::command().try_get_matches_from(kv::flags::translate(line)?)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
     Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
 }

@@ -31,6 +31,7 @@ struct Step {
 enum Unit {
     Bytes,
     Variables,
+    Keys,
 }
 
 impl Step {
@@ -38,6 +39,7 @@ impl Step {
         let (unit, shift) = match self.unit {
             Unit::Bytes => ("MiB", 20),
             Unit::Variables => ("variables", 0),
+            Unit::Keys => ("keys", 0),
         };
         let (name, done, seconds) = (self.name, self.done >> shift, elapsed.as_secs());
         match self.total {
@@ -68,6 +70,11 @@ impl Progress {
     pub(super) fn begin_variables(&self, name: &'static str, total: Option<u64>) {
         *self.step.lock().unwrap_or_else(PoisonError::into_inner) =
             Step { name, unit: Unit::Variables, done: 0, total };
+    }
+
+    /// Starts the next step, which handles `total` of Consul's keys if that is known.
+    pub(super) fn begin_keys(&self, name: &'static str, total: Option<u64>) {
+        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Step { name, unit: Unit::Keys, done: 0, total };
     }
 
     /// Erases the line, and keeps it away while `print` writes to the terminal.

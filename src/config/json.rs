@@ -29,6 +29,7 @@ impl Config {
             "MaxTokenTTL": format_duration(self.max_token_ttl),
             "ConsulAddress": self.listen_consul.map(|address| address.to_string()),
             "ConsulMaxConnsPerClient": self.consul_max_conns_per_client,
+            "ConsulMaxValueSize": self.consul_max_value_bytes,
             "ConsulNamespace": self.consul_namespace,
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,

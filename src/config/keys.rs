@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::suggest::edit_distance;
 
-use super::VARIABLE_BYTES_MAX;
+use super::{CONSUL_VALUE_BYTES_MAX, VARIABLE_BYTES_MAX};
 
 pub use self::definition::{Key, Kind, Unsupported, WhenUnset};
 #[doc(hidden)]
@@ -202,6 +202,12 @@ pub const KEYS: &[Key] = &[
         Kind::Name,
         "\"default\"",
         "The namespace whose policies and quotas apply to Consul's keys",
+    ),
+    key(
+        "consul.max_value_size",
+        Kind::Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),
+        "\"512KiB\"",
+        "The size of the value of a Consul key, and of a transaction",
     ),
     key(
         "events.buffer",

@@ -41,6 +41,8 @@ use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
 pub const VARIABLE_BYTES_MAX: usize = 512 * 1024;
+/// Upper bound of `consul.max_value_size`, in bytes.
+pub(crate) const CONSUL_VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The validated configuration, with defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
@@ -119,6 +121,8 @@ pub struct Config {
     pub locks_min_ttl: Duration,
     /// `consul.namespace`
     pub consul_namespace: String,
+    /// `consul.max_value_size`
+    pub consul_max_value_bytes: usize,
     /// `events.buffer`, bytes.
     pub events_buffer_bytes: usize,
     /// `limits.rpc_max_conns_per_client`; 0: no limit.
@@ -414,6 +418,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         variables_max_size_bytes: values.size("variables.max_size"),
         locks_min_ttl: values.span("locks.min_ttl"),
         consul_namespace: values.text("consul.namespace").unwrap_or_default(),
+        consul_max_value_bytes: values.size("consul.max_value_size"),
         events_buffer_bytes: values.size("events.buffer"),
         rpc_max_conns_per_client: values.size("limits.rpc_max_conns_per_client"),
         http_max_conns_per_client: values.size("limits.http_max_conns_per_client"),

@@ -201,6 +201,7 @@ impl Reader {
         self.check_needed(dev, host_name);
         self.avoid_ports_of_local_server();
         self.check_listen();
+        self.check_value_size();
         self.check_relay_servers();
         self.check_bootstrap_majority();
         self.check_regions();
@@ -248,6 +249,15 @@ impl Reader {
         {
             let line = self.values.last_line(&[name, "listen.consul"]);
             self.error(line, "listen.consul", format!("is the same as {name}, {address}"));
+        }
+    }
+
+    /// Refuses a raised limit on Consul's values that forwarding could not carry.
+    fn check_value_size(&mut self) {
+        let names = ["consul.max_value_size", "rpc.max_message"];
+        let [value, message] = names.map(|name| self.values.size(name));
+        if value > 512 * 1024 && value > message / 2 && !self.is_refused(&names) {
+            self.error(self.values.last_line(&names), names[0], format!("is more than half of {}", names[1]));
         }
     }
 

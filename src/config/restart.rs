@@ -13,6 +13,7 @@ impl Config {
             "name" name, "region" region, "datacenter" datacenter, "data_dir" data_dir,
             "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
             "listen.consul" listen_consul, "consul.namespace" consul_namespace,
+            "consul.max_value_size" consul_max_value_bytes,
             "listen.http_origins" http_origins, "listen.ui" ui,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync

@@ -149,7 +149,13 @@ impl Server {
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index);
         // A raise of the index that follows the last event may hide lost writes.
         events.skip_indexes(events_index + 1..index_offset);
-        let agent = ConsulAgent { name: settings.name.clone(), datacenter: settings.datacenter.clone() };
+        let agent = ConsulAgent {
+            name: settings.name.clone(),
+            datacenter: settings.datacenter.clone(),
+            host: settings.consul_host.clone(),
+            max_value_bytes: settings.consul_max_value_bytes,
+            node: None,
+        };
         let relay = RelayRole::new(now, &settings);
         let visitors = OriginPolicy {
             // A relay learns from its servers whether they have ACLs.

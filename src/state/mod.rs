@@ -135,6 +135,8 @@ pub enum ApplyResult {
     OutOfPlace(String),
     /// The outcome of a [`Command::KvTxn`].
     KvTxn(Arc<KvTxnOutcome>),
+    /// The outcome of a [`Command::KvTransact`].
+    KvResults(Arc<kv::txn::KvResults>),
 }
 
 impl ApplyResult {
@@ -145,6 +147,7 @@ impl ApplyResult {
             ApplyResult::Refused(_) | ApplyResult::NoMatch | ApplyResult::OutOfPlace(_) => true,
             ApplyResult::Vars(outcomes) => !outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))),
             ApplyResult::KvTxn(outcome) => outcome.error.is_some(),
+            ApplyResult::KvResults(outcome) => !outcome.errors.is_empty(),
             ApplyResult::Repeated(answered) => answered.result.is_refusal(),
         }
     }
@@ -200,11 +203,14 @@ impl State {
         Applied { result, ..Applied::default() }
     }
 
-    /// Applies a command, and the changes to services and to the copies of secrets that follow from it.
+    /// Applies a command, and the changes to services, to Consul sessions and to the copies of secrets that follow.
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
-        let applied = self.apply_command(at, command);
+        let (floor, had_mass_silence) = (self.kv.highest_floor(), self.has_mass_silence());
+        let mut applied = self.apply_command(at, command);
+        self.kv.wake_if_floor_rose(floor, &mut applied);
         self.drop_ended_copies(command.inner());
         self.liveness.follow_nodes(at.index, &applied);
+        self.review_ties(at, command.inner(), &applied, had_mass_silence);
         let applied = self.follow_nodes(at, applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
@@ -329,6 +335,10 @@ impl State {
                 self.vars.grace(at, *grace)
             }
             Command::KvReseal { items } => self.kv.reencrypt(items),
+            Command::KvTombstonesStart => self.kv.start_tombstones(at.index),
+            Command::KvSessionOpen { spec, node_id } => self.open_kv_session(at, spec, node_id.as_ref()),
+            Command::KvTransact { ops } => self.kv.transact(at, ops),
+            Command::KvDeleteTree { op, permitted } => self.kv.apply_delete_tree(at, op, permitted),
 
             Command::ServicesUpdate(update) => self.update_services(at, update),
             Command::ServiceDelete(name) => self.delete_instance(at, name),

@@ -392,8 +392,29 @@ commands! {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
     },
+    /// Starts to keep tombstones of Consul's keys, unless they are kept already. The leader writes it before a key.
+    68 "KVSRequestType" KvTombstonesStart,
+    /// Creates a Consul session without a TTL (Holdfast.KVSessionCreate).
+    69 "KVSessionRequestType" KvSessionOpen {
+        /// The session. Its lifetime is ignored.
+        spec: KvSessionSpec,
+        /// ID of the node whose loss ends the session, if any.
+        node_id: Option<Arc<str>>,
+    },
+    /// Like [`Command::KvTxn`], but may also read keys, and reports every operation that fails.
+    70 "KVSRequestType" KvTransact {
+        /// The operations in order. Each sees the effects of the earlier ones.
+        ops: Vec<KvOp>,
+    },
+    /// Like [`Command::KvApply`] for the deletion of a prefix, of which the caller may delete some parts entirely.
+    71 "KVSRequestType" KvDeleteTree {
+        /// The deletion.
+        op: KvOp,
+        /// The prefixes under which a key is deleted even if it is newer than the check of permissions.
+        permitted: Vec<String>,
+    },
     /// Exempts the fences of held locks from the floors of forgotten fences, in all later writes to variables.
-    68 "VarApplyStateRequestType" FencesExemptHeld,
+    72 "VarApplyStateRequestType" FencesExemptHeld,
 }
 
 impl Command {

@@ -345,6 +345,7 @@ pub const fn reason(status: u16) -> &'static str {
         200 => "OK",
         204 => "No Content",
         304 => "Not Modified",
+        301 => "Moved Permanently",
         307 => "Temporary Redirect",
         400 => "Bad Request",
         401 => "Unauthorized",

@@ -173,6 +173,8 @@ pub struct Rules {
     pub locks_min_ttl_ms: u64,
     /// `consul.namespace`; empty for the default, and from a build without that key.
     pub consul_namespace: String,
+    /// `consul.max_value_size`; 0 from a build without that key.
+    pub consul_max_value_bytes: u64,
 }
 
 /// The handshake message, which identifies the sender.

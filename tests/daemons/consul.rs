@@ -50,7 +50,6 @@ fn keys_are_written_read_listed_and_deleted() {
 
     assert_eq!(consul.get("agent/self").json()["Config"]["NodeName"], "hf1");
     assert_eq!(consul.get("status/leader").json(), daemon.rpc.to_string());
-    assert_eq!(HttpClient::dial(daemon.http).get("/v1/kv/a").status, 404, "the HTTP port has no keys");
 }
 
 #[test]
@@ -82,7 +81,6 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("GET", "kv/k?stale&consistent", "", 400, "conflicting"),
         ("GET", "kv/k?index=x", "", 400, "Invalid index"),
         ("GET", "kv/k?index=1&wait=5", "", 400, "Invalid wait"),
-        ("PUT", "session/create", "", 400, "needs a TTL"),
         ("PUT", "session/create", r#"{"TTL":"1s"}"#, 500, "Invalid Session TTL"),
         ("PUT", "session/create", r#"{"TTL":"soon"}"#, 400, "TTL"),
         ("PUT", "session/create", r#"{"TTL":"1h","Checks":["web"]}"#, 400, "serfHealth"),
@@ -91,7 +89,7 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("PUT", "txn", &large, 413, "is too large"),
         ("PUT", "txn", &many, 413, "too many operations"),
         ("PUT", "txn", "[", 400, "decode"),
-        ("PUT", "txn", r#"[{"KV":{"Verb":"get","Key":"k"}}]"#, 400, "operation 0: the verb \"get\""),
+        ("PUT", "txn", r#"[{"KV":{"Verb":"got","Key":"k"}}]"#, 400, "operation 0: the verb \"got\""),
         ("PUT", "txn", r#"[{"KV":{"Verb":"cas","Key":"n","Indx":7}}]"#, 400, "Indx"),
         ("PUT", "txn", r#"[{"KV":{"Verb":"set","Key":"k","Value":"?"}}]"#, 400, "base64"),
         ("PUT", "agent/service/register", "{}", 501, "not served"),
@@ -344,7 +342,7 @@ fn the_command_line_reads_writes_exports_and_imports() {
 
     let bad = br#"[{"key": "fine", "flags": 0, "value": ""}, {"key": "bad", "flags": 0, "value": "?"}]"#;
     assert!(daemon.holdfast_reads(bad, &["kv", "import", "-"]).failed(2).contains("entry 2"));
-    assert_eq!(daemon.holdfast(&["kv", "export"]).json(), json!([]));
+    assert_eq!(consul.get("kv/?keys").json(), json!([]));
     // More keys than a transaction takes, and more bytes than a transaction and a page.
     let value = |nth| if nth % 25 == 0 { "QUFB".repeat(170_000) } else { String::new() };
     let many: Value =

@@ -45,7 +45,6 @@ func TestConsulSessionsAreCreatedShownAndDestroyed(t *testing.T) {
 		{consul.SessionEntry{TTL: "9s"}, 500, "Invalid Session TTL"},
 		{consul.SessionEntry{TTL: "24h1s"}, 500, "Invalid Session TTL"},
 		{consul.SessionEntry{TTL: "soon"}, 400, "TTL"},
-		{consul.SessionEntry{}, 400, "TTL"},
 		{consul.SessionEntry{TTL: "10s", Behavior: "keep"}, 400, "Behavior"},
 		{consul.SessionEntry{TTL: "10s", NodeChecks: []string{"disk"}}, 400, "health checks"},
 		{consul.SessionEntry{TTL: "10s", ServiceChecks: []consul.ServiceCheck{{ID: "web"}}}, 400, "health checks"},

@@ -114,7 +114,7 @@ func TestConsulTxnLimits(t *testing.T) {
 	for _, size := range []int{consulMaxValue * 3 / 4, 8 << 20} {
 		c.txnRefused("is too large", consulOp{Verb: consul.KVSet, Key: "k", Value: make([]byte, size)})
 	}
-	for _, verb := range []consul.KVOp{consul.KVGet, consul.KVGetTree, consul.KVGetOrEmpty, "other"} {
+	for _, verb := range []consul.KVOp{"get-all", "other"} {
 		c.txnRefused(string(verb), ops[0], consulOp{Verb: verb, Key: "k"})
 	}
 	c.equal("after refusals", c.keys("", ""), "")

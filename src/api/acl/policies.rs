@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::acl::consul;
 use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
     AclPolicy, AclPolicyDeleteRequest, AclPolicyListResponse, AclPolicyListStub, AclPolicySetRequest,
@@ -51,7 +52,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         return Err(coded(400, NONE_GIVEN));
     }
     for (nth, policy) in args.policies.iter().enumerate() {
-        let faults = faults(policy);
+        let faults = faults(policy, &ctx.server.consul_namespace);
         if !faults.is_empty() {
             return Err(coded(400, format_args!("policy {nth} invalid: {}", errors(&faults))));
         }
@@ -60,12 +61,14 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// Returns all validation errors of a policy, in the order in which Nomad checks.
-fn faults(policy: &AclPolicy) -> Vec<String> {
+fn faults(policy: &AclPolicy, consul_namespace: &str) -> Vec<String> {
     let mut faults = Vec::new();
     if !is_name(&policy.name) {
         faults.push(format!("invalid name '{}'", policy.name.chars().take(2 * MAX_NAME_BYTES).collect::<String>()));
     }
     if let Err(why) = Rules::parse(&policy.rules) {
+        let why = consul::equivalent(&policy.rules, consul_namespace)
+            .map_or(why, |rules| format!("they are in Consul's language; the equivalent is:\n{rules}"));
         faults.push(format!("failed to parse rules: {why}"));
     }
     faults.extend(description_error(&policy.description));

@@ -264,7 +264,7 @@ fn every_method_and_route_that_changes_something_is_recorded() {
         Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs Top";
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
-        READS.split(' ').any(|word| verb.contains(word)) || name == "Holdfast.Relay"
+        READS.split(' ').any(|word| verb.contains(word)) || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode")
     };
     let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
     let missing: Vec<&str> =

@@ -71,8 +71,8 @@ impl WrittenObjects {
                 | ObjectWrite::DeleteRole(name)
                 | ObjectWrite::DeleteNamespace(name) => named([name]),
             },
-            Command::KvApply(op) => named(keys(op, state)),
-            Command::KvTxn { ops } => named(ops.iter().flat_map(|op| keys(op, state))),
+            Command::KvApply(op) | Command::KvDeleteTree { op, .. } => named(keys(op, state)),
+            Command::KvTxn { ops } | Command::KvTransact { ops } => named(ops.iter().flat_map(|op| keys(op, state))),
             Command::KvSessionDestroy { id } => {
                 named([&**id].into_iter().chain(state.kv_held_by(id).map(|key| &**key)))
             }
@@ -117,9 +117,12 @@ fn named(names: impl IntoIterator<Item = impl AsRef<str>>) -> WrittenObjects {
     WrittenObjects { namespace: None, operation: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
 }
 
-/// Returns the key of an operation or, for a recursive delete, its prefix and the other keys that are under it now.
+/// Returns the key of an operation or, for a recursive one, its prefix and the other keys that are under it now.
 fn keys<'a>(op: &'a KvOp, state: &'a State) -> impl Iterator<Item = &'a Arc<str>> {
-    let rows = (op.verb == KvVerb::DeleteTree).then(|| state.kv_under(&op.key, "")).into_iter().flatten();
+    let rows = matches!(op.verb, KvVerb::DeleteTree | KvVerb::GetTree)
+        .then(|| state.kv_under(&op.key, ""))
+        .into_iter()
+        .flatten();
     [&op.key].into_iter().chain(rows.map(|row| &row.key).filter(|key| **key != op.key))
 }
 

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
-pub(crate) use self::consul::ConsulAgent;
 pub use self::consul::ConsulRendering;
+pub(crate) use self::consul::{ConsulAgent, ConsulNode, unserved_route};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
@@ -186,6 +186,11 @@ fn planned(request: &HttpRequest, info: &HttpInfo, cors: bool, reads_body: bool)
             _ => other,
         },
     };
+    if !matches!(found, RouteMatch::Here(..))
+        && let Some(reply) = consul::at_wrong_port(&request.path)
+    {
+        return Err(reply.into());
+    }
     let (path, escaped) = match found {
         RouteMatch::Here(path, parts) => (path, parts),
         RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, info), request)),

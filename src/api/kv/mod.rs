@@ -5,6 +5,7 @@
 
 pub(super) mod read;
 pub(super) mod session;
+pub(super) mod txn;
 pub(crate) mod write;
 
 use crate::state::State;
@@ -32,6 +33,11 @@ impl<'a> Permissions<'a> {
 
     fn allow(&self, key: &str, capability: VarCapability) -> bool {
         self.access.acl.allows_variable(self.namespace, key, capability)
+    }
+
+    /// Whether the capability is allowed on every key that can have this prefix.
+    fn allow_all_under(&self, prefix: &str, capability: VarCapability) -> bool {
+        self.access.acl.allows_all_under(self.namespace, prefix, capability)
     }
 
     /// Whether the caller may use, renew and destroy a session. Its ID is no secret, since readers of its keys see it.

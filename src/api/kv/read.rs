@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::memory::ListLimit;
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
+use crate::state::kv::KvRow;
 use crate::state::watch::WatchKey;
-use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse};
+use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
 
 use super::{Permissions, check_key, open};
 
@@ -20,7 +21,7 @@ const INDEXED_KEYS_MAX: usize = 4_096;
 /// Size of a page's keys and values at which it ends, in bytes.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum size of a list without pages, in bytes, counting [`ENTRY_BYTES`] for each entry.
-const LIST_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(super) const LIST_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Approximate size of an entry in a reply, without its key and value.
 const ENTRY_BYTES: usize = 80;
 
@@ -28,17 +29,26 @@ const ENTRY_BYTES: usize = 80;
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvReadRequest = arguments(request)?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
-    permissions.access.require(permissions.allow(&args.key, VarCapability::Read))?;
+    let may_read = |key: &str| permissions.allow(key, VarCapability::Read);
+    let (row, redirect) = (state.kv(&args.key), args.redirect.as_ref().filter(|to| may_read(&to.key)));
+    if let Some(to) = redirect.filter(|to| !may_read(&args.key) || (row.is_none() && state.kv(&to.key).is_some())) {
+        return redirected(to, state, ctx);
+    }
+    permissions.access.require(may_read(&args.key))?;
     check_key(&args.key, false).map_err(|text| coded(400, text))?;
-    let row = state.kv(&args.key);
     let index = row.map_or(state.kv_index(), |row| Index(row.modify_index));
-    let keys = || vec![WatchKey::kv(&args.key), WatchKey::all_kv()];
+    let keys = || {
+        [WatchKey::kv(&args.key), WatchKey::all_kv()]
+            .into_iter()
+            .chain(redirect.map(|to| WatchKey::kv(&to.key)))
+            .collect()
+    };
     blocking(request, ctx, &args.query, index, keys, |meta| {
         let entries = match row {
             Some(row) => vec![row.entry(open(row, ctx)?)],
             None => Vec::new(),
         };
-        Ok(body(&KvReadResponse { entries, keys: Vec::new(), meta }))
+        Ok(body(&KvReadResponse { entries, meta, ..KvReadResponse::default() }))
     })
 }
 
@@ -48,73 +58,110 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let query = &args.query;
     let permissions = Permissions::of(&query.auth_token, state, ctx)?;
     check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
-    let sees_any = permissions.access.acl.has_variable_rules(permissions.namespace);
-    let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
-    let most = if returns_all { usize::MAX } else { INDEXED_KEYS_MAX };
-    let sees_all = if sees_any { sees_all(&args, &permissions) } else { Some(false) };
-    let index = match sees_all {
-        // Passing over the hidden keys would cost each page as much as the whole list.
-        None if !returns_all => state.kv_index(),
-        _ => prefix_index(state, &query.prefix, most, visibility(&args, &permissions).filter(|_| sees_any)),
-    };
+    let view = View::new(&query.prefix, &args, &permissions);
+    let (mut index, watched) = view.index(&args, state);
+    let mut also_watched = None;
+    if let Some(to) = args.redirect.as_ref().filter(|_| view.rows(state, "").next().is_none()) {
+        check_key(&to.key, true).map_err(|text| coded(400, text))?;
+        let other = View::new(&to.key, &args, &permissions);
+        if other.rows(state, "").next().is_some() {
+            return redirected(to, state, ctx);
+        }
+        let (its_index, its_key) = other.index(&args, state);
+        (index, also_watched) = (index.max(its_index), its_key);
+    }
     // The list omits what the caller may not see, so it changes with the permissions too.
     let index = index.max(permissions.access.changed_at(state));
-    // A query that only the hidden keys under its prefix could wake would reveal them by returning.
-    let keys = || match sees_all {
-        Some(true) => vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()],
-        Some(false) => vec![WatchKey::all_kv()],
-        None => vec![WatchKey::kv_under(""), WatchKey::all_kv()],
+    let keys = || {
+        watched
+            .into_iter()
+            .chain(also_watched.filter(|key| Some(*key) != watched))
+            .chain([WatchKey::all_kv()])
+            .collect()
     };
     blocking(request, ctx, query, index, keys, |meta| {
         let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };
-        if sees_any {
-            fill(&mut reply, &args, &permissions, state, ctx)?;
-        }
+        fill(&mut reply, &args, &view, state, ctx)?;
         Ok(body(&reply))
     })
 }
 
-fn capability(args: &KvListRequest) -> VarCapability {
-    if args.keys_only { VarCapability::List } else { VarCapability::Read }
+/// Sends the caller to the request's alternative.
+fn redirected(to: &KvRedirect, state: &State, ctx: &Ctx) -> HandlerResult {
+    let meta = query_meta(ctx, state.kv_index().0.max(1));
+    Ok(body(&KvReadResponse { location: to.location.clone(), meta, ..KvReadResponse::default() }))
 }
 
-/// Returns whether the caller may see the keys in this list, or `None` if that depends on the key.
-fn sees_all(args: &KvListRequest, permissions: &Permissions<'_>) -> Option<bool> {
-    permissions.access.acl.allows_variables_under(permissions.namespace, &args.query.prefix, capability(args))
+/// A prefix as one caller sees it.
+struct View<'a> {
+    prefix: &'a str,
+    permissions: &'a Permissions<'a>,
+    capability: VarCapability,
+    /// Whether the caller may see the keys, or `None` if that depends on the key.
+    sees_all: Option<bool>,
 }
 
-/// Returns a test of whether the caller may see a key in this list, or `None` if it may see no key.
-fn visibility<'a>(args: &KvListRequest, permissions: &'a Permissions<'_>) -> Option<impl Fn(&str) -> bool + 'a> {
-    let (capability, for_all) = (capability(args), sees_all(args, permissions));
-    (for_all != Some(false)).then_some(move |key: &str| for_all.is_some() || permissions.allow(key, capability))
-}
-
-/// Returns the index of a prefix: that of its newest visible key or of the table's last deletion. If it has more than
-/// `most` such keys, returns the index of the table. Hidden keys do not count, or the index would reveal them.
-fn prefix_index(state: &State, prefix: &str, most: usize, is_visible: Option<impl Fn(&str) -> bool>) -> Index {
-    if prefix.is_empty() {
-        return state.kv_index();
+impl<'a> View<'a> {
+    fn new(prefix: &'a str, args: &KvListRequest, permissions: &'a Permissions<'a>) -> View<'a> {
+        let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
+        let sees_all = permissions.access.acl.allows_variables_under(permissions.namespace, prefix, capability);
+        View { prefix, permissions, capability, sees_all }
     }
-    let Some(is_visible) = is_visible else { return state.kv_deleted_index() };
-    let mut rows = state.kv_under(prefix, "").filter(|row| is_visible(&row.key));
-    let newest = rows.by_ref().take(most).map(|row| Index(row.modify_index)).max().unwrap_or_default();
-    if rows.next().is_some() { state.kv_index() } else { newest.max(state.kv_deleted_index()) }
+
+    fn sees(&self, key: &str) -> bool {
+        self.sees_all.unwrap_or_else(|| self.permissions.allow(key, self.capability))
+    }
+
+    /// Returns the visible keys, starting at `from`.
+    fn rows(&'a self, state: &'a State, from: &str) -> impl Iterator<Item = &'a Arc<KvRow>> + use<'a> {
+        state.kv_under(self.prefix, from).take_while(|_| self.sees_all != Some(false)).filter(|row| self.sees(&row.key))
+    }
+
+    /// Returns the list's index, and the key to watch for its rise.
+    fn index(&self, args: &KvListRequest, state: &State) -> (Index, Option<WatchKey>) {
+        let own = self.own_index(args, state);
+        let watched = match self.sees_all {
+            Some(false) => None,
+            // This index also rises elsewhere, so a query that only a hidden key wakes would reveal it by returning.
+            None if own.is_none() || !state.keeps_kv_tombstones() => Some(""),
+            _ => Some(self.prefix),
+        };
+        (own.unwrap_or(state.kv_index()), watched.map(WatchKey::kv_under))
+    }
+
+    /// Returns the index of the last write or deletion of a visible key, or `None` if the table's index stands in for
+    /// it. Hidden keys do not count, or the index would reveal them.
+    fn own_index(&self, args: &KvListRequest, state: &State) -> Option<Index> {
+        let returns_all = args.query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
+        // Passing over the hidden keys would cost each page as much as the whole list.
+        if self.prefix.is_empty() || (self.sees_all.is_none() && !returns_all) {
+            return None;
+        }
+        let (mut rows, most) = (self.rows(state, ""), if returns_all { usize::MAX } else { INDEXED_KEYS_MAX });
+        // The floor of a folder would tell that it has had keys.
+        let floor = state.kv_floor(if self.sees_all == Some(true) { self.prefix } else { "" });
+        let mut index = rows.by_ref().take(most).map(|row| Index(row.modify_index)).fold(floor, Index::max);
+        if index < state.kv_deleted_index() && self.sees_all != Some(false) {
+            let visible = state.kv_tombstones(self.prefix).filter(|(key, _)| self.sees(key));
+            index = visible.map(|(_, deleted)| deleted).fold(index, Index::max);
+        }
+        rows.next().is_none().then_some(index)
+    }
 }
 
 /// Adds the entries or names that the caller may see to the reply, up to the end of the page.
 fn fill(
     reply: &mut KvReadResponse,
     args: &KvListRequest,
-    permissions: &Permissions<'_>,
+    view: &View<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> Result<(), HandlerError> {
     let prefix = args.query.prefix.as_str();
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
-    let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
-    let Some(is_visible) = visibility(args, permissions) else { return Ok(()) };
     let mut limit = ListLimit::new();
-    while let Some(row) = rows.find(|row| is_visible(&row.key)) {
+    let (mut rows, mut bytes) = (view.rows(state, &args.query.next_token), 0);
+    while let Some(row) = rows.next() {
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();
             break;
@@ -127,7 +174,7 @@ fn fill(
         } else if let Some(folder) = folder_of(&row.key, prefix, &args.separator) {
             reply.keys.push(folder.into());
             let Some(next) = first_after_all_under(folder) else { break };
-            rows = state.kv_under(prefix, &next);
+            rows = view.rows(state, &next);
         } else {
             reply.keys.push(Arc::clone(&row.key));
         }

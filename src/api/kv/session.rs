@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
+use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::session::address_of;
 use crate::api::{Ctx, Request};
@@ -12,12 +14,14 @@ use crate::base::id::Index;
 use crate::base::time::parse_duration;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
-use crate::state::kv::{KvSession, session_not_found};
+use crate::state::kv::{KvSession, NEVER, session_not_found};
+use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::kv::{
-    KvSessionCreateRequest, KvSessionCreateResponse, KvSessionReadRequest, KvSessionRequest, KvSessionStub,
-    KvSessionsResponse,
+    KvSessionAgent, KvSessionCreateRequest, KvSessionCreateResponse, KvSessionNodeRequest, KvSessionReadRequest,
+    KvSessionRequest, KvSessionStub, KvSessionsResponse,
 };
+use crate::wire::body::node_agent::AgentFields;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::KvSessionSpec;
@@ -62,10 +66,37 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     if args.lock_delay < 0 {
         return Err(coded(400, "LockDelay must not be negative"));
     }
-    if args.ttl.is_empty() {
-        return Err(coded(400, "a session needs a TTL, because holdfast has no health checks that could end it"));
+    let lifetime = if args.without_ttl && is_no_ttl(&args.ttl) { NEVER } else { lifetime(&args.ttl, ctx)? };
+    let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
+    let id: Arc<str> = secret_uuid(ctx, 0).into();
+    let spec = KvSessionSpec {
+        id: Arc::clone(&id),
+        name: args.name,
+        node: node.map_or(args.node, |node| node.name.chars().take(MAX_NAME_BYTES).collect()),
+        ttl_text: args.ttl,
+        lifetime,
+        lock_delay: args.lock_delay,
+        deletes,
+        owner: if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) }.into(),
+    };
+    let command = match lifetime {
+        NEVER => Command::KvSessionOpen { spec, node_id: node.map(|node| Arc::clone(&node.id)) },
+        _ => Command::KvSessionCreate(spec),
+    };
+    Ok(Outcome::Propose { command, finish: Finish::KvSessionCreated(id) })
+}
+
+/// Whether the text of a TTL means that there is none.
+pub(in crate::api) fn is_no_ttl(text: &str) -> bool {
+    text.is_empty() || (text.len() <= MAX_WORD_BYTES && parse_duration(text).is_ok_and(|ttl| ttl.is_zero()))
+}
+
+/// Returns the nanoseconds for which a session with this TTL lasts after a renewal.
+fn lifetime(text: &str, ctx: &Ctx) -> Result<i64, HandlerError> {
+    if text.is_empty() {
+        return Err(coded(400, "a session needs a TTL until the process with the Consul port is upgraded"));
     }
-    let ttl = parse_duration(&args.ttl).ok().filter(|_| args.ttl.len() <= MAX_WORD_BYTES);
+    let ttl = parse_duration(text).ok().filter(|_| text.len() <= MAX_WORD_BYTES);
     let ttl = ttl.ok_or_else(|| coded(400, "TTL is not a duration: write a number and its unit, as in 15s"))?;
     let least = MIN_TTL.min(ctx.server.locks_min_ttl);
     if !(least..=MAX_TTL).contains(&ttl) {
@@ -73,18 +104,15 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         let [least, most] = [least, MAX_TTL].map(|bound| go_duration_text(nanos(bound)));
         return Err(format!("Invalid Session TTL '{}', must be between [{least}={most}]", nanos(ttl)).into());
     }
-    let id: Arc<str> = secret_uuid(ctx, 0).into();
-    let spec = KvSessionSpec {
-        id: Arc::clone(&id),
-        name: args.name,
-        node: args.node,
-        ttl_text: args.ttl,
-        lifetime: nanos(ttl * TTLS_PER_LIFETIME),
-        lock_delay: args.lock_delay,
-        deletes,
-        owner: if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) }.into(),
-    };
-    Ok(Outcome::Propose { command: Command::KvSessionCreate(spec), finish: Finish::KvSessionCreated(id) })
+    Ok(nanos(ttl * TTLS_PER_LIFETIME))
+}
+
+/// Returns the node of an agent that has its secret and is not a clone.
+fn node_of<'a>(agent: &KvSessionAgent, state: &'a State) -> Result<&'a Arc<Node>, HandlerError> {
+    let node = state.node(&agent.node_id).filter(|node| same_secret(&agent.secret_id, &node.secret_id));
+    let node = node.ok_or("Missing node registration: the agent's node is not registered; see the agent's health")?;
+    require_holder(node, &AgentFields { boot_id: agent.boot_id.clone(), ..AgentFields::default() })?;
+    Ok(node)
 }
 
 /// The reply of Holdfast.KVSessionCreate.
@@ -133,6 +161,13 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     show(state.kv_sessions(), &args.query, request, state, ctx)
 }
 
+/// Holdfast.KVSessionNode.
+pub(in crate::api) fn list_of_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvSessionNodeRequest = arguments(request)?;
+    let sessions = state.kv_sessions().filter(|session| session.spec.node.eq_ignore_ascii_case(&args.node));
+    show(sessions, &args.query, request, state, ctx)
+}
+
 /// Answers with those of the sessions that the caller may use, or with all for `operator:read`.
 fn show<'a>(
     sessions: impl Iterator<Item = &'a Arc<KvSession>>,
@@ -160,7 +195,8 @@ fn stub(session: &KvSession, state: &State) -> KvSessionStub {
         lock_delay: spec.lock_delay,
         behavior: if spec.deletes { "delete" } else { "release" }.to_owned(),
         owner: Arc::clone(&spec.owner),
-        deadline: state.date_of(session.deadline),
+        deadline: if session.deadline == NEVER { 0 } else { state.date_of(session.deadline) },
+        node_id: state.kv_session_node(&spec.id).cloned(),
         held_keys: state.kv_held_count(Some(&spec.id)) as u64,
         create_index: session.create_index,
     }

@@ -1,4 +1,6 @@
-//! Holdfast.KVApply and Holdfast.KVTxn. Every well-formed write is proposed: only the state decides its conditions.
+//! Holdfast.KVApply, and the checks of each operation that transactions share with it.
+//!
+//! Every well-formed write is proposed: only the state decides its conditions.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +12,7 @@ use crate::api::{Ctx, Request};
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::usage::VarUsage;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::kv::{
-    KvOperation, KvTxnOutcome, KvWriteRequest, KvWriteResponse, MAX_TXN_BYTES, MAX_TXN_OPS, MAX_VALUE_BYTES,
-};
+use crate::wire::body::kv::{KvOperation, KvTxnOutcome, KvWriteRequest, KvWriteResponse};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::class::without_prefixes;
 use crate::wire::entry::Command;
@@ -26,95 +26,85 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     let args: KvWriteRequest = arguments(request)?;
     let permissions = permissions_of(&args, state, ctx)?;
     let [requested] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
-    let verb = check(requested).map_err(|(status, text)| coded(status, text))?;
+    let verb = check(requested, ctx).map_err(|(status, text)| coded(status, text))?;
+    if verb.reads() {
+        return Err(coded(400, format_args!("the verb {:?} is served only in a transaction", verb.as_word())));
+    }
+    if verb.takes_session() {
+        check_id(&requested.session).map_err(|text| coded(400, text))?;
+    }
     let op = prepare(verb, requested, &permissions, state, ctx)?;
     check_quota(std::slice::from_ref(&op), state, ctx)?;
-    Ok(Outcome::Propose { command: Command::KvApply(op), finish: Finish::KvWrite })
+    // Every member supports the newer command if tombstones are kept.
+    let command = if verb == KvVerb::DeleteTree && op.index > 0 && state.keeps_kv_tombstones() {
+        let permitted =
+            permissions.access.acl.permitted_prefixes(permissions.namespace, &op.key, VarCapability::Destroy);
+        Command::KvDeleteTree { op, permitted }
+    } else {
+        Command::KvApply(op)
+    };
+    Ok(Outcome::Propose { command, finish: Finish::KvWrite })
 }
 
-/// Holdfast.KVTxn.
-pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvWriteRequest = arguments(request)?;
-    let permissions = permissions_of(&args, state, ctx)?;
-    if args.ops.len() > MAX_TXN_OPS {
-        return Err(coded(413, too_many_operations(args.ops.len())));
-    }
-    let bytes: usize = args.ops.iter().map(|op| op.key.len() + op.value.0.len()).sum();
-    if bytes > MAX_TXN_BYTES {
-        return Err(coded(
-            413,
-            format_args!("the transaction is too large: {bytes} bytes, the limit is {MAX_TXN_BYTES}"),
-        ));
-    }
-    let mut ops: Vec<KvOp> = Vec::with_capacity(args.ops.len());
-    for (nth, requested) in args.ops.iter().enumerate() {
-        let verb = check(requested).map_err(|(status, text)| coded(status, format_args!("operation {nth}: {text}")))?;
-        if verb == KvVerb::DeleteTree {
-            let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&requested.key));
-            permissions.access.require(written.all(|op| permissions.allow(&op.key, VarCapability::Destroy)))?;
-        }
-        // A write of an equal value keeps the key's index, so a later condition on that index compares the values.
-        let compares_index = matches!(verb, KvVerb::Cas | KvVerb::DeleteCas);
-        if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *requested.key) {
-            permissions.access.require(permissions.allow(&requested.key, VarCapability::Read))?;
-        }
-        ops.push(prepare(verb, requested, &permissions, state, ctx)?);
-    }
-    check_quota(&ops, state, ctx)?;
-    Ok(Outcome::Propose { command: Command::KvTxn { ops }, finish: Finish::KvWrite })
-}
-
-/// Returns the error text for a transaction with this many operations.
-pub(in crate::api) fn too_many_operations(count: usize) -> String {
-    format!("Transaction contains too many operations ({count} > {MAX_TXN_OPS})")
-}
-
-/// Returns the error text for a value of this many bytes.
-pub(crate) fn value_too_large(bytes: usize) -> String {
-    format!("the value is too large: {bytes} bytes, the limit is {MAX_VALUE_BYTES}")
+/// Returns the error text for a value, body or transaction that exceeds the limit of the process `name`. Terraform
+/// looks for "too large", and Vault for "is too large".
+pub(crate) fn too_large(what: &str, bytes: usize, limit: usize, name: &str) -> String {
+    format!("the {what} is too large: {bytes} bytes, the limit is {limit}; see consul.max_value_size of {name}")
 }
 
 /// Returns the permissions of a caller that has any rule for keys.
-fn permissions_of<'a>(args: &KvWriteRequest, state: &State, ctx: &'a Ctx) -> Result<Permissions<'a>, HandlerError> {
+pub(super) fn permissions_of<'a>(
+    args: &KvWriteRequest,
+    state: &State,
+    ctx: &'a Ctx,
+) -> Result<Permissions<'a>, HandlerError> {
     let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
     permissions.access.require(permissions.access.acl.has_variable_rules(permissions.namespace))?;
     Ok(permissions)
 }
 
 /// Validates an operation and returns its verb. The error is a status and a text.
-fn check(requested: &KvOperation) -> Result<KvVerb, (u16, String)> {
+pub(super) fn check(requested: &KvOperation, ctx: &Ctx) -> Result<KvVerb, (u16, String)> {
     let wrong = |text: String| (400, text);
     let verb = KvVerb::from_word(&requested.verb).ok_or_else(|| {
         let shown: String = requested.verb.chars().take(32).collect();
         wrong(format!("the verb {shown:?} is not served"))
     })?;
-    check_key(&requested.key, verb == KvVerb::DeleteTree).map_err(wrong)?;
-    if requested.value.0.len() > MAX_VALUE_BYTES {
-        return Err((413, value_too_large(requested.value.0.len())));
+    check_key(&requested.key, matches!(verb, KvVerb::DeleteTree | KvVerb::GetTree)).map_err(wrong)?;
+    let (bytes, limit) = (requested.value.0.len(), ctx.server.consul_max_value_bytes);
+    if bytes > limit {
+        return Err((413, too_large("value", bytes, limit, &ctx.server.name)));
     }
-    if verb.takes_session() {
+    // In a transaction, a missing session is the failure of one operation.
+    if verb.takes_session() && !requested.session.is_empty() {
         check_id(&requested.session).map_err(wrong)?;
     }
     Ok(verb)
 }
 
 /// Checks the caller's permissions for a valid operation, and encrypts its value.
-fn prepare(
+pub(super) fn prepare(
     verb: KvVerb,
     requested: &KvOperation,
     permissions: &Permissions<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> Result<KvOp, HandlerError> {
-    let (key, acl) = (requested.key.as_str(), &permissions.access.acl);
+    let key = requested.key.as_str();
     let mut op = KvOp { verb, key: key.into(), index: requested.index, ..KvOp::default() };
     permissions.access.require(match verb {
+        // The state cannot leave out hidden keys, and the size of a stored result would reveal them.
+        KvVerb::GetTree => permissions.allow_all_under(key, VarCapability::Read),
+        KvVerb::DeleteTree if permissions.allow_all_under(key, VarCapability::Destroy) => {
+            op.index = 0;
+            true
+        }
         KvVerb::DeleteTree => {
-            op.index = if acl.management { 0 } else { state.api_index().0.max(1) };
+            op.index = state.api_index().0.max(1);
             let may_delete = |key: &str| permissions.allow(key, VarCapability::Destroy);
             // If a prefix without keys were always allowed, the answer would tell whether somebody else has keys there.
             let is_own = || may_delete(key) || state.kv_under(key, "").next().is_some();
-            acl.management || (is_own() && state.kv_under(key, "").all(|row| may_delete(&row.key)))
+            is_own() && state.kv_under(key, "").all(|row| may_delete(&row.key))
         }
         _ if verb.deletes() => permissions.allow(key, VarCapability::Destroy),
         _ if verb.writes() => permissions.allow(key, VarCapability::Write),
@@ -149,7 +139,7 @@ fn prepare(
 
 /// Succeeds if the writes keep the namespace within its quotas, or do not increase its usage. The keys that a
 /// `delete-tree` removes are not deducted.
-fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+pub(super) fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let server = &ctx.server;
     let usage = |op: &KvOp| {
         if op.verb.writes() { VarUsage::of_stored(&op.key, op.sealed.as_ref()) } else { VarUsage::default() }
@@ -160,7 +150,7 @@ fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), HandlerErro
     if server.shares.taken(at_most) < 1.0 {
         return Ok(());
     }
-    let changes = ops.iter().filter(|op| op.verb.writes() || op.verb.deletes());
+    let changes = ops.iter().filter(|op| op.verb.changes());
     let last: BTreeMap<&str, VarUsage> = changes.map(|op| (&*op.key, usage(op))).collect();
     let (mut less, mut more) = (VarUsage::default(), VarUsage::default());
     for (key, written) in last {
@@ -171,14 +161,15 @@ fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), HandlerErro
 }
 
 /// The reply of Holdfast.KVApply and Holdfast.KVTxn.
-pub(in crate::api) fn finish(resolved: &Resolved) -> HandlerResult {
+pub(in crate::api) fn finish(resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
     let mut outcome = match &resolved.result {
         ApplyResult::KvTxn(outcome) => KvTxnOutcome::clone(outcome),
+        ApplyResult::KvResults(outcome) => return super::txn::finish(outcome, resolved.index, ctx),
         _ => KvTxnOutcome::default(),
     };
     if let Some(error) = &mut outcome.error {
         error.what = without_prefixes(&error.what).to_owned();
     }
     let meta = WriteMeta { index: resolved.index.0 };
-    Ok(body(&KvWriteResponse { applied: !resolved.result.is_refusal(), outcome, meta }))
+    Ok(body(&KvWriteResponse { applied: !resolved.result.is_refusal(), errors: Vec::new(), outcome, meta }))
 }

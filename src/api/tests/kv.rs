@@ -1,5 +1,9 @@
 //! Consul's keys and sessions, through the handlers and the state.
 
+mod ties;
+mod tombstones;
+mod txn;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use ring::digest::{SHA256, digest};
@@ -30,6 +34,16 @@ fn world() -> World {
     let mut world = World::new();
     use_keys(&mut world, &["k1"]);
     world
+}
+
+/// Returns a world with ACLs and tombstones, and a token with the capabilities that these paths are given.
+fn world_with_rules(paths: &[(&str, &[&str])]) -> (World, String) {
+    let mut world = World::with_acls();
+    use_keys(&mut world, &["k1"]);
+    world.write(Command::KvTombstonesStart);
+    let paths: Vec<_> = paths.iter().map(|(path, may)| format!("path {path:?} {{ capabilities = {may:?} }}")).collect();
+    let token = world.token_with(1, &format!("namespace \"default\" {{ variables {{ {} }} }}", paths.join("\n")));
+    (world, token)
 }
 
 fn op(verb: &str, key: &str, value: &str, session: &str) -> KvOperation {
@@ -73,6 +87,13 @@ impl World {
     fn expires(&mut self, id: &str, nanos: i64) -> bool {
         self.write_after(nanos, Command::KvSessionsExpire { ids: vec![id.into()] });
         self.state.kv_session(id).is_none()
+    }
+
+    /// Replaces the state with the one that its snapshot holds.
+    fn reload_kv(&mut self) {
+        let read = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<_>>()).unwrap();
+        assert_eq!(read, self.state);
+        self.state = read;
     }
 
     fn restore(&mut self, saved: &State) {
@@ -204,7 +225,7 @@ fn lists_skip_folders_and_only_small_ones_run_on_the_event_loop() {
     }
     let request = |prefix: &str, separator: &str, min_query_index| {
         let query = QueryOptions { prefix: prefix.to_owned(), min_query_index, ..QueryOptions::default() };
-        KvListRequest { keys_only: true, separator: separator.to_owned(), query }.to_bytes()
+        KvListRequest { keys_only: true, separator: separator.to_owned(), redirect: None, query }.to_bytes()
     };
     let names = |reply: &KvReadResponse| reply.keys.join(" ");
     assert_eq!(names(&world.call_bytes("Holdfast.KVList", &request("", "/", 0)).body()), "big/ pg/");
@@ -266,6 +287,7 @@ proptest! {
             "check-index", "check-not-exists",
         ];
         let mut world = world();
+        world.write(Command::KvTombstonesStart);
         let mut sessions = ["release", "delete", "release"].map(|behavior| world.session_as("", behavior, 0));
         let mut saved = world.state.clone();
         for (nth, step) in steps.iter().enumerate() {

@@ -29,6 +29,7 @@ pub use crate::bench::args::{
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::doctor::DoctorArgs;
 pub use self::kv::KvCommand;
+pub(crate) use self::kv::NO_VALUE;
 pub use self::node::{NodeCommand, ServiceCommand};
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,

@@ -101,6 +101,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         variables_max_size_bytes: 64 << 10,
         locks_min_ttl: secs(10),
         consul_namespace: "default".to_owned(),
+        consul_max_value_bytes: 512 * 1024,
         events_buffer_bytes: 32 << 20,
         rpc_max_conns_per_client: 100,
         http_max_conns_per_client: 100,
@@ -180,7 +181,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         default_query_time = "30s"
         handshake_timeout = "0s"
         handler_threads = 4
-        max_message = 65536
+        max_message = 2097152
         drain_timeout = "1.5s"
         pool_idle_timeout = "30s"
         [variables]
@@ -188,6 +189,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         [locks]
         min_ttl = "2s"
         [consul]
+        max_value_size = "513KiB"
         namespace = "db"
         [events]
         buffer = "1GiB"
@@ -266,12 +268,13 @@ fn every_key_of_this_build_reaches_its_setting() {
         default_query_time: secs(30),
         handshake_timeout: Duration::ZERO,
         handler_threads: 4,
-        max_message_bytes: 65_536,
+        max_message_bytes: 2 << 20,
         drain_timeout: Duration::from_millis(1500),
         pool_idle_timeout: secs(30),
         variables_max_size_bytes: 512 << 10,
         locks_min_ttl: secs(2),
         consul_namespace: "db".to_owned(),
+        consul_max_value_bytes: 513 * 1024,
         events_buffer_bytes: 1 << 30,
         rpc_max_conns_per_client: 0,
         http_max_conns_per_client: 26,

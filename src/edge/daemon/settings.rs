@@ -1,6 +1,7 @@
 //! Builds the settings of a server or relay from the configuration, the host and the bound listeners.
 
 use std::io::Read;
+use std::net::{IpAddr, SocketAddr};
 
 use log::{Level, log};
 
@@ -13,7 +14,7 @@ use super::config_json::config_json;
 use super::host_name;
 use super::listeners::address_of;
 use crate::edge::net::listener::ListenSocket;
-use crate::edge::net::own_address::Advertised;
+use crate::edge::net::own_address::{Advertised, route_source};
 use crate::edge::sys::{entropy, memory_limit};
 use crate::edge::workers::reload::LoadedConfig;
 
@@ -52,10 +53,26 @@ pub(in crate::edge) fn settings(
         http_security: loaded.tls.http.clone(),
         http_names: own_names(config, [&rpc, &http]),
         config_json: config_json(config, &rpc, &http, config.acl_enabled).into(),
+        consul_host: address_of(listeners, Listener::Consul).map(|_| reachable_host(config, &rpc)).unwrap_or_default(),
         advertise_rpc: rpc,
         advertise_http: http,
         ..Settings::from_config(config, seed, Entropy(entropy::bytes()?))
     })
+}
+
+/// Returns the host at which other machines reach this one, given the advertised RPC address. A relay usually listens
+/// on loopback, so its address is the one from which it reaches its servers.
+fn reachable_host(config: &Config, rpc: &str) -> String {
+    let parse = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
+    let Some(own) = parse(rpc) else { return rpc.rsplit_once(':').map_or(rpc, |(host, _)| host).to_owned() };
+    let relay = config.relay.as_ref().filter(|_| own.is_loopback() && config.advertise_rpc.is_none());
+    let routed = relay.and_then(|relay| {
+        match relay.servers.iter().filter_map(|one| parse(one)).min_by_key(IpAddr::is_loopback) {
+            Some(server) => route_source(server).ok(),
+            None => Advertised::instead_of(SocketAddr::from(([0; 4], 0))).map(|chosen| chosen.address.ip()),
+        }
+    });
+    routed.unwrap_or(own).to_string()
 }
 
 /// Bytes that are read of the hosts file, and names that are taken from it: lists of blocked sites make it long.

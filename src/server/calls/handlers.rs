@@ -45,6 +45,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         locks_min_ttl: settings.locks_min_ttl,
         max_token_ttl: settings.max_token_ttl,
         consul_namespace: settings.consul_namespace.clone(),
+        consul_max_value_bytes: settings.consul_max_value_bytes,
         shares_log: settings.shares_log,
         shares: settings.shares,
         entropy: settings.entropy.clone(),

@@ -40,6 +40,9 @@ const JSON: &str = "application/json";
 const JSON_PER_ITEM_BYTE: usize = 16;
 const JSON_EXTRA_BYTES: usize = 1024 * 1024;
 
+/// Maximum number of routes that are logged as not served.
+const UNSERVED_ROUTES_MAX: usize = 256;
+
 /// Status classes by which responses are counted.
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
@@ -100,6 +103,7 @@ impl StreamContext<'_> {
         match plan {
             Plan::Reply(reply) => {
                 self.count_without_call(conn, request.body.len(), &reply);
+                self.log_unserved(conn, &request, &reply);
                 self.http_send(conn, reply, paths::accepts_gzip(&request));
                 None
             }
@@ -123,6 +127,17 @@ impl StreamContext<'_> {
                 let upload = (request.body, !request.upload);
                 Some(HttpWork::Stream(HttpCall { method, argument, form: ResponseKind::Restored, upload }))
             }
+        }
+    }
+
+    /// Logs the first request for each route of Consul's API that is not served here. Patroni hides that error.
+    fn log_unserved(&mut self, conn: ConnId, request: &HttpRequest, reply: &HttpReply) {
+        let Some(route) = paths::unserved_route(request, &self.http.info, reply) else { return };
+        let place = if self.http.info.is_consul { "not served here" } else { "served only at listen.consul" };
+        let text =
+            format!("a client called a route of Consul that is {place}, see holdfast-consul(7): route={route:?}");
+        if self.http.unserved.len() < UNSERVED_ROUTES_MAX && self.http.unserved.insert(text.clone()) {
+            self.outputs.log(Level::Warn, format!("{text} peer={}", self.conns.peer_of(conn)));
         }
     }
 

@@ -1,5 +1,6 @@
 //! State reused across HTTP responses: the formatted date, the compressor, and the last response shared by many calls.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::api::http as paths;
@@ -20,6 +21,8 @@ pub(in crate::server) struct HttpState {
     date: String,
     /// The last response that many calls waited for.
     pub(in crate::server) shared: Option<CachedResponse>,
+    /// The routes of Consul's API that have been logged as not served.
+    pub(in crate::server) unserved: BTreeSet<String>,
 }
 
 /// A rendered response, with the reply body and view that it was made from.
@@ -46,6 +49,7 @@ impl HttpState {
             date_second: i64::MIN,
             date: String::new(),
             shared: None,
+            unserved: BTreeSet::new(),
         }
     }
 

@@ -107,6 +107,7 @@ impl Server {
             return self.on_http_body(now, id, request);
         }
         self.http.info.fronts_nomad = self.forwarding.fronts_nomad();
+        self.refresh_consul_node(&request);
         let state = self.current_state.load_full();
         match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
@@ -286,6 +287,7 @@ impl Server {
                     self.retire_key(&state, key_id);
                 }
                 self.exempt_held_fences(&state, &command);
+                self.start_tombstones(&state, &finish);
                 let command = self.peers.newest_form(&state, command);
                 self.lock_queue.note_write(id, &command);
                 proposing::propose(context!(self, now), id, command, finish);

@@ -10,6 +10,7 @@ mod budget;
 mod calls;
 mod cluster;
 mod conns;
+mod consul_keys;
 mod gauges;
 mod health;
 mod jobs;

@@ -181,6 +181,10 @@ pub struct Settings {
     pub max_token_ttl: Duration,
     /// The namespace whose policies and quotas apply to Consul's keys.
     pub consul_namespace: String,
+    /// Maximum size of the value of a Consul key, in bytes.
+    pub consul_max_value_bytes: usize,
+    /// The address or host name that the Consul listener reports for this machine.
+    pub consul_host: String,
     /// Quotas per namespace and per client.
     pub shares: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
@@ -249,6 +253,8 @@ impl Settings {
             locks_min_ttl: config.locks_min_ttl,
             max_token_ttl: config.max_token_ttl,
             consul_namespace: config.consul_namespace.clone(),
+            consul_max_value_bytes: config.consul_max_value_bytes,
+            consul_host: String::new(),
             shares: Quotas {
                 variables: config.variables_per_namespace,
                 variable_bytes: config.variable_bytes_per_namespace,

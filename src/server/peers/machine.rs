@@ -163,6 +163,7 @@ impl PeerMachine {
                 acl_enabled: settings.acl_enabled,
                 variables_max_bytes: settings.variables_max_bytes as u64,
                 locks_min_ttl_ms: u64::try_from(settings.locks_min_ttl.as_millis()).unwrap_or(u64::MAX),
+                consul_max_value_bytes: settings.consul_max_value_bytes as u64,
                 consul_namespace: match settings.consul_namespace.as_str() {
                     "default" => String::new(),
                     named => named.to_owned(),

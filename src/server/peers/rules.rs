@@ -1,5 +1,5 @@
 //! Handles differences in settings that must be equal on all servers: `acl.enabled`, `consul.namespace`,
-//! `variables.max_size` and `locks.min_ttl`.
+//! `variables.max_size`, `locks.min_ttl` and `consul.max_value_size`.
 //!
 //! Servers exchange these rules in their hellos. A server that accepts more than another voter does not lead. A server
 //! without ACLs among servers with ACLs does not answer requests either: it forwards everything to the leader, which
@@ -9,14 +9,25 @@ use std::cmp::Reverse;
 
 use crate::api::{ServerEntry, ServerStatus};
 use crate::server::context::ServerContext;
+use crate::wire::body::kv::DEFAULT_VALUE_BYTES;
 use crate::wire::raft::Rules;
 
 use super::Peers;
 
 /// Returns a sort key that is higher for stricter rules. ACLs rank first, and the order is total, so any set of servers
 /// has a strictest one. A named namespace ranks above the default, which a forgotten server has.
-fn strictness(rules: &Rules) -> (bool, &str, Reverse<u64>, u64) {
-    (rules.acl_enabled, &rules.consul_namespace, Reverse(rules.variables_max_bytes), rules.locks_min_ttl_ms)
+fn strictness(rules: &Rules) -> (bool, &str, Reverse<u64>, u64, Reverse<u64>) {
+    (
+        rules.acl_enabled,
+        &rules.consul_namespace,
+        Reverse(rules.variables_max_bytes),
+        rules.locks_min_ttl_ms,
+        Reverse(value_bytes(rules)),
+    )
+}
+
+fn value_bytes(rules: &Rules) -> u64 {
+    rules.consul_max_value_bytes.max(DEFAULT_VALUE_BYTES as u64)
 }
 
 /// Returns a message that names the setting in which a server accepts more than another.
@@ -28,6 +39,8 @@ fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> S
         ("consul.namespace", shown(&own.consul_namespace), shown(&others.consul_namespace))
     } else if own.variables_max_bytes != others.variables_max_bytes {
         ("variables.max_size", own.variables_max_bytes.to_string(), others.variables_max_bytes.to_string())
+    } else if own.locks_min_ttl_ms == others.locks_min_ttl_ms {
+        ("consul.max_value_size", value_bytes(own).to_string(), value_bytes(others).to_string())
     } else {
         ("locks.min_ttl", format!("{}ms", own.locks_min_ttl_ms), format!("{}ms", others.locks_min_ttl_ms))
     };
@@ -125,6 +138,9 @@ mod tests {
         let text = difference(("s1", open), ("s2", strict));
         assert!(text.contains("its acl.enabled is false, that of s2 is true"), "{text}");
         assert!(difference(("s1", large), ("s2", strict)).contains("variables.max_size is 200"));
+        let [usual, raised] = [1 << 19, 1 << 20].map(|bytes| Rules { consul_max_value_bytes: bytes, ..strict.clone() });
+        assert!(strictness(&usual) == strictness(strict) && strictness(&raised) < strictness(strict));
+        assert!(difference(("s1", &raised), ("s2", strict)).contains("consul.max_value_size is 1048576"));
         let named = Rules { consul_namespace: "db".to_owned(), ..large.clone() };
         assert_eq!(stricter(strict, &[voter("b", &named, true)], 3).map(|other| other.name), Some("b"));
         assert!(difference(("s1", strict), ("s2", &named)).contains("consul.namespace is default, that of s2 is db"));

@@ -18,6 +18,7 @@ impl Peers {
             Command::AclUpsertRoles { roles } if is_supported(CommandTag::AclWriteRoles) => {
                 Command::AclWriteRoles { roles }
             }
+            Command::KvTxn { ops } if is_supported(CommandTag::KvTransact) => Command::KvTransact { ops },
             command => command,
         }
     }

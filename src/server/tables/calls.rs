@@ -260,7 +260,7 @@ impl Written {
     pub(in crate::server) fn of(index: Index, result: &ApplyResult) -> Written {
         let conflict = match result {
             ApplyResult::NoMatch => true,
-            ApplyResult::KvTxn(outcome) => outcome.error.is_some(),
+            ApplyResult::KvTxn(_) | ApplyResult::KvResults(_) => result.is_refusal(),
             ApplyResult::Vars(outcomes) => outcomes.iter().any(|one| matches!(one, VarOutcome::Conflict(_))),
             _ => false,
         };

@@ -13,7 +13,7 @@ use crate::base::metric::Id;
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
-use crate::state::kv::KvSession;
+use crate::state::kv::{KvSession, NEVER};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::KvSessionSpec;
 use crate::wire::entry::var::LockName;
@@ -171,7 +171,8 @@ impl LockExpiry {
                 // Programs routinely leave a session without keys to expire.
                 let level = if *keys > 0 { Level::Info } else { Level::Debug };
                 let KvSessionSpec { id, name, node, .. } = &session.spec;
-                let text = format!("Consul session expired: id={id} name={name:?} node={node:?} held_keys={keys}");
+                let how = if session.spec.lifetime == NEVER { "ended with its node" } else { "expired" };
+                let text = format!("Consul session {how}: id={id} name={name:?} node={node:?} held_keys={keys}");
                 actions.extend([TaskAction::Count(Id::KvSessionsExpired, 1), TaskAction::Log(level, text)]);
             }
         } else {

@@ -101,6 +101,7 @@ impl KvRequest {
                     lock_delay: nanos(*lock_delay),
                     behavior: if *deletes { "delete" } else { "release" }.to_owned(),
                     write,
+                    ..KvSessionCreateRequest::default()
                 };
                 ("Holdfast.KVSessionCreate", request.to_bytes())
             }
@@ -127,7 +128,7 @@ impl KvRequest {
                     let query = QueryOptions { prefix: key, ..query };
                     ("Holdfast.KVList", KvListRequest { query, ..KvListRequest::default() }.to_bytes())
                 } else {
-                    ("Holdfast.KVRead", KvReadRequest { key, query }.to_bytes())
+                    ("Holdfast.KVRead", KvReadRequest { key, redirect: None, query }.to_bytes())
                 }
             }
         }

@@ -4,6 +4,7 @@
 
 mod blocks;
 mod capabilities;
+pub(crate) mod consul;
 pub(super) mod hashes;
 mod keys;
 mod one_time;

@@ -5,6 +5,8 @@
 //!
 //! **Invariant:** the globs of a [`RuleSet`] are sorted by precedence, so the first match is the best.
 
+mod prefixes;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;

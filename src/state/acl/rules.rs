@@ -406,7 +406,7 @@ fn named(items: &[Item], key: &str) -> Parsed<Vec<NamedRule>> {
 }
 
 /// Returns the block's `policy`; if there are several, the last.
-fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
+pub(super) fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
     let mut policy = None;
     for item in items_named(items, "policy") {
         policy = match &item.value {

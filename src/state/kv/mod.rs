@@ -8,6 +8,9 @@
 mod restore;
 pub(super) mod rows;
 mod sessions;
+pub(super) mod ties;
+pub(super) mod tombstones;
+pub(crate) mod txn;
 mod writes;
 
 use std::sync::Arc;
@@ -28,6 +31,7 @@ use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 pub(crate) use self::sessions::session_not_found;
+pub(crate) use self::ties::NEVER;
 
 wire_structs! {
     /// A key. This is also its form in snapshots.
@@ -89,6 +93,7 @@ pub(super) struct Kv {
     keys: Table<KvRow>,
     /// Index of the last deletion of any key.
     deleted: Index,
+    tombstones: tombstones::Tombstones,
     usage: VarUsage,
     pub(super) key_uses: KeyUseCounts,
     /// The key that was re-encrypted last. The search for more starts there, so that a rotation visits each key once.
@@ -96,6 +101,7 @@ pub(super) struct Kv {
     reencrypted_to: Arc<str>,
     sessions: Table<KvSession>,
     deadlines: Locks,
+    ties: ties::Ties,
     /// The held keys, by session. Sessions that hold none are absent.
     held: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
     held_count: usize,
@@ -134,6 +140,7 @@ impl Kv {
         self.key_uses.replace(old.sealed.as_ref(), None);
         self.change_holder(&old.key, old.session.as_ref(), None);
         self.deleted = index;
+        self.tombstones.add(&old.key, index);
         Some(old)
     }
 
@@ -241,7 +248,7 @@ impl State {
 
     /// Returns the earliest log time at which a Consul session or a lock delay ends, in nanoseconds.
     pub(crate) fn next_kv_due(&self) -> Option<i64> {
-        self.kv.deadlines.next_due().into_iter().chain(self.kv.delays.next_due()).min()
+        self.kv.deadlines.next_due().filter(|due| *due != NEVER).into_iter().chain(self.kv.delays.next_due()).min()
     }
 
     /// Returns the IDs of up to `most` Consul sessions that are due at `unix_nanos`, earliest first.

@@ -62,9 +62,13 @@ impl Kv {
         self.sessions.put(index, id, Arc::new(session));
     }
 
-    /// Applies `KvSessionRenew`. No index changes, and a grace period is never cut short.
+    /// Applies `KvSessionRenew`. No index changes, and a grace period is never cut short. A session that is tied to a
+    /// node depends on that alone.
     pub(in crate::state) fn renew_session(&mut self, at: EntryPosition, id: &str) -> Applied {
         let Some(session) = self.sessions.row(id) else { return refused(session_not_found(id)) };
+        if self.ties.node_of(id).is_some() {
+            return Applied::default();
+        }
         let deadline = at.time_unix_nanos.saturating_add(session.spec.lifetime).max(session.deadline);
         self.set_deadline(id, deadline, false);
         Applied::default()
@@ -126,6 +130,7 @@ impl Kv {
     pub(super) fn remove_session(&mut self, index: Index, id: &str) -> Option<Arc<KvSession>> {
         let session = self.sessions.remove(index, id)?;
         self.deadlines.remove(id);
+        self.ties.remove(index, id);
         match self.by_owner.get_mut(&session.spec.owner) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.by_owner.remove(&session.spec.owner)),

@@ -16,16 +16,38 @@ pub(super) const MAX_HELD_KEYS: usize = 1_024;
 const NAMED_DELETIONS_MAX: usize = 256;
 
 /// The reason why an operation was not applied.
-enum Failure {
+pub(super) enum Failure {
     /// The operation's condition does not hold. Outside a transaction, the answer is `false`.
     Condition(String),
     /// The operation is an error also outside a transaction.
     Error(String),
 }
 
+impl Failure {
+    pub(super) fn into_text(self) -> String {
+        let (Failure::Condition(text) | Failure::Error(text)) = self;
+        text
+    }
+}
+
 /// Returns the failure of a condition, with a text that names the key.
 fn unmet(action: &str, key: &str, why: &str) -> Failure {
     Failure::Condition(format!("failed to {action} key {key:?}, {why}"))
+}
+
+/// Checks the condition of an operation that changes nothing against its key.
+pub(super) fn check(op: &KvOp, row: Option<&KvRow>) -> Result<(), Failure> {
+    let why = match (op.verb, row) {
+        (KvVerb::Get, None) => return Err(Failure::Condition(format!("key {:?} doesn't exist", op.key))),
+        (KvVerb::CheckSession | KvVerb::CheckIndex, None) => "it doesn't exist",
+        (KvVerb::CheckSession, Some(row)) if row.session.as_deref() != Some(op.session.as_str()) => {
+            "the session does not hold it"
+        }
+        (KvVerb::CheckIndex, Some(row)) if row.modify_index != op.index => "index is stale",
+        (KvVerb::CheckNotExists, Some(_)) => "it exists",
+        _ => return Ok(()),
+    };
+    Err(unmet("check", &op.key, why))
 }
 
 impl Kv {
@@ -37,6 +59,20 @@ impl Kv {
             Err(Failure::Condition(_)) => ApplyResult::NoMatch,
             Err(Failure::Error(text)) => ApplyResult::Refused(text),
         };
+        applied
+    }
+
+    /// Applies `KvDeleteTree`.
+    pub(in crate::state) fn apply_delete_tree(
+        &mut self,
+        at: EntryPosition,
+        op: &KvOp,
+        permitted: &[String],
+    ) -> Applied {
+        let mut applied = Applied::default();
+        if let Err(failure) = self.delete_tree(at, op, permitted, &mut applied) {
+            applied.result = ApplyResult::Refused(failure.into_text());
+        }
         applied
     }
 
@@ -57,7 +93,7 @@ impl Kv {
     }
 
     /// Applies one operation. Changes nothing if it fails.
-    fn operate(&mut self, at: EntryPosition, op: &KvOp, applied: &mut Applied) -> Result<(), Failure> {
+    pub(super) fn operate(&mut self, at: EntryPosition, op: &KvOp, applied: &mut Applied) -> Result<(), Failure> {
         let old = self.keys.row(&op.key).cloned();
         let (index, holder) = old.as_ref().map_or((0, None), |row| (row.modify_index, row.session.clone()));
         let is_holder = holder.as_deref() == Some(op.session.as_str());
@@ -77,14 +113,13 @@ impl Kv {
                 }
                 return Ok(());
             }
-            KvVerb::DeleteTree => return self.delete_tree(at, op, applied),
-            KvVerb::CheckSession | KvVerb::CheckIndex if old.is_none() => {
-                return Err(unmet("check", &op.key, "it doesn't exist"));
-            }
-            KvVerb::CheckSession if !is_holder => return Err(unmet("check", &op.key, "the session does not hold it")),
-            KvVerb::CheckIndex if index != op.index => return Err(unmet("check", &op.key, "index is stale")),
-            KvVerb::CheckNotExists if old.is_some() => return Err(unmet("check", &op.key, "it exists")),
-            KvVerb::CheckSession | KvVerb::CheckIndex | KvVerb::CheckNotExists => return Ok(()),
+            KvVerb::DeleteTree => return self.delete_tree(at, op, &[], applied),
+            KvVerb::CheckSession
+            | KvVerb::CheckIndex
+            | KvVerb::CheckNotExists
+            | KvVerb::Get
+            | KvVerb::GetTree
+            | KvVerb::GetOrEmpty => return check(op, old.as_deref()),
         };
         self.write(at, op, old.as_deref(), holder, applied);
         Ok(())
@@ -135,10 +170,20 @@ impl Kv {
         record_change(&op.key, applied);
     }
 
-    fn delete_tree(&mut self, at: EntryPosition, op: &KvOp, applied: &mut Applied) -> Result<(), Failure> {
+    fn delete_tree(
+        &mut self,
+        at: EntryPosition,
+        op: &KvOp,
+        permitted: &[String],
+        applied: &mut Applied,
+    ) -> Result<(), Failure> {
         let rows: Vec<Arc<KvRow>> = self.under(&op.key, "").cloned().collect();
         // The handler has checked the keys that earlier operations of this entry create.
-        let is_unchecked = |row: &Arc<KvRow>| op.index < row.create_index && row.create_index < at.index.0;
+        let is_unchecked = |row: &Arc<KvRow>| {
+            op.index < row.create_index
+                && row.create_index < at.index.0
+                && !permitted.iter().any(|prefix| row.key.starts_with(prefix.as_str()))
+        };
         if op.index > 0 && rows.iter().any(is_unchecked) {
             let text = format!("a key under {:?} was created during the check of permissions: try again", op.key);
             return Err(Failure::Error(text));

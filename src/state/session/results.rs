@@ -40,6 +40,7 @@ mod kind {
     pub(super) const VARS: u64 = 3;
     pub(super) const NO_MATCH: u64 = 4;
     pub(super) const KV_TXN: u64 = 5;
+    pub(super) const KV_RESULTS: u64 = 6;
 }
 
 /// Tags of the outcomes of variable writes. Never reuse one.
@@ -129,6 +130,10 @@ fn encode_result(e: &mut Encoder, keeps_items: KeepsItems<'_>, result: &ApplyRes
             kind(kind::KV_TXN);
             return outcome.encode(e);
         }
+        ApplyResult::KvResults(outcome) => {
+            kind(kind::KV_RESULTS);
+            return outcome.encode_stored(e);
+        }
         // Only the first result of a write is stored, and that is never `Repeated`.
         ApplyResult::Repeated(answered) => return encode_result(e, keeps_items, &answered.result),
     }
@@ -152,6 +157,7 @@ fn decode_result(d: &mut Decoder<'_>) -> Decoded<ApplyResult> {
             kind::NO_MATCH => ApplyResult::NoMatch,
             kind::REFUSED => return Ok(ApplyResult::Refused(d.str()?.to_owned())),
             kind::KV_TXN => return Ok(ApplyResult::KvTxn(Arc::new(Msg::decode(d)?))),
+            kind::KV_RESULTS => return Ok(ApplyResult::KvResults(Arc::new(Msg::decode(d)?))),
             kind::VARS => {
                 let len = d.array()?.unwrap_or(0);
                 return Ok(ApplyResult::Vars((0..len).map(|_| decode_outcome(d)).collect::<Decoded<_>>()?));

@@ -57,6 +57,8 @@ sections! {
     service::rows::SECTION => services,
     secret::copies::SECTION => secret_copies,
     liveness::SECTION => liveness,
+    kv::tombstones::SECTION,
+    kv::ties::SECTION,
     var::floor::SECTION,
 }
 

@@ -11,10 +11,8 @@ use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 
 /// Maximum length of a key in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 4_096;
-/// Maximum size of a value in bytes. Terraform splits a larger state into pieces of exactly this size.
-pub(crate) const MAX_VALUE_BYTES: usize = 512 * 1024;
-/// Maximum size of all keys and values of a transaction in bytes, which fits any single write.
-pub(crate) const MAX_TXN_BYTES: usize = MAX_VALUE_BYTES + MAX_KEY_BYTES;
+/// The default and least `consul.max_value_size`. Terraform splits a larger state into pieces of exactly this size.
+pub(crate) const DEFAULT_VALUE_BYTES: usize = 512 * 1024;
 /// Maximum number of operations in a transaction.
 pub(crate) const MAX_TXN_OPS: usize = 128;
 
@@ -23,7 +21,7 @@ wire_structs! {
     pub struct KvEntry {
         /// The key.
         key: Arc<str> = "Key",
-        /// The value; empty in the results of a transaction.
+        /// The value; in the results of a transaction, empty unless the verb reads.
         value: Bytes = "Value",
         /// The client's flags.
         flags: u64 = "Flags",
@@ -37,10 +35,20 @@ wire_structs! {
         modify_index: u64 = "ModifyIndex",
     }
 
+    /// The alternative to a key or prefix that has redundant slashes or dots.
+    pub struct KvRedirect {
+        /// The key or prefix without them.
+        key: String = "Key",
+        /// The text to reply with if the caller should read that one instead.
+        location: String = "Location",
+    }
+
     /// Arguments of Holdfast.KVRead.
     pub struct KvReadRequest {
         /// The key.
         key: String = "Key",
+        /// The alternative if the key is missing.
+        redirect: Option<KvRedirect> = "Redirect",
         ..query: QueryOptions,
     }
 
@@ -50,6 +58,8 @@ wire_structs! {
         keys_only: bool = "KeysOnly",
         /// With `keys_only`: cuts each name after the first occurrence of this text behind the prefix.
         separator: String = "Separator",
+        /// The alternative if the prefix has no keys.
+        redirect: Option<KvRedirect> = "Redirect",
         ..query: QueryOptions,
     }
 
@@ -59,6 +69,8 @@ wire_structs! {
         entries: Vec<KvEntry> = "Entries",
         /// The names, if only those were requested.
         keys: Vec<Arc<str>> = "Keys",
+        /// The location of the request's alternative, if that applies.
+        location: String = "Location",
         ..meta: QueryMeta,
     }
 
@@ -105,8 +117,36 @@ wire_structs! {
     pub struct KvWriteResponse {
         /// Whether the conditions held, so that the operations took effect.
         applied: bool = "Applied",
+        /// All operations that failed. Empty while a server of an earlier version is a member.
+        errors: Vec<KvTxnError> = "Errors",
         ..outcome: KvTxnOutcome,
         ..meta: WriteMeta,
+    }
+
+    /// Arguments of Holdfast.KVTxnRead.
+    pub struct KvTxnReadRequest {
+        /// The operations, none of which changes a key.
+        ops: Vec<KvOperation> = "Ops",
+        ..query: QueryOptions,
+    }
+
+    /// Reply of Holdfast.KVTxnRead.
+    pub struct KvTxnReadResponse {
+        /// The entries that the operations yield, unless one has failed.
+        results: Vec<KvEntry> = "Results",
+        /// All operations that failed.
+        errors: Vec<KvTxnError> = "Errors",
+        ..meta: QueryMeta,
+    }
+
+    /// The credentials with which a node agent ties a session to its own node.
+    pub struct KvSessionAgent {
+        /// ID of the node.
+        node_id: String = "NodeID",
+        /// The node's secret.
+        secret_id: String = "SecretID",
+        /// Boot ID of the agent's machine, which tells it from a clone.
+        boot_id: String = "BootID",
     }
 
     /// Arguments of Holdfast.KVSessionCreate.
@@ -121,6 +161,10 @@ wire_structs! {
         lock_delay: i64 = "LockDelay",
         /// `release` (also if empty) or `delete`.
         behavior: String = "Behavior",
+        /// Whether the session has no TTL. An agent that is too old to name its node never sets this.
+        without_ttl: bool = "WithoutTTL",
+        /// With `without_ttl`: the agent whose node's loss ends the session.
+        agent: Option<KvSessionAgent> = "Agent",
         ..write: WriteRequest,
     }
 
@@ -135,6 +179,13 @@ wire_structs! {
     pub struct KvSessionReadRequest {
         /// ID of the session.
         id: String = "ID",
+        ..query: QueryOptions,
+    }
+
+    /// Arguments of Holdfast.KVSessionNode.
+    pub struct KvSessionNodeRequest {
+        /// The name of the sessions' host.
+        node: String = "Node",
         ..query: QueryOptions,
     }
 
@@ -154,10 +205,12 @@ wire_structs! {
         behavior: String = "Behavior",
         /// The accessor of the token that created the session or, without ACLs, the caller's address.
         owner: Arc<str> = "Owner",
-        /// Time at which the session ends unless it is renewed, in nanoseconds since the Unix epoch.
+        /// Time at which the session ends unless it is renewed, in nanoseconds since the Unix epoch; 0 for never.
         deadline: i64 = "Deadline",
         /// Number of keys that the session holds.
         held_keys: u64 = "HeldKeys",
+        /// ID of the node whose loss ends the session, if any.
+        node_id: Option<Arc<str>> = "NodeID",
         /// Index of the entry that created the session.
         create_index: u64 = "CreateIndex",
     }

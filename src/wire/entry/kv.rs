@@ -31,11 +31,17 @@ pub enum KvVerb {
     CheckIndex,
     /// Fails if the key exists.
     CheckNotExists,
+    /// Returns the key with its value. Fails if it is missing.
+    Get,
+    /// Returns the keys under a prefix with their values.
+    GetTree,
+    /// Returns the key with its value, or an empty entry if it is missing.
+    GetOrEmpty,
 }
 
 impl KvVerb {
     /// All verbs with their names in Consul's transactions. A verb's position here is its encoding in the log.
-    const ALL: [(KvVerb, &'static str); 10] = [
+    const ALL: [(KvVerb, &'static str); 13] = [
         (KvVerb::Set, "set"),
         (KvVerb::Cas, "cas"),
         (KvVerb::Lock, "lock"),
@@ -46,6 +52,9 @@ impl KvVerb {
         (KvVerb::CheckSession, "check-session"),
         (KvVerb::CheckIndex, "check-index"),
         (KvVerb::CheckNotExists, "check-not-exists"),
+        (KvVerb::Get, "get"),
+        (KvVerb::GetTree, "get-tree"),
+        (KvVerb::GetOrEmpty, "get-or-empty"),
     ];
 
     /// Returns the verb with this name.
@@ -66,6 +75,16 @@ impl KvVerb {
     /// Whether the verb removes keys.
     pub fn deletes(self) -> bool {
         matches!(self, KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree)
+    }
+
+    /// Whether the verb returns values.
+    pub(crate) fn reads(self) -> bool {
+        matches!(self, KvVerb::Get | KvVerb::GetTree | KvVerb::GetOrEmpty)
+    }
+
+    /// Whether the verb can change a key.
+    pub(crate) fn changes(self) -> bool {
+        self.writes() || self.deletes()
     }
 
     /// Whether the verb names a session.

@@ -97,6 +97,7 @@ fn rules(n: u64) -> Rules {
         variables_max_bytes: n,
         locks_min_ttl_ms: n / 2,
         consul_namespace: n.to_string(),
+        consul_max_value_bytes: n,
     }
 }
 

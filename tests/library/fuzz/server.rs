@@ -113,6 +113,7 @@ pub fn ctx() -> Ctx {
         locks_min_ttl: Duration::from_secs(10),
         max_token_ttl: Duration::from_secs(24 * 3600),
         consul_namespace: "default".to_owned(),
+        consul_max_value_bytes: 512 * 1024,
         shares_log: false,
         shares: Quotas::default(),
         entropy: holdfast::api::secrets::Entropy([7; 32]),

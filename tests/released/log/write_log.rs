@@ -145,6 +145,7 @@ pub fn entries() -> Vec<Entry> {
     liveness(&mut log);
     purge_nodes(&mut log);
     pingless_liveness(&mut log);
+    consul_clients(&mut log);
     log.push(Command::FencesExemptHeld);
     log.entries
 }
@@ -729,4 +730,26 @@ fn open_session(ttl_seconds: i64, server_id: &str) -> Command {
 
 fn stamp(session: u64, sequence: u64, acknowledged_below: u64) -> Option<SessionStamp> {
     Some(SessionStamp { session, sequence, acknowledged_below, ..SessionStamp::default() })
+}
+
+fn consul_clients(log: &mut Log) {
+    let op = |verb, key: &str| KvOp { verb, key: key.into(), ..KvOp::default() };
+    log.push(Command::KvTombstonesStart);
+    for node in ["tied", "lost"] {
+        log.push(register(node));
+    }
+    for node in [Some("tied"), Some("lost"), Some("unknown"), None] {
+        let spec = KvSessionSpec { id: node.unwrap_or("untied").into(), ..KvSessionSpec::default() };
+        log.push(Command::KvSessionOpen { spec, node_id: node.map(Into::into) });
+    }
+    log.push(Command::NodeDeregister { node_ids: vec!["lost".into()] });
+    log.push(Command::KvSessionsExpire { ids: vec!["lost".into(), "tied".into(), "untied".into()] });
+    let verbs = [KvVerb::GetOrEmpty, KvVerb::Set, KvVerb::Get, KvVerb::GetTree];
+    let session = log.push(open_session(60, ""));
+    log.push_in(stamp(session, 1, 1), Command::KvTransact { ops: verbs.map(|verb| op(verb, "tree/a")).into() });
+    log.push(Command::KvTransact { ops: verbs.map(|verb| op(verb, "tree/b")).into() });
+    log.push(Command::KvTransact { ops: vec![op(KvVerb::Lock, "none"), op(KvVerb::Get, "none")] });
+    for permitted in [Vec::new(), vec!["tree/".to_owned()]] {
+        log.push(Command::KvDeleteTree { op: KvOp { index: 1, ..op(KvVerb::DeleteTree, "tree") }, permitted });
+    }
 }

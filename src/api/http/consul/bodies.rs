@@ -10,10 +10,13 @@ use serde_json::Value;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
-use crate::api::kv::write::too_many_operations;
-use crate::wire::body::kv::{KvOperation, KvSessionCreateRequest, MAX_TXN_OPS};
+use crate::api::kv::session::is_no_ttl;
+use crate::api::kv::txn::too_many_operations;
+use crate::wire::body::kv::{KvOperation, KvSessionAgent, KvSessionCreateRequest, MAX_TXN_OPS};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::msgpack::Bytes;
+
+use super::ConsulAgent;
 
 const SECOND: i64 = 1_000_000_000;
 /// The lock delay of a session that names none, in nanoseconds.
@@ -51,22 +54,38 @@ fn unknown(name: &str, value: &Value) -> Result<(), String> {
     Err(format!("the field {:?} is not served", name.chars().take(64).collect::<String>()))
 }
 
-/// Reads the body of `session/create`. `node` is the session's node if the body names none.
-pub(super) fn session(body: &[u8], node: &str, write: WriteRequest) -> Result<KvSessionCreateRequest, Refusal> {
+/// Reads the body of `session/create`. A node agent ties a session without a TTL to its node.
+pub(super) fn session(
+    body: &[u8],
+    agent: &ConsulAgent,
+    write: WriteRequest,
+) -> Result<KvSessionCreateRequest, Refusal> {
     if body.len() > SMALL_BODY_BYTES {
         return Err(refusal(413, &format!("the request body is too large: the limit is {SMALL_BODY_BYTES} bytes")));
     }
     let mut session = KvSessionCreateRequest { lock_delay: DEFAULT_LOCK_DELAY, write, ..Default::default() };
+    let mut checks_node = None;
     if !body.trim_ascii().is_empty() {
-        read_session(&decode(body)?, &mut session).map_err(|why| refusal(400, &why))?;
+        checks_node = read_session(&decode(body)?, &mut session).map_err(|why| refusal(400, &why))?;
     }
     if session.node.is_empty() {
-        node.clone_into(&mut session.node);
+        agent.node_name().clone_into(&mut session.node);
+    }
+    session.without_ttl = is_no_ttl(&session.ttl);
+    if let Some(node) = agent.node.as_ref().filter(|_| session.without_ttl && checks_node != Some(false)) {
+        if !session.node.eq_ignore_ascii_case(&node.name) {
+            let text = format!("Node must be {:?}: an agent can tie a session only to its own node", node.name);
+            return Err(refusal(400, &text));
+        }
+        let (node_id, secret_id, boot_id) = (node.id.clone(), node.secret.0.clone(), node.boot_id.clone());
+        session.agent = Some(KvSessionAgent { node_id, secret_id, boot_id });
     }
     Ok(session)
 }
 
-fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<(), String> {
+/// Reads a session's fields. Returns whether they ask for `serfHealth`, or `None` if they list no checks of the node.
+fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<Option<bool>, String> {
+    let mut checks_node = None;
     for (lower, name, value) in fields(object, "the body")? {
         match lower.as_str() {
             "name" => session.name = text(name, value)?,
@@ -78,14 +97,18 @@ fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<
                 session.lock_delay = lock_delay(value).ok_or_else(wrong)?;
             }
             "checks" | "nodechecks" | "servicechecks" => {
-                if !value.as_array().is_some_and(|checks| checks.iter().all(|check| *check == "serfHealth")) {
-                    return Err(format!("{name} may list only serfHealth: holdfast has no health checks, use a TTL"));
+                let checks = value.as_array().filter(|checks| checks.iter().all(|check| *check == "serfHealth"));
+                let wrong =
+                    || format!("{name} may list only serfHealth: other health checks end no session, use a TTL");
+                let has_check = !checks.ok_or_else(wrong)?.is_empty();
+                if lower != "servicechecks" {
+                    checks_node = checks_node.max(Some(has_check));
                 }
             }
             _ => unknown(name, value)?,
         }
     }
-    Ok(())
+    Ok(checks_node)
 }
 
 /// Returns a lock delay in nanoseconds.

@@ -1,39 +1,34 @@
 //! The Consul listener's HTTP API: maps a request for keys, sessions or a transaction to one `Holdfast.KV*` call.
 //!
-//! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it. Paths are not cleaned,
-//! since a key may contain `//` and `..`.
+//! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it.
 
 mod bodies;
+mod identity;
+mod paths;
 mod render;
 
-use crate::api::answer::nanos;
-use crate::api::kv::session::MIN_TTL;
-use crate::api::kv::write::value_too_large;
+use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::kv::write::too_large;
 use crate::api::{self, UnknownMethod};
 use crate::base::ascii::split_at_byte;
 use crate::wire::body::kv::{
-    KvListRequest, KvOperation, KvReadRequest, KvSessionReadRequest, KvSessionRequest, KvWriteRequest, MAX_VALUE_BYTES,
+    KvListRequest, KvOperation, KvReadRequest, KvSessionNodeRequest, KvSessionReadRequest, KvSessionRequest,
+    KvTxnReadRequest, KvWriteRequest,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Bytes, Msg};
 
+pub(crate) use self::identity::{ConsulAgent, ConsulNode};
+pub(super) use self::paths::at_wrong_port;
+pub(crate) use self::paths::unserved_route;
 pub use self::render::ConsulRendering;
 pub(super) use self::render::{body, error};
 use super::query::{Query, bearer_token, parse_uint, percent_decode};
-use super::reply::{Refusal, json_reply, refusal, text_reply};
+use super::reply::{Refusal, refusal, text_reply};
 use super::routes::PlanResult;
 use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
-
-/// The process that a Consul listener belongs to.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ConsulAgent {
-    /// The name of the server or relay.
-    pub(crate) name: String,
-    /// The datacenter of the server or relay.
-    pub(crate) datacenter: String,
-}
 
 /// Parameters that decide whether a write happens and what it stores.
 const WRITE_PARAMETERS: [&str; 5] = ["cas", "acquire", "release", "recurse", "flags"];
@@ -59,7 +54,7 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
-        ("status", "leader") => super::planned(request, info, false, reads_body),
+        ("status", "leader" | "peers") => super::planned(request, info, false, reads_body),
         _ => Err(ask.not_served()),
     }
 }
@@ -94,6 +89,9 @@ impl<'a> ConsulRequest<'a> {
     }
 
     fn not_served(&self) -> Refusal {
+        if let Some(reply) = paths::redirect_route(self.request) {
+            return reply.into();
+        }
         let HttpRequest { method, path, .. } = self.request;
         let served = "this port has Consul's keys, sessions and transactions, but no catalog, health checks or ACL API";
         refusal(501, &format!("not served by holdfast: {method} {path}; {served}"))
@@ -175,14 +173,15 @@ impl<'a> ConsulRequest<'a> {
 
     fn get(&self, key: &str) -> PlanResult {
         let (keys_only, query) = (self.query.has("keys"), self.read()?);
+        let redirect = paths::alternative(key, &self.request.query);
         if keys_only || self.query.has("recurse") {
             let query = QueryOptions { prefix: key.to_owned(), ..query };
-            let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), query };
+            let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), redirect, query };
             let names = ConsulRendering::Names { may_be_empty: key.is_empty() };
             return self.call("Holdfast.KVList", &arguments, if keys_only { names } else { ConsulRendering::Entries });
         }
         let kind = if self.query.has("raw") { ConsulRendering::Raw } else { ConsulRendering::Entries };
-        self.call("Holdfast.KVRead", &KvReadRequest { key: named(key)?, query }, kind)
+        self.call("Holdfast.KVRead", &KvReadRequest { key: named(key)?, redirect, query }, kind)
     }
 
     fn put(&self, key: &str) -> PlanResult {
@@ -201,9 +200,7 @@ impl<'a> ConsulRequest<'a> {
             index: cas.unwrap_or(0),
             session: session.to_owned(),
         };
-        if self.request.body.len() > MAX_VALUE_BYTES {
-            return Err(refusal(413, &value_too_large(self.request.body.len())));
-        }
+        self.check_size("value")?;
         let value = Bytes(self.body(|| self.apply(op.clone()))?.to_vec());
         self.apply(KvOperation { value, ..op })
     }
@@ -227,17 +224,26 @@ impl<'a> ConsulRequest<'a> {
     fn txn(&self) -> PlanResult {
         self.only("PUT")?;
         self.check_write(&[])?;
-        let bytes = self.request.body.len();
-        if bytes > MAX_VALUE_BYTES {
-            // Terraform looks for "too large", and Vault for "is too large".
-            return Err(refusal(
-                413,
-                &format!("the request body is too large: {bytes} bytes, the limit is {MAX_VALUE_BYTES}"),
-            ));
-        }
+        self.check_size("request body")?;
         let call =
             |ops| self.call("Holdfast.KVTxn", &KvWriteRequest { ops, write: self.write() }, ConsulRendering::Txn);
-        call(bodies::operations(self.body(|| call(Vec::new()))?)?)
+        let ops = bodies::operations(self.body(|| call(Vec::new()))?)?;
+        let has = |is: fn(KvVerb) -> bool| ops.iter().filter_map(|op| KvVerb::from_word(&op.verb)).any(is);
+        // A large body is read only once its call has begun as a write.
+        if has(KvVerb::changes) || !has(KvVerb::reads) || self.request.body.len() > SMALL_BODY_BYTES {
+            return call(ops);
+        }
+        let query = QueryOptions { min_query_index: 0, ..self.read()? };
+        self.call("Holdfast.KVTxnRead", &KvTxnReadRequest { ops, query }, ConsulRendering::TxnRead)
+    }
+
+    fn check_size(&self, what: &str) -> Result<(), Refusal> {
+        let (bytes, ConsulAgent { name, max_value_bytes, .. }) = (self.request.body.len(), &*self.info.agent);
+        if bytes > *max_value_bytes {
+            Err(refusal(413, &too_large(what, bytes, *max_value_bytes, name)))
+        } else {
+            Ok(())
+        }
     }
 
     fn session(&self, rest: &str) -> PlanResult {
@@ -247,7 +253,7 @@ impl<'a> ConsulRequest<'a> {
             ("renew" | "destroy" | "info", "") => Err(refusal(400, "Missing session")),
             ("create", "") => {
                 self.only("PUT")?;
-                let arguments = bodies::session(&self.request.body, &self.info.agent.name, self.write())?;
+                let arguments = bodies::session(&self.request.body, &self.info.agent, self.write())?;
                 self.call("Holdfast.KVSessionCreate", &arguments, ConsulRendering::SessionId)
             }
             ("renew", _) => {
@@ -263,21 +269,18 @@ impl<'a> ConsulRequest<'a> {
                 let arguments = KvSessionReadRequest { id: id.to_owned(), query: self.read()? };
                 self.call("Holdfast.KVSessionRead", &arguments, ConsulRendering::Sessions)
             }
+            ("node", "") => Err(refusal(400, "Missing node name")),
+            ("node", name) => {
+                self.only("GET")?;
+                let arguments = KvSessionNodeRequest { node: name.to_owned(), query: self.read()? };
+                self.call("Holdfast.KVSessionNode", &arguments, ConsulRendering::Sessions)
+            }
             ("list", "") => {
                 self.only("GET")?;
                 self.call("Holdfast.KVSessionList", &GenericRequest { query: self.read()? }, ConsulRendering::Sessions)
             }
             _ => Err(self.not_served()),
         }
-    }
-
-    /// Answers `agent/self`, which needs no token. `consul lock` reads the name, and Patroni the least TTL.
-    fn agent_self(&self) -> PlanResult {
-        self.only("GET")?;
-        let ConsulAgent { name, datacenter } = &*self.info.agent;
-        let config = serde_json::json!({ "NodeName": name, "Datacenter": datacenter, "SessionTTLMin": nanos(MIN_TTL) });
-        let json = serde_json::json!({ "Config": config }).to_string();
-        Ok(Plan::Reply(json_reply(200, json, self.query.has("pretty"))))
     }
 }
 

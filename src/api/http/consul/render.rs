@@ -3,7 +3,8 @@
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
-    KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
+    KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
+    KvWriteResponse,
 };
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{
@@ -40,6 +41,8 @@ pub enum ConsulRendering {
     Sessions,
     /// The constant `true`.
     True,
+    /// The results or the errors of a transaction that only reads.
+    TxnRead,
 }
 
 /// Renders the reply of a successful call.
@@ -50,13 +53,18 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         write(&mut out);
         json_bytes_reply(200, out.into_bytes(), pretty)
     };
+    let txn = |results: &[KvEntry], errors: &[KvTxnError]| HttpReply {
+        status: if errors.is_empty() { 200 } else { 409 },
+        ..written(&|out| push_outcome(results, errors, out))
+    };
     Ok(match kind {
         ConsulRendering::Entries | ConsulRendering::Names { .. } if body.len() > DECODED_BYTES_MAX => {
             long_list(body, pretty)?
         }
         ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {
-            let KvReadResponse { mut entries, keys, meta } = Msg::from_bytes(body)?;
+            let KvReadResponse { mut entries, keys, location, meta } = Msg::from_bytes(body)?;
             let reply = match kind {
+                _ if !location.is_empty() => super::paths::moved(location),
                 ConsulRendering::Names { may_be_empty } if may_be_empty || !keys.is_empty() => {
                     written(&|out| push_list(&keys, out, |key, out| _ = out.text(key.as_bytes())))
                 }
@@ -68,19 +76,13 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         }
         ConsulRendering::Applied => json(200, KvWriteResponse::from_bytes(body)?.applied.to_string()),
         ConsulRendering::Txn => {
-            let outcome = KvWriteResponse::from_bytes(body)?.outcome;
-            if let Some(error) = outcome.error {
-                let mut out = format!("{{\"Results\":null,\"Errors\":[{{\"OpIndex\":{},\"What\":", error.op_index);
-                push_json_string(&error.what, &mut out);
-                return Ok(json(409, out + "}]}"));
-            }
-            written(&|out| {
-                push_list(&outcome.results, out.raw("{\"Results\":"), |entry, out| {
-                    push_entry(entry, out.raw("{\"KV\":"));
-                    out.raw("}");
-                });
-                out.raw(",\"Errors\":null}");
-            })
+            let KvWriteResponse { errors, outcome, .. } = Msg::from_bytes(body)?;
+            // A server of an earlier version reports only the first error.
+            txn(&outcome.results, if errors.is_empty() { outcome.error.as_slice() } else { &errors })
+        }
+        ConsulRendering::TxnRead => {
+            let KvTxnReadResponse { results, errors, meta } = Msg::from_bytes(body)?;
+            with_meta(txn(&results, &errors), &meta)
         }
         ConsulRendering::SessionId => {
             let mut out = "{\"ID\":".to_owned();
@@ -170,6 +172,21 @@ fn push_list<T>(items: &[T], out: &mut JsonBuffer, push: impl Fn(&T, &mut JsonBu
     out.raw("]");
 }
 
+fn push_outcome(results: &[KvEntry], errors: &[KvTxnError], out: &mut JsonBuffer) {
+    if errors.is_empty() {
+        push_list(results, out.raw("{\"Results\":"), |entry, out| {
+            push_entry(entry, out.raw("{\"KV\":"));
+            out.raw("}");
+        });
+        out.raw(",\"Errors\":null}");
+    } else {
+        push_list(errors, out.raw("{\"Results\":null,\"Errors\":"), |error, out| {
+            out.raw("{\"OpIndex\":").unsigned(error.op_index).raw(",\"What\":").text(error.what.as_bytes()).raw("}");
+        });
+        out.raw("}");
+    }
+}
+
 fn push_entry(entry: &KvEntry, out: &mut JsonBuffer) {
     out.raw("{\"LockIndex\":").unsigned(entry.lock_index).raw(",\"Key\":").text(entry.key.as_bytes());
     out.raw(",\"Flags\":").unsigned(entry.flags).raw(",\"Value\":");
@@ -202,7 +219,8 @@ fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
         out.raw("\"").raw(name).raw("\":").text(value.as_bytes()).raw(",");
     }
     out.numbers(|out| out.raw("\"LockDelay\":").signed(session.lock_delay));
-    out.raw(",\"NodeChecks\":[],\"ServiceChecks\":null");
+    out.raw(",\"NodeChecks\":").raw(if session.node_id.is_some() { "[\"serfHealth\"]" } else { "[]" });
+    out.raw(",\"ServiceChecks\":null");
     push_indexes(session.create_index, session.create_index, out);
 }
 

@@ -23,8 +23,10 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
             });
             levels.min().unwrap_or(Shortage::Reserve)
         }
-        Command::KvApply(op) => kv_refused_from(op),
-        Command::KvTxn { ops } => ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve),
+        Command::KvApply(op) | Command::KvDeleteTree { op, .. } => kv_refused_from(op),
+        Command::KvTxn { ops } | Command::KvTransact { ops } => {
+            ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve)
+        }
         Command::LockRenew(_)
         | Command::KvSessionRenew { .. }
         | Command::NodeUpdateStatus { .. }

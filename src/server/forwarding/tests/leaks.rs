@@ -166,7 +166,8 @@ impl World {
         let from: &[&str] = if self.rng.below(3) == 0 { &all } else { &FAVOURED };
         let (method, path) = (pick(&mut self.rng, from), self.any_path());
         let op = pick(&mut self.rng, &["set", "cas", "cas", "delete-cas", "delete", "lock-acquire", "lock-release"]);
-        let verb = pick(&mut self.rng, &["set", "cas", "delete-cas", "check-index", "check-not-exists"]);
+        let verb =
+            pick(&mut self.rng, &["set", "cas", "delete-cas", "check-index", "check-not-exists", "get", "get-tree"]);
         let var = json!({ "Path": path, "Items": { "k": "mine" }, "ModifyIndex": 1 });
         let fields = json!({
             "Path": path, "Key": path, "Prefix": "", "Op": op, "Var": var, "NodeID": NODE, "AccessorID": "root",

@@ -66,6 +66,10 @@ impl Agent {
         }
     }
 
+    pub(super) fn node_address(&self) -> Option<IpAddr> {
+        self.host.address
+    }
+
     pub(super) fn setup(&self) -> &NodeSetup {
         &self.host.setup
     }

@@ -122,6 +122,11 @@ impl NodeAgent {
         self.pings.accepted_at
     }
 
+    /// Returns the node's address, once it has been found.
+    pub(in crate::server) fn node_address(&self) -> Option<IpAddr> {
+        self.agent.as_ref()?.node_address()
+    }
+
     /// Whether the agent has yet to stop, or its last heartbeat has not been answered.
     pub(in crate::server) fn is_active(&self) -> bool {
         self.agent.is_some() || !self.calls.is_empty()

@@ -76,7 +76,7 @@ fn replay(case: &Case<'_>, violations: &mut Vec<String>) -> Vec<Version> {
 fn operations_of(step: &Step) -> &[KvOp] {
     match &step.command {
         Command::KvApply(op) => std::slice::from_ref(op),
-        Command::KvTxn { ops } => ops,
+        Command::KvTxn { ops } | Command::KvTransact { ops } => ops,
         _ => &[],
     }
 }

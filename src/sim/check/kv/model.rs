@@ -30,7 +30,7 @@ impl Model {
     pub(super) fn apply(&mut self, step: &Step) -> Option<bool> {
         match &step.command {
             Command::KvApply(op) => return Some(self.operate(op, step)),
-            Command::KvTxn { ops } => {
+            Command::KvTxn { ops } | Command::KvTransact { ops } => {
                 let mut changed = self.clone();
                 let applies = ops.iter().all(|op| changed.operate(op, step));
                 if applies {
@@ -100,7 +100,8 @@ impl Model {
             && self.sessions.contains_key(&op.session)
             && self.delays.get(&*op.key).is_none_or(|until| *until <= step.time);
         let applies = match op.verb {
-            KvVerb::Set | KvVerb::Delete | KvVerb::DeleteTree => true,
+            KvVerb::Set | KvVerb::Delete | KvVerb::DeleteTree | KvVerb::GetTree | KvVerb::GetOrEmpty => true,
+            KvVerb::Get => old.is_some(),
             KvVerb::Cas => row.modify_index == op.index,
             KvVerb::DeleteCas => old.is_none() || row.modify_index == op.index,
             KvVerb::CheckIndex => old.is_some() && row.modify_index == op.index,

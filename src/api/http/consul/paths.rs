@@ -1,0 +1,77 @@
+//! Handles Consul's paths that have redundant slashes or dots, arrive at the wrong port, or are not served.
+//!
+//! Consul 1.7.3 redirects every request for an unclean path. Here only reads are redirected: Go's client repeats a
+//! redirected write as a GET, and a recursive delete of `app/$UNSET/` must not become one of `app/`.
+
+use crate::api::http::HttpInfo;
+use crate::api::http::reply::text_reply;
+use crate::api::http::routes::cleaned;
+use crate::wire::body::kv::KvRedirect;
+use crate::wire::http::{HttpReply, HttpRequest};
+
+/// Maximum length of a word of a route, in bytes. It is less than that of a token.
+const WORD_BYTES_MAX: usize = 24;
+
+/// Returns the clean form of a key or prefix, if that differs. The server decides, since either may be stored.
+pub(super) fn alternative(key: &str, query: &str) -> Option<KvRedirect> {
+    if !key.starts_with(['/', '.']) && !key.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/.")) {
+        return None;
+    }
+    let clean = cleaned(&format!("/{key}"))?.split_off(1);
+    let mut path = "/v1/kv/".to_owned();
+    for byte in clean.bytes() {
+        match byte.is_ascii_alphanumeric() || b"/-._~:".contains(&byte) {
+            true => path.push(char::from(byte)),
+            false => path.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    (clean != key).then(|| KvRedirect { key: clean, location: with_query(path, query) })
+}
+
+fn with_query(path: String, query: &str) -> String {
+    if query.is_empty() { path } else { format!("{path}?{query}") }
+}
+
+/// Returns Consul's redirect.
+pub(super) fn moved(location: String) -> HttpReply {
+    let reply = text_reply(301, "the path has a doubled slash, or a part . or ..");
+    reply.with_headers([("Location", location)])
+}
+
+/// Redirects a read whose route is unclean.
+pub(super) fn redirect_route(request: &HttpRequest) -> Option<HttpReply> {
+    let path = cleaned(&request.path).filter(|path| request.method == "GET" && path.starts_with("/v1/"))?;
+    Some(moved(with_query(path, &request.query)))
+}
+
+/// Refuses one of Consul's paths at the ordinary HTTP port. Clients would take a 404 for a missing key.
+pub(in crate::api::http) fn at_wrong_port(path: &str) -> Option<HttpReply> {
+    let mut words = path.strip_prefix("/v1/")?.split('/');
+    let is_consuls = matches!(
+        (words.next()?, words.next()),
+        ("kv" | "txn", _)
+            | ("session" | "catalog" | "health", Some(_))
+            | ("agent", Some("service" | "services" | "check" | "checks"))
+    );
+    let text =
+        "this path belongs to Consul's API, which is served at the port of listen.consul; see holdfast-consul(7)";
+    is_consuls.then(|| text_reply(501, text))
+}
+
+/// Returns the route of a request for Consul's API that was refused as not served, without keys, names and IDs.
+pub(crate) fn unserved_route(request: &HttpRequest, info: &HttpInfo, reply: &HttpReply) -> Option<String> {
+    if reply.status != 501 || (!info.is_consul && at_wrong_port(&request.path).is_none()) {
+        return None;
+    }
+    let words = request.path.strip_prefix("/v1/")?.split('/');
+    let count = match words.clone().next()? {
+        "kv" | "query" => 1,
+        "agent" | "operator" => 3,
+        _ => 2,
+    };
+    let is_word = |word: &&str| {
+        word.len() <= WORD_BYTES_MAX && word.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'-')
+    };
+    let route: Vec<&str> = words.take(count).take_while(is_word).collect();
+    is_word(&request.method.as_str()).then(|| format!("{} /v1/{}", request.method, route.join("/")))
+}

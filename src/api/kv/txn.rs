@@ -1,0 +1,123 @@
+//! Holdfast.KVTxn, and Holdfast.KVTxnRead for a transaction that changes nothing and so needs no log entry.
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::state::acl::rules::VarCapability;
+use crate::state::kv::txn::{KvResult, KvResults};
+use crate::state::{ApplyResult, State};
+use crate::wire::body::kv::{
+    KvEntry, KvOperation, KvTxnError, KvTxnOutcome, KvTxnReadRequest, KvTxnReadResponse, KvWriteRequest,
+    KvWriteResponse, MAX_KEY_BYTES, MAX_TXN_OPS,
+};
+use crate::wire::body::operator::WriteOnly;
+use crate::wire::body::query::WriteMeta;
+use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::entry::Command;
+use crate::wire::entry::kv::{KvOp, KvVerb};
+
+use super::read::LIST_BYTES_MAX;
+use super::write::{check, check_quota, permissions_of, prepare, too_large};
+use super::{Permissions, open};
+
+/// Returns the error text for a transaction with this many operations.
+pub(in crate::api) fn too_many_operations(count: usize) -> String {
+    format!("Transaction contains too many operations ({count} > {MAX_TXN_OPS})")
+}
+
+/// Validates the operations, and returns their verbs.
+fn check_all(ops: &[KvOperation], ctx: &Ctx) -> Result<Vec<KvVerb>, HandlerError> {
+    if ops.len() > MAX_TXN_OPS {
+        return Err(coded(413, too_many_operations(ops.len())));
+    }
+    let bytes: usize = ops.iter().map(|op| op.key.len() + op.value.0.len()).sum();
+    // Any single write fits.
+    let limit = ctx.server.consul_max_value_bytes + MAX_KEY_BYTES;
+    if bytes > limit {
+        return Err(coded(413, too_large("transaction", bytes, limit, &ctx.server.name)));
+    }
+    let numbered =
+        |(nth, op)| check(op, ctx).map_err(|(status, text)| coded(status, format_args!("operation {nth}: {text}")));
+    ops.iter().enumerate().map(numbered).collect()
+}
+
+/// Holdfast.KVTxn.
+pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvWriteRequest = arguments(request)?;
+    let permissions = permissions_of(&args, state, ctx)?;
+    let mut ops: Vec<KvOp> = Vec::new();
+    for (verb, requested) in check_all(&args.ops, ctx)?.into_iter().zip(&args.ops) {
+        if verb == KvVerb::DeleteTree {
+            let mut written = ops.iter().filter(|op| op.verb.writes() && op.key.starts_with(&requested.key));
+            permissions.access.require(written.all(|op| permissions.allow(&op.key, VarCapability::Destroy)))?;
+        }
+        // A write of an equal value keeps the key's index, so a later condition on that index compares the values.
+        let compares_index = matches!(verb, KvVerb::Cas | KvVerb::DeleteCas);
+        if compares_index && ops.iter().any(|op| op.verb.writes() && *op.key == *requested.key) {
+            permissions.access.require(permissions.allow(&requested.key, VarCapability::Read))?;
+        }
+        ops.push(prepare(verb, requested, &permissions, state, ctx)?);
+    }
+    check_quota(&ops, state, ctx)?;
+    // The server replaces the older command with the newer one if every member supports that.
+    let command =
+        if ops.iter().any(|op| op.verb.reads()) { Command::KvTransact { ops } } else { Command::KvTxn { ops } };
+    Ok(Outcome::Propose { command, finish: Finish::KvWrite })
+}
+
+/// Holdfast.KVTxnRead. Like a list, `get-tree` omits the keys that the caller may not read.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvTxnReadRequest = arguments(request)?;
+    let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
+    permissions
+        .access
+        .require(permissions.access.acl.allows_some_variable(permissions.namespace, VarCapability::Read))?;
+    let mut reply = KvTxnReadResponse { meta: query_meta(ctx, state.kv_index().0.max(1)), ..Default::default() };
+    let mut bytes = 0;
+    for ((op_index, verb), requested) in (0..).zip(check_all(&args.ops, ctx)?).zip(&args.ops) {
+        let op = match verb {
+            _ if verb.changes() => return Err(coded(400, format_args!("operation {op_index}: it changes keys"))),
+            KvVerb::GetTree => KvOp { verb, key: requested.key.as_str().into(), ..KvOp::default() },
+            _ => prepare(verb, requested, &permissions, state, ctx)?,
+        };
+        let results = state.kv_results(&op, |key| permissions.allow(key, VarCapability::Read));
+        let Ok(results) = results.map_err(|what| reply.errors.push(KvTxnError { op_index, what })) else { continue };
+        for result in results {
+            bytes += result.read_bytes();
+            if bytes > LIST_BYTES_MAX as u64 {
+                return Err(coded(400, format_args!("the results exceed the limit of {LIST_BYTES_MAX} bytes")));
+            }
+            reply.results.push(entry(&result, ctx)?);
+        }
+    }
+    if !reply.errors.is_empty() {
+        reply.results.clear();
+    }
+    Ok(body(&reply))
+}
+
+fn entry(result: &KvResult, ctx: &Ctx) -> Result<KvEntry, HandlerError> {
+    Ok(result.row.entry(open(&result.row, ctx)?))
+}
+
+/// The reply of Holdfast.KVTxn.
+pub(super) fn finish(outcome: &KvResults, index: Index, ctx: &Ctx) -> HandlerResult {
+    let results: Option<Vec<KvEntry>> = outcome.results.iter().map(|result| entry(result, ctx).ok()).collect();
+    // Any other error would tell the caller that nothing was written.
+    let lost = || format!("{OUTCOME_UNKNOWN}: applied at index {index}, but the values that it read are not available");
+    let results = results.filter(|_| !outcome.is_lost).ok_or_else(lost)?;
+    let bare = |error: &KvTxnError| KvTxnError { what: without_prefixes(&error.what).to_owned(), ..*error };
+    let errors: Vec<KvTxnError> = outcome.errors.iter().map(bare).collect();
+    let outcome = KvTxnOutcome { results, error: errors.first().cloned() };
+    Ok(body(&KvWriteResponse { applied: errors.is_empty(), errors, outcome, meta: WriteMeta { index: index.0 } }))
+}
+
+/// Whether the caller of a replay may, with its present permissions, read all that a stored result has read.
+pub(in crate::api) fn may_replay(result: &ApplyResult, request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
+    let ApplyResult::KvResults(outcome) = result else { return true };
+    let permissions =
+        arguments::<WriteOnly>(request).ok().and_then(|args| Permissions::of(&args.write.auth_token, state, ctx).ok());
+    let may_read = |key: &str| permissions.as_ref().is_some_and(|now| now.allow(key, VarCapability::Read));
+    outcome.results.iter().all(|result| !result.is_read || may_read(&result.row.key))
+}

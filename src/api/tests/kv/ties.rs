@@ -1,0 +1,81 @@
+//! Sessions without a TTL.
+
+use super::*;
+use crate::wire::body::node_agent::PINGS;
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
+
+fn register(world: &mut World) {
+    let node = map(&[
+        ("ID", text(NODE)),
+        ("SecretID", text(SECRET)),
+        ("Name", text("web1")),
+        ("Datacenter", text("dc1")),
+        ("Status", text("ready")),
+        ("Attributes", texts(&[(PINGS, "true")])),
+    ]);
+    assert!(!world.write(Command::NodeRegister { node: Raw(node.into()) }).result.is_refusal());
+}
+
+fn open(world: &mut World, secret: Option<&str>) -> CallResult {
+    world.ctx.seed += 1;
+    let agent =
+        secret.map(|secret| KvSessionAgent { node_id: NODE.into(), secret_id: secret.into(), ..Default::default() });
+    let request = KvSessionCreateRequest { without_ttl: true, agent, ..Default::default() };
+    world.call_bytes("Holdfast.KVSessionCreate", &request.to_bytes())
+}
+
+fn tied_world() -> (World, Arc<str>) {
+    let mut world = world();
+    register(&mut world);
+    let id = open(&mut world, Some(SECRET)).body::<KvSessionCreateResponse>().id;
+    (world, id)
+}
+
+fn set(world: &mut World, contact: Contact, status: &str) {
+    let node_index = world.state.node(NODE).unwrap().create_index;
+    let updates = vec![LivenessUpdate { node_id: NODE.into(), node_index, contact, ..Default::default() }];
+    world.write(Command::LivenessSet { updates });
+    world.write(Command::NodeUpdateStatus {
+        node_id: NODE.into(),
+        status: status.into(),
+        event: None,
+        updated_at: 0,
+        identity_signing_key_id: String::new(),
+        expected_modify_index: None,
+    });
+    world.reload_kv();
+}
+
+#[test]
+fn a_session_ends_with_its_node_but_not_in_a_mass_silence() {
+    let (mut world, id) = tied_world();
+    let untied = open(&mut world, None).body::<KvSessionCreateResponse>().id;
+    for secret in ["", OTHER_SECRET] {
+        assert!(open(&mut world, Some(secret)).error().starts_with("Missing node registration"));
+    }
+    for (contact, status) in [(Contact::MassSilent, "down"), (Contact::Heard, "down"), (Contact::Silent, "ready")] {
+        set(&mut world, contact, status);
+        assert!(world.state.next_kv_due().is_none() && !world.expires(&id, 9_000_000 * SECOND), "{contact:?}");
+    }
+    set(&mut world, Contact::Silent, "down");
+    assert!(open(&mut world, Some(SECRET)).error().contains("critical"));
+    world.write(Command::KvSessionRenew { id: id.to_string() });
+    assert!(world.expires(&id, 0) && !world.expires(&untied, 0) && world.state.kv_session_node(&id).is_none());
+}
+
+#[test]
+fn after_a_restore_without_its_node_a_session_waits_for_the_agent() {
+    for returns in [true, false] {
+        let (mut world, id) = tied_world();
+        world.restore(&world.state.clone());
+        world.restore(&State::new());
+        world.reload_kv();
+        assert!(!world.expires(&id, 299 * SECOND));
+        if returns {
+            register(&mut world);
+            assert!(!world.expires(&id, 999 * SECOND));
+            world.write(Command::NodeDeregister { node_ids: vec![NODE.into()] });
+        }
+        assert!(world.expires(&id, 999 * SECOND));
+    }
+}

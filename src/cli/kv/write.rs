@@ -1,0 +1,151 @@
+//! `holdfast kv put` and `delete`.
+
+use std::io::Write;
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+
+use crate::cli::args::NO_VALUE;
+use crate::cli::{Context, Exit, Failure, output, read_bytes};
+use crate::console::log_line;
+use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
+use crate::wire::entry::kv::KvVerb;
+use crate::wire::msgpack::Bytes;
+
+use super::read::{has_keys, missing, pages, peek, resolve_prefix};
+use super::{confirm, keys, operation};
+
+/// Returns the bytes that the argument VALUE stands for, or `None` if it was left out.
+pub(super) fn value_of(typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, Failure> {
+    let bytes = match typed.strip_prefix('@').or((typed == "-").then_some(typed)) {
+        None if typed == NO_VALUE => return Ok(None),
+        None => typed.into(),
+        // Text that does not look like a file's name may be a secret that begins with @.
+        Some(file) if file != "-" && !file.contains(['/', '.']) && !Path::new(file).exists() => {
+            let remedy = "for a value that begins with @, write - and give it on standard input";
+            return Err(Failure::Usage(format!("the file named for the value does not exist; {remedy}")));
+        }
+        Some(file) => read_bytes(Path::new(file))?,
+    };
+    if bytes.is_empty() && !typed.is_empty() {
+        // The command that should have produced the value may have failed.
+        log_line("warning: the input for the value is empty");
+    }
+    if !is_base64 {
+        return Ok(Some(bytes));
+    }
+    let text: Vec<u8> = bytes.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    STANDARD.decode(text).map(Some).map_err(|_| Failure::Usage("the value is not in base64".to_owned()))
+}
+
+fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {
+    Ok(context.client().call("Holdfast.KVApply", &KvWriteRequest { ops: vec![op], write: context.write() })?)
+}
+
+/// Applies an operation and returns its index. Fails if its condition does not hold.
+fn apply(context: &Context, op: KvOperation) -> Result<u64, Failure> {
+    let why = match KvVerb::from_word(&op.verb) {
+        Some(KvVerb::Lock) => format!("another session holds {:?}, or its lock delay has not passed", op.key),
+        Some(KvVerb::Unlock) => format!("the session does not hold {:?}", op.key),
+        _ => format!("the ModifyIndex of {:?} is not {}", op.key, op.index),
+    };
+    let reply = attempt(context, op)?;
+    if reply.applied { Ok(reply.meta.index) } else { Err(Failure::Other(format!("nothing was changed: {why}"))) }
+}
+
+/// Asks or warns before a change to a key that a session holds.
+fn check_holder(stored: Option<&KvEntry>, action: &str, asks: bool) -> Result<(), Failure> {
+    let Some(KvEntry { key, session: Some(id), .. }) = stored else { return Ok(()) };
+    let text = format!("{key:?} is a lock that the Consul session {} holds", output::clean(id));
+    if asks {
+        return confirm(&format!("{text}. {action} it?"));
+    }
+    log_line(&format!("warning: {text}"));
+    Ok(())
+}
+
+pub(super) fn put(
+    context: &Context,
+    out: &mut dyn Write,
+    mut op: KvOperation,
+    value: Option<Vec<u8>>,
+    asks: bool,
+) -> Result<Exit, Failure> {
+    let (key, is_plain) = (op.key.clone(), op.verb == KvVerb::Set.as_word());
+    if op.session.is_empty() {
+        let stored = peek(context, &key)?;
+        // The value may be missing because a shell variable is not set.
+        if value.is_none() && stored.as_ref().is_some_and(|entry| !entry.value.0.is_empty()) {
+            return Err(Failure::Usage(format!("VALUE is missing; to erase the value of {key:?}, write \"\"")));
+        }
+        check_holder(stored.as_ref(), "Overwrite", asks)?;
+        if value.is_none() && is_plain {
+            (op.verb, op.index) = (KvVerb::Cas.as_word().to_owned(), stored.map_or(0, |entry| entry.modify_index));
+        }
+    }
+    if key.contains("//") {
+        log_line(&format!("warning: {key:?} has a doubled slash, and differs from the key without it"));
+    }
+    let index = apply(context, KvOperation { value: Bytes(value.unwrap_or_default()), ..op })?;
+    context.done(out, "Wrote", &key, index)
+}
+
+/// Deletes one key, and says whether it was there.
+pub(super) fn delete(
+    context: &Context,
+    out: &mut dyn Write,
+    key: &str,
+    check_index: Option<u64>,
+    asks: bool,
+) -> Result<Exit, Failure> {
+    let stored = peek(context, key)?;
+    check_holder(stored.as_ref(), "Delete", asks)?;
+    let result = |index: u64, removed: bool| json!({ "name": key, "index": index, "removed": removed });
+    // A deletion at index 0 succeeds only if the key is missing, and needs no permission to read.
+    if stored.is_none()
+        && let KvWriteResponse { applied: true, meta, .. } = attempt(context, operation(KvVerb::DeleteCas, key, None))?
+    {
+        return context.print(
+            out,
+            &result(meta.index, false),
+            &format!("Nothing was deleted: {}", missing(context, key)),
+        );
+    }
+    let verb = if check_index.is_some() { KvVerb::DeleteCas } else { KvVerb::Delete };
+    let index = apply(context, operation(verb, key, check_index))?;
+    context.print(out, &result(index, true), &format!("Deleted {}, index {index}", output::clean(key)))
+}
+
+pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, asks: bool) -> Result<Exit, Failure> {
+    // In a script, `/` may be what is left of `$FOLDER/`. It means all keys only to somebody who is asked.
+    let prefix = if typed == "/" && !asks { typed.to_owned() } else { resolve_prefix(context, typed)? };
+    if asks {
+        confirm(&question(context, &prefix)?)?;
+    } else if !has_keys(context, &prefix)? {
+        log_line(&format!("warning: no key that the token may list begins with {prefix:?}"));
+    }
+    let index = apply(context, operation(KvVerb::DeleteTree, &prefix, None))?;
+    context.done(out, "Deleted the keys under", &prefix, index)
+}
+
+/// Describes the keys under a prefix, with those that are held and those beside the folder that it seems to name.
+fn question(context: &Context, prefix: &str) -> Result<String, Failure> {
+    let (mut count, mut held, mut beside) = (0, 0, None);
+    let folder = format!("{}/", prefix.trim_end_matches('/'));
+    pages(context, KvListRequest { keys_only: true, ..KvListRequest::default() }, prefix, |page| {
+        count += page.keys.len();
+        let mut others = page.keys.iter().filter(|key| ***key != *prefix && !key.starts_with(&folder));
+        beside = beside.take().or_else(|| others.next().cloned());
+        Ok(())
+    })?;
+    // A value that cannot be decrypted must not prevent its deletion.
+    let _ = pages(context, KvListRequest::default(), prefix, |page| {
+        held += page.entries.iter().filter(|entry| entry.session.is_some()).count();
+        Ok(())
+    });
+    let beside = beside.map(|key| format!(", including {key:?}")).unwrap_or_default();
+    let held = if held > 0 { format!("; sessions hold {held}") } else { String::new() };
+    Ok(format!("The token sees {} with the prefix {prefix:?}{beside}{held}. Delete all under it?", keys(count)))
+}

@@ -1,0 +1,102 @@
+//! Configurations and habits that were made for Consul: unclean paths, the wrong port, sessions without a TTL, large
+//! values, and the command line of `consul kv`.
+
+use crate::rig::consul::{Consul, LISTEN, index_of};
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json};
+
+fn start(more: &str) -> (Daemon, Consul) {
+    let daemon = Daemon::start(&format!("{LISTEN}{more}"));
+    let consul = Consul::of(&daemon).ready();
+    (daemon, consul)
+}
+
+#[test]
+fn an_unclean_path_or_the_wrong_port_is_not_a_missing_key() {
+    let (daemon, consul) = start("");
+    assert!(consul.put("app/a%3F", "clean") && consul.put("b/c", "clean") && consul.put("b//c", "as written"));
+    for (path, to) in [
+        ("kv/app//a%3F?raw", "/v1/kv/app/a%3F?raw"),
+        ("kv//app/./?recurse", "/v1/kv/app/?recurse"),
+        ("kv//?keys", "/v1/kv/?keys"),
+        ("/kv/b/c", "/v1/kv/b/c"),
+    ] {
+        let response = consul.get(path);
+        assert_eq!((response.status, response.header("location")), (301, Some(to)));
+    }
+    assert_eq!((consul.get("kv/b//c?raw").text().as_str(), consul.get("kv/b//d").status), ("as written", 404));
+    let index = index_of(&consul.get("kv/app/?recurse"));
+    assert!(consul.done("DELETE", "kv/b//?recurse", "") && consul.get("kv/b//c").status == 301);
+    assert_eq!(index_of(&consul.get("kv/app/?recurse")), index, "the deletion was elsewhere");
+
+    assert_eq!(["acl/info/first", "acl/info/second"].map(|path| consul.get(path).status), [501; 2]);
+    let response = HttpClient::dial(daemon.http).get("/v1/kv/x");
+    assert!(response.status == 501 && response.text().contains("listen.consul"), "{response:?}");
+    daemon.log.until("route=\"GET /v1/kv\"");
+    assert_eq!(daemon.log.lines().iter().filter(|line| line.contains("route=\"GET /v1/acl/info\"")).count(), 1);
+}
+
+#[test]
+fn a_session_without_a_ttl_ends_with_the_node_of_its_agent() {
+    let (server, direct) = start("[heartbeat]\nmin_ttl = \"1s\"\ngrace = \"1s\"\n");
+    let setup = Setup::new("");
+    let node = format!("[node]\nenabled = true\nstate_dir = {:?}\n", setup.folder().join("node"));
+    let relay = setup
+        .config(&format!("role = \"relay\"\nname = \"web1\"\n{LISTEN}[relay]\nservers = [\"{}\"]\n{node}", server.rpc))
+        .start();
+    let agent = Consul::of(&relay);
+    let created =
+        eventually("the node", || Some(agent.request("PUT", "session/create", "")).filter(|it| it.status == 200));
+    let tied = created.json()["ID"].as_str().unwrap().to_owned();
+    let lasting = [agent.session(r#"{"Checks":[]}"#), direct.session(r#"{"Node":"web1","TTL":"0s"}"#)];
+    assert_eq!(agent.request("PUT", "session/create", r#"{"Node":"web2"}"#).status, 400);
+    assert_eq!(agent.get(&format!("session/info/{tied}")).json()[0]["NodeChecks"], json!(["serfHealth"]));
+    assert_eq!(
+        ["web1", "web2"].map(|node| agent.get(&format!("session/node/{node}")).json().as_array().unwrap().len()),
+        [3, 0]
+    );
+    assert!([&agent, &direct].iter().all(|port| port.get("agent/self").json()["Member"]["Addr"] == "127.0.0.1"));
+    assert!(agent.put(&format!("lock?acquire={tied}"), ""));
+    drop(relay);
+    server.log.until(&format!("Consul session ended with its node: id={tied}"));
+    assert!(direct.entry("lock")["Session"].is_null() && lasting.iter().all(|id| direct.renew(id) == 200));
+}
+
+#[test]
+fn the_value_limit_can_be_raised() {
+    let (daemon, consul) = start("[consul]\nmax_value_size = \"600KiB\"\n");
+    assert!(consul.put("k", vec![b'x'; 614_400]));
+    assert!(consul.request("PUT", "kv/k", vec![b'x'; 614_401]).text().contains("consul.max_value_size"));
+    let import = |triples| {
+        let keys = json!([{"key": "first", "value": ""}, {"key": "large", "value": "QUFB".repeat(triples)}]);
+        daemon.holdfast_reads(keys.to_string().as_bytes(), &["kv", "import", "-"])
+    };
+    assert!(import(204_801).failed(2).contains("consul.max_value_size") && consul.entry("first").is_null());
+    import(204_800).ok();
+    let read = consul.request("PUT", "txn?stale", r#"[{"KV":{"Verb":"get","Key":"large"}}]"#);
+    assert!(index_of(&read) > 1 && read.json()["Results"][0]["KV"]["Value"] == "QUFB".repeat(204_800));
+}
+
+#[test]
+fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
+    let (daemon, consul) = start("");
+    let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
+    kv("put -base64 -cas -modify-index=0 /app/a aGk=").ok();
+    kv("put app/empty").ok();
+    kv("put app/a").failed(2);
+    kv("get").failed(2);
+    assert!(!kv("put app/a @hunter2").failed(2).contains("hunter2"));
+    assert_eq!(kv("delete -recurse /").status, Some(0));
+    assert!(kv("delete app").ok().contains("Nothing was deleted"));
+    assert!(kv(r#"import --dry-run [{"key":"app/a","value":""}]"#).ok().starts_with("differs  app/a\n"));
+    assert_eq!(kv("get -recurse").ok(), "app/a:hi\napp/empty:\n");
+    assert_eq!(kv("get -keys").ok(), "app/\n");
+    assert_eq!(kv("get /app//a").ok(), "hi");
+    let file = daemon.setup.folder().join("keys.json").display().to_string();
+    kv(&format!("export --out {file} app")).ok();
+    kv(&format!("export --out {file} none")).failed(1);
+    assert_eq!(kv(&format!("import @{file}")).ok(), "Imported 2 keys\n");
+    let id = consul.session("");
+    kv(&format!("put -release -session={id} lock")).failed(1);
+    kv(&format!("put -acquire -session {id} lock")).ok();
+    assert_eq!(consul.entry("lock")["Session"], id);
+}

@@ -306,7 +306,7 @@ impl Extract {
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
         let Extract { mut subject, token, .. } = self;
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
-        if method.starts_with("Holdfast.KV") {
+        if method.starts_with("Holdfast.KV") || method == "Holdfast.Catalog" {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
         }
         // People give the secret of a token where its accessor is wanted.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use crate::state::node::Node;
 use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
+use crate::wire::body::catalog::view;
 use crate::wire::body::query::{QueryOptions, has_filter};
 use crate::wire::msgpack::{Decoder, Msg};
 use crate::wire::patch::text_at;
@@ -106,6 +107,15 @@ pub(super) fn one_service(body: &[u8], state: &State) -> bool {
     let service = text_at(body, &["ServiceName"]).map(|name| state.service(namespace, name));
     let is_small = service.is_some_and(|found| found.is_none_or(|it| it.counts.all() <= SMALL_STATE_ROWS));
     is_small && namespace != "*" && !has_filter(body)
+}
+
+/// Whether a read of Consul's catalog is small. The namespace is not known here, so namesakes in others count too.
+pub(super) fn catalog(body: &[u8], state: &State) -> bool {
+    if !matches!(text_at(body, &["View"]), Some(view::SERVICE | view::SERVICE_HEALTH | view::ENDPOINTS)) {
+        return is_small_scan(body, state);
+    }
+    let services = state.services_named(text_at(body, &["Name"]).unwrap_or_default()).take(SMALL_STATE_ROWS + 1);
+    services.map(|service| service.counts.all()).sum::<usize>() <= SMALL_STATE_ROWS && !has_filter(body)
 }
 
 /// Whether a list of variables is small.

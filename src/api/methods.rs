@@ -215,6 +215,8 @@ methods! {
     "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
+    "Holdfast.AgentService" Light => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;

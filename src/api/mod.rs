@@ -12,6 +12,7 @@ pub mod auth;
 mod check_and_set;
 mod compat;
 pub(crate) mod cost;
+pub(crate) mod dns;
 pub mod event;
 pub mod http;
 pub(crate) mod kv;
@@ -26,7 +27,7 @@ pub(crate) mod quotas;
 pub(crate) mod replay;
 mod search;
 mod server_info;
-mod service;
+pub(crate) mod service;
 pub mod session;
 pub(crate) mod stream_error;
 mod stubs;
@@ -382,6 +383,8 @@ pub struct Ctx {
     pub signer: Option<Arc<auth::identity::Signer>>,
     /// Whether a member may run a build that reads the registration index of a node identity only from a claim of its own.
     pub has_older_members: bool,
+    /// Whether all members can store the instances that programs register.
+    pub supports_registrations: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -433,6 +436,7 @@ impl Ctx {
             passes: Arc::default(),
             signer: None,
             has_older_members: false,
+            supports_registrations: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

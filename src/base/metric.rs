@@ -92,6 +92,8 @@ metrics! {
         "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
     RelayStaleLookups: Counter "holdfast.relay.stale_lookups" "holdfast_relay_stale_lookups_total" Some("outcome"),
         "Lookups of services that the servers did not answer in time, by what they got: stale, cached, failed.";
+    DnsAnswers: Counter "holdfast.dns.answers" "holdfast_dns_answers_total" Some("outcome"),
+        "DNS responses: current, old, failed or denied for a service, and other for any other question.";
     RelayLookupCacheBytes: Gauge "holdfast.relay.lookup_cache_bytes" "holdfast_relay_lookup_cache_bytes" None,
         "Size of the results of lookups that this relay keeps. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,

@@ -1,5 +1,6 @@
 //! The description of a service and its check, and the limits that both the configuration and the servers enforce.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,6 +13,8 @@ pub(crate) const SERVICES_PER_NODE_MAX: usize = 256;
 /// Maximum length of the reason why a check fails, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 63;
+const ID_BYTES_MAX: usize = 256;
+const META_PAIRS_MAX: usize = 64;
 const TAGS_MAX: usize = 64;
 const TAG_BYTES_MAX: usize = 1024;
 /// Maximum size of all tags of an instance, which keeps a node's instances within one log entry.
@@ -132,13 +135,17 @@ impl fmt::Debug for Probe {
     }
 }
 
-/// Checks the name of a service. The rule is that of a DNS label.
+/// Checks the name of a service. The rule is that of a DNS label, with inner underscores.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        && !name.starts_with('-')
-        && !name.ends_with('-');
-    if is_label { Ok(()) } else { Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and inner hyphens")) }
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+        && !name.starts_with(['-', '_'])
+        && !name.ends_with(['-', '_']);
+    if is_label {
+        Ok(())
+    } else {
+        Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and inner hyphens or underscores"))
+    }
 }
 
 /// Parses the address of an instance. Host names are refused, because CoreDNS drops a service that has one.
@@ -161,4 +168,21 @@ pub(crate) fn check_tags(tags: &[String]) -> Result<(), String> {
         Some(at) => Err(format!("tag {} must have 1 to {TAG_BYTES_MAX} bytes and no control character", at + 1)),
         None => Ok(()),
     }
+}
+
+/// Checks the ID that a program gives an instance or a check.
+pub(crate) fn check_id(id: &str) -> Result<(), String> {
+    let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
+    if is_valid { Ok(()) } else { Err(format!("an ID has 1 to {ID_BYTES_MAX} bytes and no control character")) }
+}
+
+/// Checks the metadata of an instance, which shares its space with the tags.
+pub(crate) fn check_meta(meta: &BTreeMap<String, String>, tags: &[String]) -> Result<(), String> {
+    let bytes: usize = meta.keys().chain(meta.values()).chain(tags).map(String::len).sum();
+    if meta.len() > META_PAIRS_MAX || bytes > ALL_TAGS_BYTES_MAX {
+        return Err(format!(
+            "an instance has at most {META_PAIRS_MAX} pairs, and {ALL_TAGS_BYTES_MAX} bytes with its tags"
+        ));
+    }
+    if meta.contains_key("") { Err("a key must not be empty".to_owned()) } else { Ok(()) }
 }

@@ -18,6 +18,9 @@ struct Args {
     /// Run a single server on loopback, with its data in a temporary directory
     #[arg(long)]
     dev: bool,
+    /// With --dev: also run a node agent, with Consul's API on port 4650 and DNS on port 4653
+    #[arg(long, requires = "dev", conflicts_with_all = ["config", "test"])]
+    agent: bool,
     /// Read the configuration from FILE
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -98,6 +101,7 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         return check(&source);
     }
     match signals {
+        Ok(signals) if args.agent => daemon::run_with_agent(&source, signals),
         Ok(signals) => daemon::run(&source, signals),
         Err(error) => {
             eprintln!("holdfastd: cannot catch signals: {error}");

@@ -29,7 +29,7 @@ impl fmt::Debug for Assignment {
 
 impl Assignment {
     /// Returns the key and the value, or `None` if either the key or the `=` is missing.
-    pub(super) fn split(&self) -> Option<(&str, &str)> {
+    pub(crate) fn split(&self) -> Option<(&str, &str)> {
         let (name, text) = self.0.split_once('=')?;
         Some((name.trim(), text.trim())).filter(|(name, _)| !name.is_empty())
     }

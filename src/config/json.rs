@@ -31,6 +31,8 @@ impl Config {
             "ConsulMaxConnsPerClient": self.consul_max_conns_per_client,
             "ConsulMaxValueSize": self.consul_max_value_bytes,
             "ConsulNamespace": self.consul_namespace,
+            "DNSAddress": self.listen_dns.map(|address| address.to_string()),
+            "DNSTokenFile": path_text(&self.dns_token_file),
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
             "NewNodesPerClient": self.new_nodes_per_client,

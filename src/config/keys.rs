@@ -53,7 +53,8 @@ pub const KEYS: &[Key] = &[
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
     key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
-    unset("listen.consul", Kind::Listen, "none", "Where the port for Consul's keys and sessions listens"),
+    unset("listen.consul", Kind::Listen, "none", "Where the port for Consul's API listens"),
+    unset("listen.dns", Kind::Listen, "none", "Where DNS for the zone consul. listens"),
     key(
         "listen.proxy_protocol_from",
         Kind::Networks,
@@ -203,6 +204,7 @@ pub const KEYS: &[Key] = &[
         "\"default\"",
         "The namespace whose policies and quotas apply to Consul's keys",
     ),
+    unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     key(
         "consul.max_value_size",
         Kind::Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),

@@ -37,6 +37,8 @@ use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 pub use assignment::Assignment;
 use node::NodeConfig;
+pub(crate) use reader::node::check_tcp_target;
+pub(crate) use reader::node::http_options::{check_headers, tls_server_name};
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -65,6 +67,10 @@ pub struct Config {
     pub listen_http: SocketAddr,
     /// `listen.consul`; `None`: there is no such listener.
     pub listen_consul: Option<SocketAddr>,
+    /// `listen.dns`
+    pub listen_dns: Option<SocketAddr>,
+    /// `dns.token_file`
+    pub dns_token_file: Option<PathBuf>,
     /// `listen.unix`
     pub listen_unix: Option<PathBuf>,
     /// `listen.proxy_protocol_from`
@@ -384,6 +390,8 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         listen_rpc: values.listen("listen.rpc"),
         listen_http: values.listen("listen.http"),
         listen_consul: values.set_listen("listen.consul"),
+        listen_dns: values.set_listen("listen.dns"),
+        dns_token_file: values.path("dns.token_file"),
         listen_unix: values.path("listen.unix"),
         proxy_protocol_from: values.networks("listen.proxy_protocol_from"),
         http_origins: values.origins("listen.http_origins"),

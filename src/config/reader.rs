@@ -1,6 +1,6 @@
 //! Reads the file and the command line against the table of keys, collecting the values and all errors.
 
-mod node;
+pub(super) mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -244,11 +244,17 @@ impl Reader {
         if rpc == http && rpc.port() != 0 && !self.is_refused(&names) {
             self.error(self.values.last_line(&names), "listen.http", format!("is the same as listen.rpc, {rpc}"));
         }
-        let consul = self.values.set_listen("listen.consul").filter(|consul| consul.port() != 0);
-        if let Some((name, address)) = names.into_iter().zip([rpc, http]).find(|(_, address)| Some(*address) == consul)
-        {
-            let line = self.values.last_line(&[name, "listen.consul"]);
-            self.error(line, "listen.consul", format!("is the same as {name}, {address}"));
+        let mut taken: Vec<_> = names.into_iter().zip([rpc, http]).collect();
+        for key in ["listen.consul", "listen.dns"] {
+            let Some(address) = self.values.set_listen(key).filter(|address| address.port() != 0) else { continue };
+            if let Some((name, _)) = taken.iter().find(|(_, other)| *other == address) {
+                self.error(self.values.last_line(&[name, key]), key, format!("is the same as {name}, {address}"));
+            }
+            taken.push((key, address));
+        }
+        if self.values.set_listen("listen.dns").is_some_and(|dns| dns.ip().to_canonical().is_unspecified()) {
+            let what = "must name one address, because a reply must come from the address that was asked";
+            self.error(self.values.last_line(&["listen.dns"]), "listen.dns", what);
         }
     }
 

@@ -17,6 +17,7 @@
 //! | `calls` | running a handler, proposing its write, replying, auditing |
 //! | `waiting` | calls that wait for a leader, a change or a lock |
 //! | `streams` | event streams, log monitors, uploads and bridges |
+//! | `dns` | the questions and connections of the DNS port |
 //! | `forwarding` | calls that another server or a node must answer |
 //! | `moves` | counting and logging the moves of streams, queries and node sessions between servers |
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
@@ -31,6 +32,7 @@ mod compat;
 mod conns;
 pub(crate) mod context;
 mod dispatch;
+mod dns;
 mod forwarding;
 pub(crate) mod io;
 pub mod machine;
@@ -69,11 +71,13 @@ use self::context::leader::Leader;
 use self::context::shutdown::Shutdown;
 use self::context::space::SpaceMonitor;
 use self::context::stalls::StallDetector;
+use self::dns::Dns;
 use self::forwarding::Forwarding;
 use self::io::Settings;
 use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
+use self::relay::lookups::last::ServerResults;
 use self::relay::role::RelayRole;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
@@ -116,6 +120,9 @@ pub struct Server {
     // Streams.
     streams: ServedStreams,
     stalls: StallDetector,
+    // DNS.
+    dns: Dns,
+    dns_results: ServerResults,
     // The fleet.
     leader: Leader,
     tasks: LeaderTasks,
@@ -185,6 +192,8 @@ impl Server {
             index_offset,
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
+            dns: Dns::default(),
+            dns_results: ServerResults::default(),
             leader: Leader::new(settings.shares_log),
             tasks: leader_tasks(&settings),
             quotas: QuotaMonitor::default(),

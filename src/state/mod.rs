@@ -340,7 +340,8 @@ impl State {
             Command::KvTransact { ops } => self.kv.transact(at, ops),
             Command::KvDeleteTree { op, permitted } => self.kv.apply_delete_tree(at, op, permitted),
 
-            Command::ServicesUpdate(update) => self.update_services(at, update),
+            Command::ServicesUpdate(update) => self.update_services(at, update, None),
+            Command::ServicesRegister { update, details } => self.update_services(at, update, Some(details)),
             Command::ServiceDelete(name) => self.delete_instance(at, name),
             Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
             Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),

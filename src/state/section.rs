@@ -93,6 +93,7 @@ pub(super) mod tag {
     pub(in crate::state) const LIVENESS: u64 = 19;
     pub(in crate::state) const KV_TOMBSTONES: u64 = 20;
     pub(in crate::state) const KV_TIES: u64 = 21;
+    pub(in crate::state) const SERVICE_DETAILS: u64 = 22;
     pub(in crate::state) const RECORDED_FENCES: u64 = 23;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.

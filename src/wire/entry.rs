@@ -415,6 +415,13 @@ commands! {
     },
     /// Exempts the fences of held locks from the floors of forgotten fences, in all later writes to variables.
     72 "VarApplyStateRequestType" FencesExemptHeld,
+    /// Like [`Command::ServicesUpdate`], and sets the details of instances that it puts. Both keep the other details.
+    73 "ServiceRegistrationUpsertRequestType" ServicesRegister {
+        /// The changes to the node's instances.
+        update: ServicesUpdate,
+        /// The new details, by the ID of their instance.
+        details: BTreeMap<String, service::InstanceDetails>,
+    },
 }
 
 impl Command {

@@ -94,6 +94,8 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     any_server("FileSystem.List"),
     any_server("FileSystem.Stat"),
     local("Holdfast.AgentSelf"),
+    read("Holdfast.AgentService"),
+    read("Holdfast.Catalog"),
     local("Holdfast.Connections"),
     local("Holdfast.Drain"),
     write("Holdfast.FencesForget"),

@@ -27,6 +27,7 @@ mod consul;
 mod consul_clients;
 mod data_dir_format;
 mod data_folder;
+mod discovery;
 mod first_byte;
 mod hostile_port;
 mod http;

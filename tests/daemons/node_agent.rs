@@ -26,7 +26,7 @@ fn config(server: &Daemon, lines: &str) -> String {
     )
 }
 
-fn start_agent(server: &Daemon, lines: &str) -> Daemon {
+pub fn start_agent(server: &Daemon, lines: &str) -> Daemon {
     Setup::new(&config(server, lines)).start()
 }
 
@@ -179,7 +179,7 @@ fn a_stop_is_announced_although_a_client_outlasts_the_drain() {
 }
 
 /// A process that the relay has started, which is killed when the test ends.
-struct Successor(Pid);
+pub struct Successor(pub Pid);
 
 impl Drop for Successor {
     fn drop(&mut self) {

@@ -125,6 +125,8 @@ pub struct HttpInfo {
     pub fronts_nomad: bool,
     /// Whether the request came to the Consul listener, which has an API of its own.
     pub(crate) is_consul: bool,
+    /// Whether this process is a node agent.
+    pub(crate) has_node: bool,
     /// Whether this server has verified the request's token; see [`token_to_verify`]. A relay cannot.
     pub(crate) has_valid_token: bool,
     /// The names by which that API describes this process.

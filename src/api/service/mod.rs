@@ -1,5 +1,6 @@
 //! Service discovery: Nomad's `ServiceRegistration.*` methods, and `Holdfast.Service*`.
 
+pub(crate) mod catalog;
 mod choose;
 pub(super) mod read;
-pub(super) mod write;
+pub(crate) mod write;

@@ -35,9 +35,15 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Requires `read-job` in the query's namespace. The namespace `*` needs no permission, since it is filtered.
     fn new(query: &'a QueryOptions, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
+        Reader::of_service("", query, state, ctx)
+    }
+
+    /// Like [`Reader::new`], for a query of only the service `name`, which a rule for that name permits too.
+    fn of_service(name: &str, query: &'a QueryOptions, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
         let access = access(&query.auth_token, state, ctx)?;
         let namespace = namespace_or_default(&query.namespace);
-        access.require(namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ReadJob))?;
+        let is_named = !name.is_empty() && access.acl.reads_service(namespace, name);
+        access.require(namespace == "*" || is_named || access.acl.allows_jobs(namespace, JobCapability::ReadJob))?;
         Ok(Reader { query, state, access, namespace })
     }
 
@@ -121,7 +127,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 /// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
-    let reader = Reader::new(&args.query, state, ctx)?;
+    let reader = Reader::of_service(&args.service_name, &args.query, state, ctx)?;
     let (filter, choice) = (page::filter(&args.query)?, Choice::parse(&args.choose)?);
     let name = args.service_name.as_str();
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
@@ -145,7 +151,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
 /// Holdfast.ServiceInstances.
 pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
-    let reader = Reader::new(&query, state, ctx)?;
+    let reader = Reader::of_service(&service_name, &query, state, ctx)?;
     let filter = page::filter(&query)?;
     let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
     let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };

@@ -14,17 +14,19 @@ use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
-use crate::base::service::{REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_name, check_tags, parse_address};
+use crate::base::service::{
+    REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_id, check_meta, check_name, check_tags, parse_address,
+};
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
 use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
-use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply};
+use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::Contact;
-use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
+use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
@@ -34,14 +36,23 @@ const ID_DIGEST_BYTES: usize = 12;
 const QUOTED_CHARS_MAX: usize = 128;
 /// The reason for a new instance whose check has no result.
 const NO_RESULT: &str = "the check has no result yet";
+const REGISTRANT_DENIED: &str =
+    "the token that registered the instance is deleted or expired, or may no longer publish this name";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
+
+/// The namespace and name of a service, and the ID that a program has registered it under.
+type ServiceKey = (Arc<str>, Arc<str>, Option<String>);
+
+fn service_key(name: &InstanceName, details: Option<&InstanceDetails>) -> ServiceKey {
+    (Arc::clone(&name.namespace), Arc::clone(&name.service), details.map(|details| details.id.clone()))
+}
 
 /// The permissions of a service token.
 type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent, stale, new_token } = arguments(request)?;
+    let AgentPublication { request: args, agent, stale, new_token, registered } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
@@ -58,10 +69,18 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
-        if let Err(reason) = difference.add(service, stale.contains(&position)) {
+        if let Err(reason) = difference.add(service, None, stale.contains(&position)) {
             refused.push(RefusedService { position, reason });
         }
     }
+    for (position, RegisteredService { id, meta, token, service }) in (args.services.len() as u64..).zip(registered) {
+        let service = PublishedService { namespace: ctx.server.consul_namespace.clone(), ..service };
+        let own = (InstanceDetails { id, meta }, identify(&token, state, ctx));
+        if let Err(reason) = difference.add(&service, Some(own), stale.contains(&position)) {
+            refused.push(RefusedService { position, reason });
+        }
+    }
+    let details = std::mem::take(&mut difference.details);
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() {
         return finish_publish(&refused, token_refusal, Index(0));
@@ -70,7 +89,12 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         Some(why) => Finish::ServicePublishWithToken(refused, why),
         None => Finish::ServicePublish(refused),
     };
-    Ok(Outcome::Propose { command: Command::ServicesUpdate(update), finish })
+    let command = if details.is_empty() {
+        Command::ServicesUpdate(update)
+    } else {
+        Command::ServicesRegister { update, details }
+    };
+    Ok(Outcome::Propose { command, finish })
 }
 
 /// Builds the reply of Holdfast.ServicePublish.
@@ -95,25 +119,39 @@ struct Difference<'a> {
     /// The usage of each namespace that the accepted instances enlarge.
     usage: BTreeMap<Arc<str>, ServiceUsage>,
     put: Vec<InstanceSpec>,
-    /// The services, by namespace and name, that the token may not publish, each with the reason.
-    denied: BTreeMap<(Arc<str>, Arc<str>), String>,
+    /// The details that differ from the stored ones, by the ID of their instance.
+    details: BTreeMap<String, InstanceDetails>,
+    /// The services, by namespace, name and registered ID, that their token may not publish, each with the reason.
+    denied: BTreeMap<ServiceKey, String>,
 }
 
 impl<'a> Difference<'a> {
     fn new(node: &'a Node, grant: Grant, state: &'a State, growth_refusal: Option<&'a str>) -> Difference<'a> {
-        let (accepted, usage, put, denied) = Default::default();
-        Difference { node, grant, state, growth_refusal, accepted, usage, put, denied }
+        let (accepted, usage, put, details, denied) = Default::default();
+        Difference { node, grant, state, growth_refusal, accepted, usage, put, details, denied }
     }
 
-    /// Accepts an instance, or returns the reason for refusing it.
-    fn add(&mut self, service: &PublishedService, is_stale: bool) -> Result<(), String> {
+    /// Accepts an instance, or returns the reason for refusing it. A registered one has details and its own token.
+    fn add(
+        &mut self,
+        service: &PublishedService,
+        own: Option<(InstanceDetails, Grant)>,
+        is_stale: bool,
+    ) -> Result<(), String> {
         if self.accepted.len() >= SERVICES_PER_NODE_MAX {
             return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
         }
-        let mut spec = spec_of(&self.node.id, service)?;
+        let (details, grant) = own.unzip();
+        let mut spec = spec_of(&self.node.id, service, details.as_ref())?;
         let InstanceName { namespace, service: name, .. } = &spec.name;
-        if let Some(reason) = denial(&self.grant, namespace) {
-            self.denied.insert((Arc::clone(namespace), Arc::clone(name)), reason.clone());
+        let denied = match grant {
+            Some(grant) => {
+                (!grant.is_ok_and(|it| it.acl.publishes_service(namespace, name))).then(|| REGISTRANT_DENIED.to_owned())
+            }
+            None => denial(&self.grant, namespace, name),
+        };
+        if let Some(reason) = denied {
+            self.denied.insert(service_key(&spec.name, details.as_ref()), reason.clone());
             return Err(reason);
         }
         if self.state.namespace(namespace).is_none() {
@@ -130,21 +168,23 @@ impl<'a> Difference<'a> {
                 spec.failure.clone_from(&stored.spec.failure);
             }
         }
-        self.reserve(&spec, stored)?;
+        self.reserve(&spec, details.as_ref().map_or(0, InstanceDetails::meta_bytes), stored)?;
         self.accepted.insert(Arc::clone(&spec.name.id));
-        if stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
+        let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
+        if details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
+            self.details.extend(details.map(|details| (spec.name.id.to_string(), details)));
             self.put.push(spec);
         }
         Ok(())
     }
 
     /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
-    fn reserve(&mut self, spec: &InstanceSpec, stored: Option<&Instance>) -> Result<(), String> {
+    fn reserve(&mut self, spec: &InstanceSpec, meta_bytes: usize, stored: Option<&Instance>) -> Result<(), String> {
         if let Some(reason) = self.growth_refusal.filter(|_| stored.is_none()) {
             return Err(reason.to_owned());
         }
         let instances = usize::from(stored.is_none());
-        let tag_bytes = spec.tag_bytes().saturating_sub(stored.map_or(0, |stored| stored.spec.tag_bytes()));
+        let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(stored.map_or(0, Instance::tag_bytes));
         if instances == 0 && tag_bytes == 0 {
             return Ok(());
         }
@@ -165,8 +205,8 @@ impl<'a> Difference<'a> {
     /// Keeps the stored instances of the denied services, unlisted, so that operators and alerts see them. Nothing of
     /// the request enters them.
     fn keep_denied(&mut self) {
-        for Instance { spec, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
-            let reason = self.denied.get(&(Arc::clone(&spec.name.namespace), Arc::clone(&spec.name.service)));
+        for Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
+            let reason = self.denied.get(&service_key(&spec.name, details.as_deref()));
             let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) else { continue };
             self.accepted.insert(Arc::clone(&spec.name.id));
             let failure = Some(printable_reason(reason).into());
@@ -189,10 +229,10 @@ impl<'a> Difference<'a> {
     }
 }
 
-/// Returns the reason why a service token may not publish in a namespace, if any.
-fn denial(grant: &Grant, namespace: &str) -> Option<String> {
+/// Returns the reason why a service token may not publish a service, if any.
+fn denial(grant: &Grant, namespace: &str, name: &str) -> Option<String> {
     let cause = match grant {
-        Ok(grant) if grant.acl.allows_jobs(namespace, JobCapability::SubmitJob) => return None,
+        Ok(grant) if grant.acl.publishes_service(namespace, name) => return None,
         Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
         Ok(_) => "the node's token lacks the permission",
         Err(AuthError::Expired) => "the node's token has expired",
@@ -204,8 +244,8 @@ fn denial(grant: &Grant, namespace: &str) -> Option<String> {
 /// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid
 /// while the old one is valid.
 fn shortfall(new: &Grant, old: &Grant, services: &[PublishedService]) -> Option<String> {
-    let namespaces = services.iter().map(|service| namespace_or_default(&service.namespace));
-    let lost = namespaces.filter(|namespace| denial(old, namespace).is_none()).find_map(|one| denial(new, one));
+    let denied = |grant, one: &PublishedService| denial(grant, namespace_or_default(&one.namespace), &one.name);
+    let lost = services.iter().filter(|one| denied(old, one).is_none()).find_map(|one| denied(new, one));
     let is_old_valid = old.as_ref().is_ok_and(|old| !matches!(old.identity, Identity::Anonymous));
     lost.or_else(|| (new.is_err() && is_old_valid).then(|| UNKNOWN_TOKEN.to_owned()))
 }
@@ -222,13 +262,19 @@ fn keeps_health(stored: &Instance, is_stale: bool) -> bool {
 }
 
 /// Validates a published instance, and derives its ID.
-fn spec_of(node_id: &str, service: &PublishedService) -> Result<InstanceSpec, String> {
+fn spec_of(
+    node_id: &str,
+    service: &PublishedService,
+    details: Option<&InstanceDetails>,
+) -> Result<InstanceSpec, String> {
     check_name(&service.name)?;
     let address = parse_address(&service.address)?.to_string();
     let port = u16::try_from(service.port).ok().filter(|port| *port > 0).ok_or("the port must be from 1 to 65535")?;
     check_tags(&service.tags)?;
     let namespace = namespace_or_default(&service.namespace);
-    let id = instance_id(node_id, namespace, &service.name, &address, port);
+    details.map_or(Ok(()), |details| check_id(&details.id).and_then(|()| check_meta(&details.meta, &service.tags)))?;
+    let owner = details.map(|details| format!("{node_id}\0{}", details.id));
+    let id = instance_id(owner.as_deref().unwrap_or(node_id), namespace, &service.name, &address, port);
     Ok(InstanceSpec {
         address: address.into(),
         port,
@@ -242,11 +288,12 @@ fn spec_of(node_id: &str, service: &PublishedService) -> Result<InstanceSpec, St
     })
 }
 
-/// Returns the service's name, a hyphen, and a digest in hexadecimal.
+/// Returns the service's name, a hyphen, and a digest in hexadecimal. `owner` is the node's ID, extended by the
+/// program's for a registered instance.
 ///
 /// IDs differ in letters and digits, because Traefik merges instances whose IDs differ only in punctuation.
-fn instance_id(node_id: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
-    let sum = digest(&SHA256, format!("{node_id}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
+pub(crate) fn instance_id(owner: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
+    let sum = digest(&SHA256, format!("{owner}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
     let mut id = format!("{name}-");
     for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {
         let _ = write!(id, "{byte:02x}");

@@ -1,6 +1,6 @@
 //! Reads `[[node.service]]`, whose keys repeat and so are not in the table of keys, and checks `[node]` as a whole.
 
-mod http_options;
+pub(in crate::config) mod http_options;
 mod service_file;
 
 use std::collections::BTreeMap;
@@ -119,10 +119,9 @@ impl Reader {
             let url = text(value)?;
             CheckUrl::parse(url).map(|_| Probe::Http(url.to_owned())).map_err(str::to_owned)
         });
-        let tcp = self.field(&table, "tcp", |value| match text(value)? {
-            // A URL is not repeated, because it may contain credentials.
-            address if address.contains(['/', '@', '?']) => Err("must be HOST:PORT; a URL belongs in http".to_owned()),
-            address => check_text(Kind::Address, address).map(|_| Probe::Tcp(address.to_owned())),
+        let tcp = self.field(&table, "tcp", |value| {
+            let target = text(value)?;
+            check_tcp_target(target).map(|()| Probe::Tcp(target.to_owned()))
         });
         let interval = self.field(&table, "interval", |value| span(INTERVAL, value)).unwrap_or(DEFAULT_INTERVAL);
         let timeout = self.field(&table, "timeout", |value| match span(TIMEOUT, value)? {
@@ -238,6 +237,15 @@ impl Values {
     fn meta(&self) -> BTreeMap<String, String> {
         self.set.keys().filter_map(|name| Some((name.strip_prefix(META)?.to_owned(), self.text(name)?))).collect()
     }
+}
+
+/// Checks the `HOST:PORT` of a TCP check.
+pub(crate) fn check_tcp_target(target: &str) -> Result<(), String> {
+    // A URL is not repeated, because it may contain credentials.
+    if target.contains(['/', '@', '?']) {
+        return Err("must be HOST:PORT; a URL belongs in http".to_owned());
+    }
+    check_text(Kind::Address, target).map(drop)
 }
 
 /// Says what was probably meant by an unknown key of the table `name`.

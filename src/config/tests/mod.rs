@@ -107,6 +107,8 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         http_max_conns_per_client: 100,
         consul_max_conns_per_client: 1000,
         listen_consul: None,
+        listen_dns: None,
+        dns_token_file: None,
         variables_per_namespace: 1_000_000,
         variable_bytes_per_namespace: 1 << 30,
         new_nodes_per_client: 10_000,
@@ -155,6 +157,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         rpc = "[::1]:14647"
         http = "0.0.0.0:0"
         consul = "127.0.0.1:4650"
+        dns = "127.0.0.1:4653"
         proxy_protocol_from = ["10.0.0.10", "::ffff:10.1.0.0/112", "fd00:1::/64"]
         http_origins = ["https://Tools.example.org:443", "hf.example.org"]
         ui = false
@@ -188,6 +191,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         max_size = "512KiB"
         [locks]
         min_ttl = "2s"
+        [dns]
+        token_file = "/etc/dns.token"
         [consul]
         max_value_size = "513KiB"
         namespace = "db"
@@ -279,6 +284,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         rpc_max_conns_per_client: 0,
         http_max_conns_per_client: 26,
         consul_max_conns_per_client: 30,
+        listen_dns: Some("127.0.0.1:4653".parse().unwrap()),
+        dns_token_file: Some("/etc/dns.token".into()),
         listen_consul: Some("127.0.0.1:4650".parse().unwrap()),
         variables_per_namespace: 7,
         variable_bytes_per_namespace: 2 << 20,

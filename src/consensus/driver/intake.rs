@@ -142,6 +142,9 @@ fn bulk_bytes(command: &Command) -> usize {
         Command::NodeRegister { node } => node.0.len(),
         Command::NodeEmitEvents { events } => events.values().flatten().map(|event| event.message.len()).sum(),
         Command::ServicesUpdate(update) => update.put.iter().map(|spec| spec.tag_bytes()).sum(),
+        Command::ServicesRegister { update, details } => {
+            update.put.iter().map(|spec| spec.tag_bytes()).chain(details.values().map(|one| one.meta_bytes())).sum()
+        }
         Command::VarApply(apply) => apply.ops.iter().flat_map(|op| &op.sealed).map(|items| items.bytes.0.len()).sum(),
         Command::KvApply(op) => op.sealed.as_ref().map_or(0, |value| value.bytes.0.len()),
         Command::KvTxn { ops } | Command::KvTransact { ops } => {

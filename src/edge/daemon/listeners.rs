@@ -1,6 +1,7 @@
 //! Collects the process's listening sockets, whether inherited or opened here.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
 
 use crate::config::Config;
 use crate::server::io::Listener;
@@ -10,6 +11,8 @@ use crate::edge::net::listener::{self, ListenSocket};
 use crate::edge::sys::systemd;
 
 const LOG_TARGET: &str = "holdfast::edge::daemon";
+/// Number of ports that are tried for `listen.dns` with port 0, since a free TCP port may be taken for UDP.
+const DNS_PORT_TRIES: usize = 8;
 
 /// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
 /// still missing.
@@ -37,7 +40,26 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         let socket = listener::listen_at(path).map_err(|error| format!("listen.unix = {path:?}: {error}"))?;
         listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
+    match (address_of(&listeners, Listener::Dns), config.listen_dns) {
+        (Ok(inherited), _) if inherited.ip().is_unspecified() => {
+            return Err(format!("the socket named dns must have one address, not {inherited}"));
+        }
+        (Err(_), Some(address)) => {
+            let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
+            let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;
+            listeners.extend(sockets.map(|socket| (Listener::Dns, socket)));
+        }
+        _ => {}
+    }
+    if listeners.iter().filter(|(_, socket)| matches!(socket, ListenSocket::Udp(_))).count() > 1 {
+        return Err("only one UDP socket may be named dns".to_owned());
+    }
     Ok(listeners)
+}
+
+fn open_dns(address: SocketAddr) -> io::Result<[ListenSocket; 2]> {
+    let tcp = listener::listen(address)?;
+    Ok([ListenSocket::Udp(UdpSocket::bind(tcp.local_addr()?)?), tcp.into()])
 }
 
 /// Warns of each socket from a predecessor that is not at the configured address.
@@ -52,6 +74,7 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
             (Listener::Consul, _) => ("listen.consul", config.listen_consul.is_some_and(is_at)),
+            (Listener::Dns, _) => ("listen.dns", config.listen_dns.is_some_and(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc)),
         };
         if !is_current {
@@ -64,7 +87,8 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
 pub(super) fn addresses(listeners: &[(Listener, ListenSocket)]) -> Result<String, String> {
     let (rpc, http) = (address_of(listeners, Listener::Rpc)?, address_of(listeners, Listener::Http)?);
     let consul = address_of(listeners, Listener::Consul).map(|address| format!(" consul={address}"));
-    Ok(format!("rpc={rpc} http={http}{}", consul.unwrap_or_default()))
+    let dns = address_of(listeners, Listener::Dns).map(|address| format!(" dns={address}"));
+    Ok(format!("rpc={rpc} http={http}{}{}", consul.unwrap_or_default(), dns.unwrap_or_default()))
 }
 
 pub(in crate::edge) fn address_of(

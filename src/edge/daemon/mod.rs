@@ -1,12 +1,14 @@
 //! Assembles the daemon from its settings, threads and event loop, runs it, and shuts it down cleanly.
 
 mod config_json;
+mod dev_agent;
 mod engine;
 mod listeners;
 pub(crate) mod recover;
 mod relay;
 mod settings;
 
+use std::net::SocketAddr;
 use std::panic;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,11 +28,12 @@ use crate::consensus::engine::{Engine, StartParams};
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
-use crate::server::io::{ClusterFile, ClusterSecrets, Settings};
+use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
-use self::listeners::{addresses, open_listeners};
+pub use self::dev_agent::run_with_agent;
+use self::listeners::{address_of, addresses, open_listeners};
 use self::settings::settings;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::local_snapshots::LocalSnapshots;
@@ -85,6 +88,11 @@ const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
+    run_with(source, |loaded, logs| serve(source, loaded, signals, logs, drop))
+}
+
+/// Reads the configuration, starts the log and calls `serve`. Returns the exit status.
+fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Result<u8, String>) -> u8 {
     #[cfg(target_env = "gnu")]
     super::sys::allocator::configure();
     let read = if super::event_loop::upgrade::is_successor() { source.read_as_successor() } else { source.read_all() };
@@ -106,7 +114,7 @@ pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     logs.install();
     // A panic is a line of the log like any other, and never waits for whoever reads standard error.
     panic::set_hook(Box::new(|panic| error!(target: LOG_TARGET, "panic: {}", panic.to_string().replace('\n', " "))));
-    let status = match serve(source, loaded, signals, logs.clone()) {
+    let status = match serve(loaded, logs.clone()) {
         Ok(status) => status,
         Err(why) => {
             error!(target: LOG_TARGET, "could not start: {why}");
@@ -143,7 +151,14 @@ struct Consensus {
     _lock: super::storage::data_dir::DataDirLock,
 }
 
-fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs: Logs) -> Result<u8, String> {
+/// Runs a server or a relay. A server passes its RPC address to `on_listening` just before its event loop starts.
+fn serve(
+    source: &ConfigSource,
+    loaded: LoadedConfig,
+    mut signals: Signals,
+    logs: Logs,
+    on_listening: impl FnOnce(SocketAddr),
+) -> Result<u8, String> {
     if loaded.config.relay.is_some() {
         return relay::serve(source, loaded, signals, logs);
     }
@@ -237,6 +252,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         services.notifier.ready();
     }
     owner.restore();
+    on_listening(address_of(&listeners, Listener::Rpc)?);
     let parts =
         LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;

@@ -21,8 +21,8 @@ use crate::edge::consensus::proposals::Proposals;
 use crate::edge::event_loop::upgrade::{self, Succession};
 use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use crate::edge::node::identity::{self, Fingerprint};
-use crate::edge::node::servers_file;
 use crate::edge::node::state_dir::StateDir;
+use crate::edge::node::{registrations, servers_file};
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
@@ -76,7 +76,12 @@ pub(super) fn serve(
     // A relay's ID need not survive a restart.
     let id = Rng::from_seed(seed).uuid();
     // The servers enforce quotas.
-    let settings = Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
+    let mut settings =
+        Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
+    if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
+        let stored = registrations::load(&config.node.state_dir, &node.id);
+        settings.registrations = stored.map_err(|why| config.node.state_dir_error(&why))?;
+    }
     let addresses = addresses(&listeners)?;
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
     info!(

@@ -46,6 +46,7 @@ pub(in crate::edge) fn settings(
     Ok(Settings {
         server_id,
         memory_bytes: memory_limit::effective(config.memory_bytes),
+        dns_token: loaded.dns_token.clone(),
         relay: loaded.relay.clone()?,
         dial_tls: loaded.tls.dial.clone(),
         certificates: loaded.tls.policy.clone(),

@@ -9,6 +9,7 @@
 //! beside it.
 
 mod cluster;
+mod datagrams;
 mod dialer;
 pub(crate) mod gauges;
 mod perform;
@@ -185,6 +186,8 @@ pub struct EventLoop<M> {
     waker: Arc<LoopWaker>,
     pub(super) clock: SystemClock,
     pub(super) acceptors: Vec<Acceptor>,
+    /// The UDP socket of the DNS port, which outlasts its listener for the last responses.
+    dns_socket: Option<std::net::UdpSocket>,
     signals: Option<Signals>,
     channels: Channels,
     pub(super) services: Services,
@@ -253,6 +256,7 @@ impl<M: Machine> EventLoop<M> {
             poll: parts.poll,
             waker: parts.bell,
             clock: parts.clock,
+            dns_socket: acceptors.iter().find_map(Acceptor::udp).map(std::net::UdpSocket::try_clone).transpose()?,
             acceptors,
             signals: parts.signals,
             channels: parts.channels,

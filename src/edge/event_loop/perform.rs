@@ -17,6 +17,7 @@ impl<M: Machine> EventLoop<M> {
         match output {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
+            Output::Datagram { to, bytes } => self.send_datagram(to, &bytes),
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
             Output::Run(mut job) => {
@@ -97,12 +98,19 @@ impl<M: Machine> EventLoop<M> {
             input =
                 NodeInput::MaintenanceSaved(Err("an upgrade of its relay may have missed it; try again".to_owned()));
         }
+        if matches!(input, NodeInput::RegistrationsSaved(_)) {
+            self.node_workers.is_saving = false;
+            if self.services.succession.as_ref().is_some_and(|succession| succession.is_postponed) {
+                self.hand_over();
+            }
+        }
         self.feed(Input::Node(input));
     }
 
     fn perform_for_node(&mut self, output: NodeOutput) {
         let tls = self.services.reloader.as_ref().and_then(Reloader::check_tls);
-        let state_dir = self.services.reloader.as_ref().filter(|_| !self.is_being_replaced()).map(Reloader::state_dir);
+        let is_upgrading = self.is_being_replaced() || (!self.ready && super::upgrade::is_successor());
+        let state_dir = self.services.reloader.as_ref().filter(|_| !is_upgrading).map(Reloader::state_dir);
         let answer = self.node_workers.perform(output, tls, state_dir, &self.services.post);
         self.follow_ups.extend(answer.map(Input::Node));
     }

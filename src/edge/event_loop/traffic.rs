@@ -46,6 +46,9 @@ impl<M: Machine> EventLoop<M> {
             if !acceptor.ready || acceptor.paused_until.is_some() {
                 break;
             }
+            if acceptor.udp().is_some() {
+                return self.receive_datagrams(number);
+            }
             match acceptor.accept() {
                 Accepted::Connection(stream, peer) => {
                     let listener = acceptor.listener;
@@ -68,7 +71,7 @@ impl<M: Machine> EventLoop<M> {
 
     /// Accepts the pending connections before the listeners close, because they may already have sent a call.
     pub(super) fn accept_last(&mut self) {
-        self.acceptors.iter_mut().for_each(|acceptor| acceptor.ready = true);
+        self.acceptors.iter_mut().for_each(|acceptor| acceptor.ready = acceptor.udp().is_none());
         (0..self.acceptors.len()).for_each(|number| self.accept_on(number));
     }
 

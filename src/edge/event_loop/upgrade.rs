@@ -39,6 +39,8 @@ const CONFIRMATION: Duration = Duration::from_millis(250);
 pub struct Succession {
     program: PathBuf,
     pub(super) under_way: bool,
+    /// Whether a successor is to start once the registrations are saved.
+    pub(super) is_postponed: bool,
 }
 
 impl Succession {
@@ -49,7 +51,7 @@ impl Succession {
     pub(in crate::edge) fn new() -> io::Result<Succession> {
         let (name, search_path) = (env::args_os().next().unwrap_or_default(), env::var_os("PATH").unwrap_or_default());
         let program = installed_path(Path::new(&name), &search_path, &working_directory(), env::current_exe()?);
-        Ok(Succession { program, under_way: false })
+        Ok(Succession { program, under_way: false, is_postponed: false })
     }
 
     /// Starts the successor from a new thread, which reports the result as [`InboxMessage::Succeeded`].
@@ -187,6 +189,11 @@ impl<M: Machine> EventLoop<M> {
         };
         if succession.under_way || self.stopping {
             return log::warn!(target: LOG_TARGET, "SIGUSR2 ignored: this process is already being replaced or stopped");
+        }
+        // The successor reads the file once, and a late write would replace its own.
+        succession.is_postponed = self.node_workers.is_saving;
+        if succession.is_postponed {
+            return log::info!(target: LOG_TARGET, "the new process starts once the registered services are saved");
         }
         let sockets = self.acceptors.iter().map(|acceptor| Ok((acceptor.listener, acceptor.duplicate()?)));
         let started =

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -58,6 +58,8 @@ pub enum ListenSocket {
     Tcp(std::net::TcpListener),
     /// A Unix domain socket.
     Unix(UnixListener),
+    /// The UDP socket of the DNS port.
+    Udp(UdpSocket),
 }
 
 impl From<std::net::TcpListener> for ListenSocket {
@@ -128,6 +130,7 @@ pub(in crate::edge) enum Accepted {
 enum PolledSocket {
     Tcp(TcpListener),
     Unix(UnixListener),
+    Udp(UdpSocket),
 }
 
 /// A listening socket of the event loop, with its readiness and backoff state.
@@ -160,8 +163,17 @@ impl Acceptor {
                 socket.set_nonblocking(true)?;
                 PolledSocket::Unix(socket)
             }
+            ListenSocket::Udp(socket) => {
+                socket.set_nonblocking(true)?;
+                PolledSocket::Udp(socket)
+            }
         };
         Ok(Acceptor { listener, socket, ready: false, paused_until: None, backoff: Backoff::default() })
+    }
+
+    /// Returns the socket if it takes datagrams instead of connections.
+    pub(in crate::edge) fn udp(&self) -> Option<&UdpSocket> {
+        if let PolledSocket::Udp(socket) = &self.socket { Some(socket) } else { None }
     }
 
     /// Duplicates the socket's descriptor so that a child process inherits it.
@@ -183,12 +195,14 @@ impl Acceptor {
         match &self.socket {
             PolledSocket::Tcp(socket) => socket.as_fd(),
             PolledSocket::Unix(socket) => socket.as_fd(),
+            PolledSocket::Udp(socket) => socket.as_fd(),
         }
     }
 
     fn accept_once(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.socket {
             PolledSocket::Tcp(socket) => socket.accept(),
+            PolledSocket::Udp(_) => Err(ErrorKind::Unsupported.into()),
             PolledSocket::Unix(socket) => {
                 let (stream, _) = socket.accept()?;
                 stream.set_nonblocking(true)?;
@@ -228,6 +242,7 @@ impl Acceptor {
             Listener::Http => "HTTP",
             Listener::Local => "local",
             Listener::Consul => "Consul",
+            Listener::Dns => "DNS",
         }
     }
 }

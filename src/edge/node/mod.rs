@@ -7,6 +7,7 @@ mod host_info;
 pub(in crate::edge) mod identity;
 mod maintenance;
 mod probe;
+pub(in crate::edge) mod registrations;
 pub(in crate::edge) mod servers_file;
 pub(in crate::edge) mod services_dir;
 pub(in crate::edge) mod state_dir;
@@ -60,7 +61,7 @@ impl NodeFiles {
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
             check_tls: CheckTls::read(&node.services, config.tls.ca_file.as_deref())
-                .map(Arc::new)
+                .map(|tls| Arc::new(tls.with_registered(config.tls.ca_file.as_deref())))
                 .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
         })
     }
@@ -110,6 +111,8 @@ pub(in crate::edge) struct NodeWorkers {
     prober: Option<Prober>,
     sampler: Option<Sampler>,
     pub(in crate::edge) servers_file: servers_file::Writer,
+    /// Whether the file of registrations is being written.
+    pub(in crate::edge) is_saving: bool,
 }
 
 impl NodeWorkers {
@@ -138,6 +141,19 @@ impl NodeWorkers {
                 let started = state_dir.and_then(|state_dir| maintenance::save(state_dir, node_id, orders, reply()));
                 started.is_err().then_some(NodeInput::MaintenanceSaved(started))
             }
+            NodeOutput::SaveRegistrations(node_id, all) => {
+                let state_dir =
+                    state_dir.map(Path::to_owned).ok_or_else(|| "its relay is being upgraded; try again".to_owned());
+                let save = |to: PathBuf| NodeInput::RegistrationsSaved(registrations::save(&to, node_id, all));
+                let started = state_dir.and_then(|to| on_thread("registrations", inbox, move || save(to)));
+                self.is_saving = started.is_ok();
+                started.is_err().then_some(NodeInput::RegistrationsSaved(started))
+            }
+            NodeOutput::Resolve(host) => {
+                let name = host.clone();
+                let resolve = move || NodeInput::Resolved(name.clone(), registrations::resolve(&name));
+                on_thread("resolve", inbox, resolve).err().map(|why| NodeInput::Resolved(host, Err(why)))
+            }
             NodeOutput::FindAddress { towards } => Some(NodeInput::Address(address_towards(towards))),
             NodeOutput::ReadHostStats => {
                 let sampler = started(&mut self.sampler, || Sampler::start(reply()));
@@ -145,6 +161,14 @@ impl NodeWorkers {
             }
         }
     }
+}
+
+/// Runs blocking work on a new thread, which sends the result to `inbox`.
+fn on_thread(name: &str, inbox: &InboxSender, work: impl FnOnce() -> NodeInput + Send + 'static) -> Result<(), String> {
+    let inbox = inbox.clone();
+    let started =
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || inbox.tell(InboxMessage::Node(work())));
+    started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
 /// Returns a worker, which is started first if necessary.

@@ -89,7 +89,7 @@ fn check(path: &Path, user: Option<&ServiceUser>) -> Result<(), String> {
         ));
     }
     if has_identity {
-        return Ok(());
+        return super::registrations::read(&path).map(drop);
     }
     match access(folder, Access::WRITE_OK | Access::EXEC_OK) {
         Err(Errno::ACCESS) => Err(format!("this user may not write to {}", folder.display())),

@@ -6,7 +6,7 @@
 use std::ffi::c_int;
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
@@ -23,8 +23,16 @@ use rustix::process::{Pid, Signal};
 /// # Errors
 /// The descriptor is not open, or is not a listening IPv4 or IPv6 stream socket.
 pub(super) fn inherited_listener(number: RawFd) -> io::Result<TcpListener> {
-    let is_inet = |family| matches!(family, AddressFamily::INET | AddressFamily::INET6);
-    inherited(number, is_inet, "it is no listening TCP socket").map(TcpListener::from)
+    inherited(number, SocketType::STREAM, is_inet, "it is no listening TCP socket").map(TcpListener::from)
+}
+
+/// Returns the UDP socket that was passed as descriptor `number`.
+pub(super) fn inherited_udp(number: RawFd) -> io::Result<UdpSocket> {
+    inherited(number, SocketType::DGRAM, is_inet, "it is no UDP socket").map(UdpSocket::from)
+}
+
+fn is_inet(family: AddressFamily) -> bool {
+    matches!(family, AddressFamily::INET | AddressFamily::INET6)
 }
 
 /// Returns the listening Unix domain socket that was passed as descriptor `number`.
@@ -33,10 +41,15 @@ pub(super) fn inherited_listener(number: RawFd) -> io::Result<TcpListener> {
 /// The descriptor is not open, or is not a listening Unix stream socket.
 pub(super) fn inherited_unix_listener(number: RawFd) -> io::Result<UnixListener> {
     let is_unix = |family| family == AddressFamily::UNIX;
-    inherited(number, is_unix, "it is no listening Unix socket").map(UnixListener::from)
+    inherited(number, SocketType::STREAM, is_unix, "it is no listening Unix socket").map(UnixListener::from)
 }
 
-fn inherited(number: RawFd, is_wanted: fn(AddressFamily) -> bool, wrong: &str) -> io::Result<OwnedFd> {
+fn inherited(
+    number: RawFd,
+    kind: SocketType,
+    is_wanted: fn(AddressFamily) -> bool,
+    wrong: &str,
+) -> io::Result<OwnedFd> {
     if number < 3 {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a standard stream"));
     }
@@ -47,8 +60,8 @@ fn inherited(number: RawFd, is_wanted: fn(AddressFamily) -> bool, wrong: &str) -
     // Programs that this one starts are given their own.
     rustix::io::fcntl_setfd(borrowed, rustix::io::FdFlags::CLOEXEC)?;
     if !is_wanted(sockopt::socket_domain(&owned)?)
-        || sockopt::socket_type(&owned)? != SocketType::STREAM
-        || !sockopt::socket_acceptconn(&owned)?
+        || sockopt::socket_type(&owned)? != kind
+        || (kind == SocketType::STREAM && !sockopt::socket_acceptconn(&owned)?)
     {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, wrong));
     }

@@ -82,8 +82,11 @@ impl ServiceUser {
             ("relay.key_file", &tls.relay_key_file),
         ];
         let used = named.iter().filter(|_| tls.rpc || tls.http || tls.dials);
-        let secrets =
-            [("cluster.secret_file", &config.secret_file), ("cluster.wrapping_key_file", &config.wrapping_key_file)];
+        let secrets = [
+            ("cluster.secret_file", &config.secret_file),
+            ("cluster.wrapping_key_file", &config.wrapping_key_file),
+            ("dns.token_file", &config.dns_token_file),
+        ];
         let files = used.chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
         let token = token.chain(config.node.files().into_iter().filter(|_| config.node.enabled));

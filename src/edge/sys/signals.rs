@@ -62,6 +62,20 @@ impl Signals {
         })
     }
 
+    /// Returns the signals of a second event loop, which gets only a stop for each byte written to the socket. From now
+    /// on USR2 does nothing, because a successor could not replace both loops.
+    pub(in crate::edge) fn split_off(&mut self) -> io::Result<(Signals, UnixStream)> {
+        let ((stop, writer), stop_waits) = (UnixStream::pair()?, Arc::default());
+        self.hand_over = pipe(&[])?;
+        Ok((Signals { stop, reload: pipe(&[])?, dump_metrics: pipe(&[])?, hand_over: pipe(&[])?, stop_waits }, writer))
+    }
+
+    /// Sends this process TERM.
+    pub(in crate::edge) fn request_stop() {
+        // Raising a valid signal cannot fail.
+        let _ = low_level::raise(SIGTERM);
+    }
+
     /// Registers all signals with the poll under one token.
     ///
     /// # Errors

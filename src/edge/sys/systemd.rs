@@ -161,8 +161,13 @@ impl Notifier {
 }
 
 /// The names of listeners, for sockets that others have opened (`FileDescriptorName=`).
-const NAMES: [(&str, Listener); 4] =
-    [("rpc", Listener::Rpc), ("http", Listener::Http), ("unix", Listener::Local), ("consul", Listener::Consul)];
+const NAMES: [(&str, Listener); 5] = [
+    ("rpc", Listener::Rpc),
+    ("http", Listener::Http),
+    ("unix", Listener::Local),
+    ("consul", Listener::Consul),
+    ("dns", Listener::Dns),
+];
 
 /// The name of a listener.
 pub(in crate::edge) fn name_of(listener: Listener) -> &'static str {
@@ -173,10 +178,13 @@ pub(in crate::edge) fn name_of(listener: Listener) -> &'static str {
 pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, ListenSocket), String> {
     let Some((_, listener)) = NAMES.iter().find(|(known, _)| *known == name) else {
         return Err(format!(
-            "descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\", \"consul\" or \"unix\""
+            "descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\", \"consul\", \"dns\" or \"unix\""
         ));
     };
     let socket = match listener {
+        Listener::Dns => os::inherited_udp(descriptor)
+            .map(ListenSocket::Udp)
+            .or_else(|_| os::inherited_listener(descriptor).map(ListenSocket::Tcp)),
         Listener::Local => os::inherited_unix_listener(descriptor).map(ListenSocket::Unix),
         Listener::Rpc | Listener::Http | Listener::Consul => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
     };
@@ -184,7 +192,7 @@ pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(List
     Ok((*listener, socket))
 }
 
-/// Returns the sockets that the service manager opened, identified by the names `rpc`, `http`, `consul` and `unix`
+/// Returns the sockets that the service manager opened, identified by the names `rpc`, `http`, `consul`, `dns` and `unix`
 /// (`FileDescriptorName=`).
 ///
 /// # Errors
@@ -195,13 +203,14 @@ pub fn inherited_listeners() -> Result<Vec<(Listener, ListenSocket)>, String> {
     named.into_iter().map(|(descriptor, name)| socket_named(&name, descriptor).map_err(|why| wrong(&why))).collect()
 }
 
-/// Returns the local address of a listening TCP socket.
+/// Returns the local address of a TCP or UDP socket.
 ///
 /// # Errors
 /// The socket is a Unix domain socket, or an I/O error occurs.
 pub fn address_of(socket: &ListenSocket) -> io::Result<SocketAddr> {
     match socket {
         ListenSocket::Tcp(socket) => socket.local_addr(),
+        ListenSocket::Udp(socket) => socket.local_addr(),
         ListenSocket::Unix(_) => Err(ErrorKind::Unsupported.into()),
     }
 }

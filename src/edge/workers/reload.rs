@@ -49,6 +49,8 @@ pub struct LoadedConfig {
     pub relay: Result<Option<Relay>, String>,
     /// The files and host information that the node agent needs; `None` unless it is enabled.
     pub(in crate::edge) node: Option<NodeFiles>,
+    /// The token of `dns.token_file`; empty for none.
+    pub(in crate::edge) dns_token: Token,
 }
 
 impl LoadedConfig {
@@ -153,7 +155,10 @@ impl ConfigSource {
         let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
         let relay = config.relay.as_ref().map(relay_settings).transpose();
         let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
-        Ok(LoadedConfig { config, tls, relay, node })
+        let dns_token =
+            config.dns_token_file.as_deref().map(|path| read_token("dns.token_file", path, TOKEN_BYTES_MAX));
+        let dns_token = dns_token.transpose().map_err(|why| vec![why])?.unwrap_or_default();
+        Ok(LoadedConfig { config, tls, relay, node, dns_token })
     }
 }
 
@@ -284,6 +289,7 @@ impl Reloader {
             dial_tls: new.tls.dial.clone(),
             backup_every: new.config.backup_every,
             backup_keep: new.config.backup_keep,
+            dns_token: new.dns_token,
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
@@ -296,6 +302,7 @@ impl Reloader {
         rest.http_max_conns_per_client = new.config.http_max_conns_per_client;
         rest.consul_max_conns_per_client = new.config.consul_max_conns_per_client;
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
+        rest.dns_token_file.clone_from(&new.config.dns_token_file);
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;
         if reload.relay.is_some() {

@@ -79,6 +79,7 @@ impl<'a> AuditRecord<'a> {
         let via = match call.origin {
             Origin::Rpc { .. } => "rpc",
             Origin::Http { .. } => "http",
+            Origin::Dns => "dns",
         };
         let index = written.map_or(0, |written| written.index);
         let (ids, objects) = match &call.phase {

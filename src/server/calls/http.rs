@@ -13,7 +13,7 @@ use crate::api::auth::access::is_valid_token;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
-use crate::api::kv::write::value_too_large;
+use crate::api::kv::write::too_large;
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
@@ -24,7 +24,6 @@ use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
-use crate::wire::body::kv::MAX_VALUE_BYTES;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
@@ -157,7 +156,7 @@ impl StreamContext<'_> {
     fn excess_of(&self, plan: &Plan, length: usize) -> Option<String> {
         let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
         let limit = match name {
-            _ if self.http.info.is_consul => MAX_VALUE_BYTES,
+            _ if self.http.info.is_consul => self.http.info.agent.max_value_bytes,
             // A relay does not know the servers' limit.
             "Variables.Apply" | "Variables.RenewLock" if !self.settings.is_relay() => {
                 JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * self.settings.variables_max_bytes
@@ -165,7 +164,8 @@ impl StreamContext<'_> {
             _ => return None,
         };
         (length > limit).then(|| match name {
-            "Holdfast.KVApply" => value_too_large(length),
+            "Holdfast.KVApply" => too_large("value", length, limit, &self.http.info.agent.name),
+            _ if self.http.info.is_consul => too_large("request body", length, limit, &self.http.info.agent.name),
             _ => format!("the request body is too large: {length} bytes, the limit is {limit}"),
         })
     }

@@ -33,14 +33,14 @@ const fn option_of(listener: Listener) -> &'static str {
     match listener {
         Listener::Rpc | Listener::Local => "limits.rpc_max_conns_per_client",
         Listener::Http => "limits.http_max_conns_per_client",
-        Listener::Consul => "limits.consul_max_conns_per_client",
+        Listener::Consul | Listener::Dns => "limits.consul_max_conns_per_client",
     }
 }
 
 /// Returns the response to a connection over a limit, if its listener sends one.
 fn too_many(listener: Listener) -> Option<Vec<u8>> {
     match listener {
-        Listener::Rpc | Listener::Local => None,
+        Listener::Rpc | Listener::Local | Listener::Dns => None,
         Listener::Http => Some(bare_reply(429, TOO_MANY_TEXT)),
         // Patroni retries a 500, and demotes its primary after a 429.
         Listener::Consul => Some(bare_reply(500, TOO_MANY_TEXT)),
@@ -52,14 +52,14 @@ impl Connections {
         match listener {
             Listener::Rpc | Listener::Local => &mut self.rpc_counts,
             Listener::Http => &mut self.http_counts,
-            Listener::Consul => &mut self.consul_counts,
+            Listener::Consul | Listener::Dns => &mut self.consul_counts,
         }
     }
 
     /// Returns the listener's connections beyond the limit. Only listeners that speak HTTP keep any.
     fn over_limit(&mut self, listener: Listener) -> Option<&mut OverLimitConns> {
         match listener {
-            Listener::Rpc | Listener::Local => None,
+            Listener::Rpc | Listener::Local | Listener::Dns => None,
             Listener::Http => Some(&mut self.http_over_limit),
             Listener::Consul => Some(&mut self.consul_over_limit),
         }
@@ -69,7 +69,22 @@ impl Connections {
         outputs.metrics.count(match listener {
             Listener::Rpc | Listener::Local => Id::RpcAcceptConn,
             Listener::Http | Listener::Consul => Id::HttpAcceptConn,
+            Listener::Dns => return,
         });
+    }
+
+    /// Counts a connection to the DNS port, which is not in the table. Returns `false` if its client is at the limit.
+    pub(in crate::server) fn admit_dns(&mut self, now: Instant, outputs: &mut Outputs, peer: SocketAddr) -> bool {
+        let place = ClientKey::Address(peer.ip());
+        let is_admitted = self.counts(Listener::Dns).enter(&place);
+        if !is_admitted {
+            self.report_rejected(now, outputs, Listener::Dns, peer, &place);
+        }
+        is_admitted
+    }
+
+    pub(in crate::server) fn release_dns(&mut self, peer: SocketAddr) {
+        self.counts(Listener::Dns).leave(&ClientKey::Address(peer.ip()), false);
     }
 
     /// Admits a new connection, or refuses it if its client is at the limit.
@@ -325,7 +340,7 @@ impl Connections {
     ) {
         let (cause, rejected) = match listener {
             Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
-            Listener::Http | Listener::Consul => (Cause::HttpCrowded, Id::HttpRejectConn),
+            Listener::Http | Listener::Consul | Listener::Dns => (Cause::HttpCrowded, Id::HttpRejectConn),
         };
         outputs.metrics.count(rejected);
         let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());

@@ -31,7 +31,7 @@ use super::conns::dials::Dials;
 use super::conns::{ConnOrigin, Connections};
 use super::io::Settings;
 use super::outputs::Outputs;
-use super::tables::calls::{Calls, Origin};
+use super::tables::calls::Calls;
 
 /// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
 ///
@@ -96,7 +96,7 @@ impl ServerContext<'_> {
     /// second case, also closes the connection.
     pub(super) fn caller_has_gone(&mut self, id: CallId) -> bool {
         let Some(call) = self.calls.get(id) else { return true };
-        let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
+        let Some(conn) = call.origin.conn() else { return false };
         if !self.conns.has_peer_finished(conn) {
             return false;
         }

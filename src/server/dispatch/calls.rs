@@ -106,6 +106,7 @@ impl Server {
         {
             return self.on_http_body(now, id, request);
         }
+        self.http.info.has_node = self.settings.relay.as_ref().is_some_and(|relay| relay.node.is_some());
         self.http.info.fronts_nomad = self.forwarding.fronts_nomad();
         self.refresh_consul_node(&request);
         let state = self.current_state.load_full();
@@ -130,6 +131,9 @@ impl Server {
                     (active.unparsed, active.lacks_body) = (unparsed, lacks_body);
                 }
                 if !self.charge_call(now, id, bytes) {
+                    return;
+                }
+                if self.intercept_registration(now, id) {
                     return;
                 }
                 self.watch_lookup(now, id);
@@ -376,6 +380,7 @@ impl Server {
         audit::abandoned(context!(self, now), id);
         if let Some(relay) = &mut self.relay {
             relay.lookups.forget(id);
+            relay.agent.registrar.forget(id);
         }
         self.parking.unpark(context!(self, now), id);
         accounting::abandoned(context!(self, now), id);
@@ -407,7 +412,7 @@ impl Server {
         if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }
-        if self.intercept_lookup_answer(now, id, (result, code)) {
+        if self.intercept_lookup_answer(now, id, (result, code)) || self.intercept_service_rights(now, id, result) {
             return;
         }
         let shared = match result {
@@ -424,6 +429,9 @@ impl Server {
             self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
         }
         reply::deliver(context!(self, now), &call, parked, (result, code), shared.as_ref());
+        if matches!(call.origin, Origin::Dns) {
+            return self.on_dns_read(now, id, result, code.kind);
+        }
         let Origin::Http { conn, view } = call.origin else { return };
         if let Some(shared) = shared {
             return self.respond_shared(now, conn, shared);
@@ -435,7 +443,7 @@ impl Server {
 
     pub(super) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
         let Some(call) = self.calls.get(id).filter(|_| !effects.is_empty()) else { return };
-        let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
+        let Some(conn) = call.origin.conn() else { return };
         let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
         let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.row().registers);
         for effect in effects {

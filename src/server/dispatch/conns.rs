@@ -17,6 +17,7 @@ use crate::conn::{Conn, Event, Protocol, table};
 use crate::server::Server;
 use crate::server::conns::dials;
 use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::context::context;
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
@@ -270,11 +271,14 @@ impl Server {
 
     /// Returns the bytes that are waiting to be written to a connection.
     pub fn to_send(&self, id: ConnId) -> &[u8] {
-        self.conns.table.to_send(id)
+        self.dns.streams.to_send(id).unwrap_or_else(|| self.conns.table.to_send(id))
     }
 
     /// Records that the socket accepted the first `bytes` bytes of [`Server::to_send`].
     pub fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
+        if self.dns.streams.has(id) {
+            return self.dns.streams.sent(context!(self, now), id, bytes);
+        }
         self.conns.table.sent(now, id, bytes);
         self.process_all_conn_events(now);
         self.exit_when_drained(now);

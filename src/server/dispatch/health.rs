@@ -61,6 +61,7 @@ impl Server {
         };
         let mut symptoms = self.health.observations.gather(context!(self, now), &subjects);
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
+        symptoms.extend(self.dns.conditions(now).map(Symptom::Certain));
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();

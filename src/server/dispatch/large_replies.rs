@@ -44,6 +44,8 @@ impl Server {
         let is_read = matches!(query.method.access, Access::Read | Access::LocalRegion);
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),
+            // The reply is decoded at once.
+            Origin::Dns => return ControlFlow::Continue(None),
             Origin::Rpc { conn, .. } => {
                 (None, self.conns.table.conn(conn).is_some_and(|c| c.unread().0 > BACKLOG_BYTES))
             }

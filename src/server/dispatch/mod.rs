@@ -11,6 +11,7 @@ mod calls;
 mod cluster;
 mod conns;
 mod consul_keys;
+mod dns;
 mod gauges;
 mod health;
 mod jobs;
@@ -19,6 +20,7 @@ mod lookups;
 mod outbound;
 mod parked;
 mod parsing;
+mod registrations;
 mod relay;
 mod relay_commands;
 mod reload;
@@ -45,7 +47,8 @@ use super::Server;
 use super::calls::jobs::JobPurpose;
 use super::conns::rechecks;
 use super::context::context;
-use super::io::{ClusterOutput, Input, Output, Reload, Work};
+use super::dns::Client;
+use super::io::{ClusterOutput, Input, Listener, Output, Reload, Work};
 use super::peers::Peers;
 use super::relay::role::RelayRole;
 use super::report::stats;
@@ -62,6 +65,15 @@ impl Server {
         self.detect_stall(now);
         let effect = HealthEffect::of(&input);
         match input {
+            Input::Datagram { peer, bytes } => self.on_dns_message(now, Client::Udp(peer), bytes),
+            Input::Accepted { conn, listener: Listener::Dns, peer } => {
+                self.dns.streams.accept(context!(self, now), conn, peer)
+            }
+            Input::Received { conn, bytes } if self.dns.streams.has(conn) => self.on_dns_bytes(now, conn, bytes),
+            Input::Eof { conn } if self.dns.streams.has(conn) => self.dns.streams.end(context!(self, now), conn),
+            Input::Failed { conn, .. } if self.dns.streams.has(conn) => {
+                self.dns.streams.close(context!(self, now), conn)
+            }
             Input::Accepted { conn, listener, peer } => {
                 self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer));
                 self.process_conn_events(now, conn);
@@ -162,7 +174,7 @@ impl Server {
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
             ("connections", self.conns.table.poll_timeout().into_iter().chain(self.budget.next()).min()),
-            ("calls", self.calls.next().into_iter().chain(lookups).min()),
+            ("calls", self.calls.next().into_iter().chain(lookups).chain(self.dns.next()).min()),
             ("sources", self.streams.next()),
             heartbeats,
             ends,
@@ -292,6 +304,7 @@ impl Server {
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
         self.on_lookups_due(now);
+        self.on_dns_due(now, read_until);
         self.with_relay(now, RelayRole::on_due);
         self.on_budget_due(now);
         self.step_parked(now);
@@ -305,6 +318,7 @@ impl Server {
         let verify_tls_names = reload.verify_tls_names;
         let proxies = reload.proxy_protocol_from.as_slice().into();
         self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });
+        self.settings.dns_token = reload.dns_token;
         self.settings.dial_tls = reload.dial_tls;
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);

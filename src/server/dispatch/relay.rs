@@ -46,6 +46,7 @@ impl Server {
             }
             self.health.check_soon();
         }
+        self.advance_registrations(now);
         self.process_outbound(now);
         Some(result)
     }

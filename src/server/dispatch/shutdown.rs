@@ -39,7 +39,8 @@ impl Server {
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
         let is_active =
             || self.relay.as_ref().is_some_and(|relay| relay.agent.is_active() || self.forwarding.is_closing_session());
-        let is_deserted = || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_active();
+        let is_deserted =
+            || self.conns.accepted() == 0 && !self.conns.table.has_parting() && !is_active() && self.dns.is_idle();
         let action = self.shutdown.poll_exit(now, is_deserted);
         self.apply_shutdown_action(now, action);
     }

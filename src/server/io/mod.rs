@@ -30,7 +30,7 @@ use crate::wire::raft::KeyFile;
 
 pub use self::cluster::ClusterOutput;
 pub use self::known_servers::KnownServers;
-pub use self::node::{NodeInput, NodeOutput, NodeSetup};
+pub use self::node::{NodeInput, NodeOutput, NodeSetup, Registrations};
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
 
 use self::work::{AppliedWrite, LargeRequest, ParsedRequest};
@@ -47,8 +47,10 @@ pub enum Listener {
     Http,
     /// The Unix domain socket for local programs, where the first byte selects RPC or HTTP.
     Local,
-    /// The port for Consul's HTTP API of keys and sessions.
+    /// The port for Consul's HTTP API.
     Consul,
+    /// The DNS port, which has a TCP and a UDP socket.
+    Dns,
 }
 
 /// An event that the I/O layer passes to the server.
@@ -75,6 +77,13 @@ pub enum Input<'a> {
         /// The connection they arrived on.
         conn: ConnId,
         /// The bytes, which the call consumes completely.
+        bytes: &'a [u8],
+    },
+    /// A datagram arrived at the DNS port.
+    Datagram {
+        /// Address of the sender.
+        peer: SocketAddr,
+        /// The datagram.
         bytes: &'a [u8],
     },
     /// The peer has closed its sending half.
@@ -244,6 +253,8 @@ pub struct Reload {
     pub backup_keep: usize,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
+    /// The token of `dns.token_file`; empty for none.
+    pub dns_token: Token,
 }
 
 /// Gauges of the process, sampled by the I/O layer.
@@ -401,6 +412,13 @@ pub enum Output {
         linger: bool,
         /// Whether to close with an RST, for a connection from which nothing was ever read.
         abort: bool,
+    },
+    /// Sends a datagram from the DNS port.
+    Datagram {
+        /// Address of the receiver.
+        to: SocketAddr,
+        /// The datagram.
+        bytes: Vec<u8>,
     },
     /// Pauses or resumes reading from a connection.
     Read {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::service::{Maintenance, Probe, Service};
+use crate::wire::body::registration::Registration;
 
 use super::Token;
 
@@ -45,6 +47,17 @@ pub struct NodeSetup {
     pub(crate) maintenance: Vec<Maintenance>,
 }
 
+/// The services that programs have registered at the agent.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Registrations(pub(crate) Vec<Arc<Registration>>);
+
+impl std::fmt::Debug for Registrations {
+    // A registration contains a token.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Registrations({})", self.0.len())
+    }
+}
+
 /// An action that the agent asks the I/O layer to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -67,6 +80,10 @@ pub enum NodeOutput {
     ReadHostStats,
     /// Replaces the stored maintenance of the node with this ID. Answered with [`NodeInput::MaintenanceSaved`].
     SaveMaintenance(String, Vec<Maintenance>),
+    /// Replaces the stored registrations of the node with this ID. Answered with [`NodeInput::RegistrationsSaved`].
+    SaveRegistrations(String, Registrations),
+    /// Looks up a host name. Answered with [`NodeInput::Resolved`].
+    Resolve(String),
 }
 
 /// The result of a [`NodeOutput`].
@@ -88,4 +105,8 @@ pub enum NodeInput {
     Replaced,
     /// The orders of maintenance are on disk, or the reason why they are not.
     MaintenanceSaved(Result<(), String>),
+    /// The registrations are on disk, or the reason why they may not be.
+    RegistrationsSaved(Result<(), String>),
+    /// A host name, and its address or the reason why it has none.
+    Resolved(String, Result<IpAddr, String>),
 }

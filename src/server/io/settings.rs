@@ -91,6 +91,10 @@ pub struct Settings {
     pub bootstrap_expect: u64,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
+    /// The stored registrations, with which a node agent starts.
+    pub registrations: super::Registrations,
+    /// The token of `dns.token_file`; empty for none.
+    pub dns_token: Token,
     /// Addresses of other servers of the region.
     pub join: Vec<String>,
     /// Addresses of servers of other regions.
@@ -270,6 +274,8 @@ impl Settings {
             advertise_rpc: String::new(),
             advertise_http: String::new(),
             relay: None,
+            registrations: super::Registrations::default(),
+            dns_token: Token::default(),
             replica: ReplicaId(0),
             cluster: ClusterFile::default(),
             belonging: ClusterSecrets::default(),

@@ -14,7 +14,7 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
 use crate::forward::patch::text_at;
 use crate::server::context::ServerContext;
-use crate::server::tables::calls::{ActiveCall, Origin, PendingCommand};
+use crate::server::tables::calls::{ActiveCall, PendingCommand};
 use crate::server::tables::parked::Query;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
@@ -68,7 +68,7 @@ pub(in crate::server) enum Verdict {
 
 /// Begins to authorize a call that asks the relay for `request`.
 pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: RelayRequest) -> Option<Verdict> {
-    let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = cx.calls.get(id)?.origin;
+    let conn = cx.calls.get(id)?.origin.conn()?;
     let active = cx.calls.active(id)?;
     let decided = |accessor: &str, result| Some(Verdict::Decided { request, accessor: accessor.to_owned(), result });
     if request.permission().is_none() {

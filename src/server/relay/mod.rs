@@ -5,7 +5,7 @@ pub(super) mod agent;
 pub(super) mod authorization;
 pub(super) mod calls;
 mod discovery;
-mod lookups;
+pub(super) mod lookups;
 mod node_methods;
 pub(super) mod node_sessions;
 pub(super) mod role;

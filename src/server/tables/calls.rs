@@ -33,6 +33,17 @@ use super::parked::{GroupPosition, Query};
 pub(in crate::server) enum Origin {
     Rpc { conn: ConnId, stream: StreamId, seq: u64 },
     Http { conn: ConnId, view: RenderOptions },
+    // A read that the DNS port makes for its waiting questions.
+    Dns,
+}
+
+impl Origin {
+    pub(in crate::server) fn conn(self) -> Option<ConnId> {
+        match self {
+            Origin::Rpc { conn, .. } | Origin::Http { conn, .. } => Some(conn),
+            Origin::Dns => None,
+        }
+    }
 }
 
 /// A call that has not been answered yet.

@@ -56,6 +56,9 @@ impl Process {
             NodeOutput::SaveMaintenance(..) => {
                 (Duration::ZERO, NodeInput::MaintenanceSaved(Err("not simulated".to_owned())))
             }
+            NodeOutput::SaveRegistrations(..) | NodeOutput::Resolve(_) => {
+                return cx.wrong(format!("no program registers services, but an agent asks for {output:?}"));
+            }
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),
         };
@@ -80,6 +83,7 @@ impl Process {
             backup_every: Duration::ZERO,
             backup_keep: 0,
             relay: settings.relay,
+            dns_token: settings.dns_token,
         };
         self.feed(cx, Input::Reload(Box::new(reload)));
     }

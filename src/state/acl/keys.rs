@@ -28,8 +28,12 @@ const POLICY: Block = &[("policy", ValueKind::Words)];
 const POLICY_AND_CAPABILITIES: Block = &[("policy", ValueKind::Words), ("capabilities", ValueKind::Words)];
 const PATH: Block = &[("capabilities", ValueKind::Words)];
 const VARIABLES: Block = &[("path", ValueKind::Labelled(PATH))];
-const NAMESPACE: Block =
-    &[("policy", ValueKind::Words), ("capabilities", ValueKind::Words), ("variables", ValueKind::Blocks(VARIABLES))];
+const NAMESPACE: Block = &[
+    ("policy", ValueKind::Words),
+    ("capabilities", ValueKind::Words),
+    ("variables", ValueKind::Blocks(VARIABLES)),
+    ("service", ValueKind::Labelled(POLICY)),
+];
 const TOP: Block = &[
     ("namespace", ValueKind::Labelled(NAMESPACE)),
     ("node_pool", ValueKind::Labelled(POLICY_AND_CAPABILITIES)),

@@ -6,6 +6,7 @@
 //! **Invariant:** the globs of a [`RuleSet`] are sorted by precedence, so the first match is the best.
 
 mod prefixes;
+mod services;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -304,6 +305,7 @@ impl Level {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CompiledPolicy {
     variables: RuleSet,
+    services: RuleSet,
     namespaces: RuleSet,
     node_pools: RuleSet,
     node: Level,
@@ -332,6 +334,7 @@ impl CompiledPolicy {
         let operator_words = operator.iter().flat_map(|operator| &operator.capabilities);
         CompiledPolicy {
             variables: RuleSet::of(variables),
+            services: services::compile(rules),
             namespaces: RuleSet::of(namespaces),
             node_pools: RuleSet::of(node_pools),
             node: Level::of(rules.node.as_deref()),

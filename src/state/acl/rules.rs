@@ -54,13 +54,15 @@ pub(super) struct NamespaceRule {
     pub(super) capabilities: Vec<String>,
     /// `None` without a block of variables.
     pub(super) variables: Option<Vec<NamedRule>>,
+    /// The `service` blocks, with their names in lower case.
+    pub(super) services: Vec<NamedRule>,
 }
 
-/// A block for a variable path, a node pool or a host volume.
+/// A block for a variable path, a service, a node pool or a host volume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NamedRule {
     pub(super) name: String,
-    policy: String,
+    pub(super) policy: String,
     pub(super) capabilities: Vec<String>,
 }
 
@@ -108,7 +110,10 @@ impl Rules {
         let mut top = TopLevel { items: &items, extra: Vec::new() };
         let mut rules = Rules {
             raw: text.to_owned(),
-            namespaces: labelled(&items, "namespace")?.into_iter().map(NamespaceRule::read).collect::<Parsed<_>>()?,
+            namespaces: labelled(&items, "namespace")?
+                .into_iter()
+                .map(|block| NamespaceRule::read(block, keys))
+                .collect::<Parsed<_>>()?,
             node_pools: named(&items, "node_pool")?,
             host_volumes: named(&items, "host_volume")?,
             agent: top.policy("agent")?,
@@ -217,7 +222,7 @@ fn policy_map(e: &mut Encoder, policy: &Option<String>) {
 }
 
 impl NamespaceRule {
-    fn read((name, items): (&str, &[Item])) -> Parsed<NamespaceRule> {
+    fn read((name, items): (&str, &[Item]), keys: KeyMatching) -> Parsed<NamespaceRule> {
         let variables = blocks(items, "variables")?;
         let mut paths = Vec::new();
         for block in &variables {
@@ -228,11 +233,13 @@ impl NamespaceRule {
             policy: policy_in(items)?.unwrap_or_default(),
             capabilities: capabilities_in(items)?,
             variables: (!variables.is_empty()).then_some(paths),
+            // A policy with faults is older than this rule, and must keep its meaning.
+            services: if keys == KeyMatching::Checked { named(items, "service")? } else { Vec::new() },
         })
     }
 
     fn check_and_expand(&mut self) -> Parsed<()> {
-        let NamespaceRule { name, policy, capabilities, variables } = self;
+        let NamespaceRule { name, policy, capabilities, variables, services } = self;
         if !is_name(name, b"-*") {
             return Err(format!("Invalid namespace name: {name:?}"));
         }
@@ -243,6 +250,7 @@ impl NamespaceRule {
             return Err(format!("Invalid namespace capability '{unknown}': in namespace {name:?}"));
         }
         capabilities::expand_namespace(policy, capabilities);
+        services.iter_mut().try_for_each(NamedRule::check_service)?;
         let Some(paths) = variables else { return Ok(()) };
         if paths.is_empty() {
             return Err(format!("Invalid variable policy: no variable paths in namespace {name}"));
@@ -251,7 +259,11 @@ impl NamespaceRule {
     }
 
     fn encode(&self, e: &mut Encoder) {
-        e.map(4);
+        e.map(4 + usize::from(!self.services.is_empty()));
+        if !self.services.is_empty() {
+            e.str("Services");
+            list(e, &self.services, NamedRule::encode);
+        }
         e.str("Name");
         e.str(&self.name);
         e.str("Policy");
@@ -294,6 +306,18 @@ impl NamedRule {
             return Err(format!("Invalid variable capability '{unknown}' in namespace {namespace}"));
         }
         capabilities::expand_variables(&mut self.capabilities);
+        Ok(())
+    }
+
+    fn check_service(&mut self) -> Parsed<()> {
+        let NamedRule { name, policy, .. } = self;
+        if !is_name(name, b"-_*") {
+            return Err(format!("Invalid service name: {name:?}"));
+        }
+        if !["read", "write"].contains(&&**policy) {
+            return Err(format!("Invalid service policy: {policy:?} for {name:?}; it must be read or write"));
+        }
+        name.make_ascii_lowercase();
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceRegistration};
 use crate::wire::entry::liveness::Contact;
-use crate::wire::entry::service::InstanceSpec;
+use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
 use crate::wire::msgpack::{Encoder, Fields, Msg};
 
 /// The status of an instance. Only a passing one is listed.
@@ -37,7 +37,7 @@ impl Status {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeView {
     pub(crate) id: Arc<str>,
-    name: Arc<str>,
+    pub(crate) name: Arc<str>,
     datacenter: Arc<str>,
     is_ready: bool,
     pub(crate) contact: Contact,
@@ -76,6 +76,8 @@ impl NodeView {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Instance {
     pub(crate) spec: InstanceSpec,
+    /// `None` unless a program has registered the instance.
+    pub(crate) details: Option<Arc<InstanceDetails>>,
     pub(crate) node: Arc<NodeView>,
     /// Date at which the status began, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
@@ -88,6 +90,16 @@ pub struct Instance {
 }
 
 impl Instance {
+    /// Returns the ID that Consul's API shows.
+    pub(crate) fn consul_id(&self) -> &str {
+        self.details.as_ref().map_or(&*self.spec.name.id, |details| &details.id)
+    }
+
+    /// Returns the size of the tags and the metadata in bytes.
+    pub(crate) fn tag_bytes(&self) -> usize {
+        self.spec.tag_bytes() + self.details.as_deref().map_or(0, InstanceDetails::meta_bytes)
+    }
+
     /// Returns the status. The node's condition takes precedence over the check.
     pub(crate) fn status(&self) -> Status {
         if (!self.node.is_ready || self.node.contact != Contact::Heard) && self.kept_from.is_none() {
@@ -107,7 +119,7 @@ impl Instance {
     }
 
     /// Returns the reason why the instance is not listed or is kept, or an empty string.
-    fn reason(&self) -> &str {
+    pub(crate) fn reason(&self) -> &str {
         match self.status() {
             Status::Passing if self.kept_from.is_some() => "unconfirmed: kept while many node agents are silent",
             Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",

@@ -6,6 +6,7 @@
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
 
+pub(super) mod details;
 mod instance;
 mod kept;
 pub(super) mod rows;
@@ -87,6 +88,10 @@ pub(super) struct Services {
     by_name: OrdMap<Arc<str>, Service>,
     /// For each service with an unlisted instance: whether it has a listed one, and its key.
     impaired: OrdSet<(bool, Arc<str>)>,
+    /// For each service: its name in lower case, and its key.
+    by_lower_name: OrdSet<(String, Arc<str>)>,
+    /// Index at which the details of an instance were last set.
+    details_index: Index,
     by_namespace: OrdMap<Arc<str>, ServiceUsage>,
     by_status: [usize; Status::ALL.len()],
     /// The index of the last change in each [`Scope`]. Like deletions elsewhere, old changes are forgotten.
@@ -123,7 +128,7 @@ impl Services {
         });
         let usage = self.by_namespace.entry(name.namespace).or_default();
         usage.instances += 1;
-        usage.tag_bytes += instance.spec.tag_bytes();
+        usage.tag_bytes += instance.tag_bytes();
         self.by_status[instance.status() as usize] += 1;
         let instance = Arc::new(instance);
         self.instances.put(index, key, Arc::clone(&instance));
@@ -147,7 +152,7 @@ impl Services {
         });
         if let Some(usage) = self.by_namespace.get_mut(&name.namespace) {
             usage.instances -= 1;
-            usage.tag_bytes -= instance.spec.tag_bytes();
+            usage.tag_bytes -= instance.tag_bytes();
             if usage.instances == 0 {
                 self.by_namespace.remove(&name.namespace);
             }
@@ -167,6 +172,12 @@ impl Services {
         let before = service.counts;
         change(service);
         let after = service.counts;
+        let lower = || (name.service.to_ascii_lowercase(), Arc::clone(&key));
+        if after.all() == 0 {
+            self.by_lower_name.remove(&lower());
+        } else if before.all() == 0 {
+            self.by_lower_name.insert(lower());
+        }
         if before.unlisted > 0 {
             self.impaired.remove(&(before.listed > 0, Arc::clone(&key)));
         }
@@ -229,6 +240,18 @@ impl State {
         self.services.by_name.get(service_key(namespace, name).as_str())
     }
 
+    /// Returns the services of all namespaces that have this name in any letter case.
+    pub(crate) fn services_named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
+        let lower = name.to_ascii_lowercase();
+        let from = self.services.by_lower_name.range::<_, (String, Arc<str>)>((lower.clone(), Arc::default())..);
+        from.take_while(move |(other, _)| *other == lower).filter_map(|(_, key)| self.services.by_name.get(key))
+    }
+
+    /// Returns the instances of a service in key order.
+    pub(crate) fn instances_of<'a>(&'a self, service: &Service) -> impl Iterator<Item = &'a Instance> + use<'a> {
+        self.instances_from(&service_key(&service.namespace, &service.name)).take(service.counts.all()).map(Arc::as_ref)
+    }
+
     /// Returns the services in key order, starting at the first key at or after `from`.
     pub(crate) fn services_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
         let range = (Bound::Included(Arc::<str>::from(from)), Bound::Unbounded);
@@ -280,6 +303,7 @@ impl State {
         }
         assert_eq!((services.instances.len(), services.by_status), (rebuilt.instances.len(), rebuilt.by_status));
         assert_eq!((&services.by_name, &services.impaired), (&rebuilt.by_name, &rebuilt.impaired));
+        assert_eq!(services.by_lower_name, rebuilt.by_lower_name);
         assert_eq!(services.by_namespace, rebuilt.by_namespace);
     }
 }

@@ -94,8 +94,16 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let node = state.node(&row.node_id).filter(|_| is_valid).ok_or(malformed)?;
     let node = Arc::new(NodeView::of(node, row.is_drained));
     for (key, InstanceRow { since, reported_at, create_index, modify_index, spec }) in keys.iter().zip(row.instances) {
-        let instance =
-            Instance { spec, node: Arc::clone(&node), kept_from: None, since, reported_at, create_index, modify_index };
+        let instance = Instance {
+            spec,
+            node: Arc::clone(&node),
+            details: None,
+            kept_from: None,
+            since,
+            reported_at,
+            create_index,
+            modify_index,
+        };
         state.services.insert(Index(0), Arc::clone(key), instance);
     }
     let node_id = Arc::clone(&node.id);

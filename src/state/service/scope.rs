@@ -19,6 +19,16 @@ impl Scope {
         Scope(["all", namespace, service].join("\0"))
     }
 
+    /// Returns the scope of all instances of the services that spell this name with a capital letter.
+    pub(crate) fn capitalized(namespace: &str, service: &str) -> Scope {
+        Scope(["capitalized", namespace, &service.to_ascii_lowercase()].join("\0"))
+    }
+
+    /// Returns the scope that changes when a service or one of its tags appears or disappears.
+    pub(crate) fn names(namespace: &str) -> Scope {
+        Scope(["names", namespace].join("\0"))
+    }
+
     /// Returns the scope of all instances on a node.
     pub(crate) fn node(id: &str) -> Scope {
         Scope(["node", id].join("\0"))
@@ -33,6 +43,7 @@ impl Scope {
         listed
             .map(|(namespace, service)| Scope::listed(namespace, service))
             .chain(all)
+            .chain(service.contains(char::is_uppercase).then(|| Scope::capitalized(namespace, service)))
             .chain([Scope::node(&instance.node.id)])
     }
 

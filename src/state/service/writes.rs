@@ -1,6 +1,6 @@
 //! The commands that change instances, and the changes that follow from those of nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::state::events::{self, Event, Payload};
@@ -9,9 +9,9 @@ use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
-use crate::wire::entry::service::{InstanceName, ServicesUpdate};
+use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
-use super::{Instance, NodeView, Publisher, Scope, Services, instance_key};
+use super::{Instance, NodeView, Publisher, Scope, Services, instance_key, service_key};
 
 /// Nomad's error for an unknown instance.
 pub(crate) const NOT_FOUND: &str = "service registration not found";
@@ -35,6 +35,7 @@ impl<'a> Change<'a> {
     fn put(&mut self, key: &Arc<str>, mut instance: Instance) {
         let at = self.at;
         let old = self.services.remove(at.index, key);
+        self.note_names(old.as_ref().map(|old| &old.spec), Some(&instance.spec));
         instance.create_index = old.as_ref().map_or(at.index.0, |old| old.create_index);
         instance.modify_index = at.index.0;
         let same_status = old.as_ref().filter(|old| old.status() == instance.status());
@@ -52,6 +53,7 @@ impl<'a> Change<'a> {
     fn publish(&mut self, key: &Arc<str>, mut instance: Instance) {
         let old = self.services.instances.row(key).map(Arc::as_ref);
         instance.kept_from = old.and_then(|old| old.kept_from);
+        instance.details = instance.details.take().or_else(|| old?.details.clone());
         for kept in self.services.superseded(old, &instance) {
             self.put(&instance_key(&kept.spec.name).into(), Instance { kept_from: None, ..Instance::clone(&kept) });
         }
@@ -60,7 +62,23 @@ impl<'a> Change<'a> {
 
     fn remove(&mut self, key: &str) {
         if let Some(old) = self.services.remove(self.at.index, key) {
+            self.note_names(Some(&old.spec), None);
             self.record_end(&old);
+        }
+    }
+
+    /// Records whether replacing `old` with `new` changes the set of names and tags. Neither is stored at this moment.
+    fn note_names(&mut self, old: Option<&InstanceSpec>, new: Option<&InstanceSpec>) {
+        let differ = old.map(|spec| &spec.tags) != new.map(|spec| &spec.tags);
+        let Some(InstanceSpec { name, .. }) = old.or(new).filter(|_| differ) else { return };
+        let others = self.services.by_name.get(service_key(&name.namespace, &name.service).as_str());
+        let [before, after] = [old, new].map(|spec| {
+            let tags = spec.into_iter().flat_map(|spec| &spec.tags);
+            let own: BTreeSet<_> = tags.filter(|tag| others.is_none_or(|it| !it.tags.contains_key(*tag))).collect();
+            (spec.is_some() || others.is_some(), own)
+        });
+        if before != after {
+            self.scopes.insert(Scope::names(&name.namespace));
         }
     }
 
@@ -119,8 +137,13 @@ impl<'a> Change<'a> {
 }
 
 impl State {
-    /// Applies `ServicesUpdate`: the whole difference, or nothing if it was computed for another set.
-    pub(in crate::state) fn update_services(&mut self, at: EntryPosition, update: &ServicesUpdate) -> Applied {
+    /// Applies `ServicesUpdate` or `ServicesRegister`: the whole difference, or nothing if it is for another set.
+    pub(in crate::state) fn update_services(
+        &mut self,
+        at: EntryPosition,
+        update: &ServicesUpdate,
+        details: Option<&BTreeMap<String, InstanceDetails>>,
+    ) -> Applied {
         let Some(node) = self.node(&update.node_id).filter(|node| node.create_index == update.node_index) else {
             return refused(NODE_NOT_FOUND);
         };
@@ -135,6 +158,9 @@ impl State {
             Some(publisher) => (Arc::clone(&publisher.node), publisher.keys.iter().cloned().collect()),
             None => (Arc::new(NodeView::first_of(node).with(self.liveness.contact(&node.id))), BTreeSet::new()),
         };
+        if details.is_some() {
+            self.services.details_index = at.index;
+        }
         let mut change = Change::new(&mut self.services, at);
         for key in update.remove.iter().map(instance_key) {
             change.remove(&key);
@@ -143,7 +169,11 @@ impl State {
         for spec in &update.put {
             let key: Arc<str> = instance_key(&spec.name).into();
             let (spec, node) = (spec.clone(), Arc::clone(&view));
-            change.publish(&key, Instance { spec, node, reported_at: at.date_unix_nanos, ..Instance::default() });
+            let details = details.and_then(|all| all.get(&*spec.name.id)).cloned().map(Arc::new);
+            change.publish(
+                &key,
+                Instance { spec, details, node, reported_at: at.date_unix_nanos, ..Instance::default() },
+            );
             keys.replace(key);
         }
         change.set_keys(view, keys.into_iter().collect());

@@ -59,6 +59,7 @@ sections! {
     liveness::SECTION => liveness,
     kv::tombstones::SECTION,
     kv::ties::SECTION,
+    service::details::SECTION,
     var::floor::SECTION,
 }
 

@@ -3,6 +3,8 @@
 pub mod absent;
 pub mod acl;
 pub mod agent;
+#[cfg(feature = "server")]
+pub(crate) mod catalog;
 pub mod event;
 pub mod health;
 pub mod keyring;
@@ -18,6 +20,8 @@ pub(crate) mod node_drain;
 pub mod node_pool;
 pub mod operator;
 pub mod query;
+#[cfg(feature = "server")]
+pub(crate) mod registration;
 #[cfg(feature = "server")]
 pub(crate) mod relay;
 pub mod search;

@@ -1,13 +1,14 @@
 //! The fields and calls by which holdfast's own node agent differs from Nomad's. Servers that do not know the fields
 //! skip them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::wire_structs;
 
 use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
 use super::query::QueryOptions;
-use super::service::{ServicePublishRequest, ServicePublishResponse};
+use super::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
 
 /// The node attribute with the boot ID of the machine that holds the node: that of its running kernel, extended by the
 /// identity of the agent's state directory, because containers share a kernel.
@@ -62,8 +63,20 @@ wire_structs! {
         stale: Vec<u64> = "HoldfastStale",
         /// The token of a reload, which the servers use instead of the service token unless it permits less.
         new_token: Option<String> = "HoldfastNewToken",
+        /// The instances that programs have registered. Their positions follow those of the request's own.
+        registered: Vec<RegisteredService> = "HoldfastRegistered",
         ..request: ServicePublishRequest,
         ..agent: AgentFields,
+    }
+    /// An instance in `consul.namespace` that is published with its own token. Older servers do not see it.
+    pub struct RegisteredService {
+        /// The program's ID for the instance.
+        id: String = "ID",
+        /// The program's metadata.
+        meta: BTreeMap<String, String> = "Meta",
+        /// The program's token.
+        token: String = "Token",
+        ..service: PublishedService,
     }
     /// Reply of Holdfast.ServicePublish to a request with a new token.
     pub struct AgentPublicationReply {

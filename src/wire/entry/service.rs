@@ -1,5 +1,6 @@
 //! Log representation of changes to the instances of services.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::wire_structs;
@@ -28,6 +29,15 @@ wire_structs! {
         ..name: InstanceName,
     }
 
+    /// The fields that an instance has only if a program has registered it.
+    #[non_exhaustive]
+    pub struct InstanceDetails {
+        /// The program's ID for the instance, which is unique on its node.
+        id: String = "i",
+        /// The program's metadata.
+        meta: BTreeMap<String, String> = "m",
+    }
+
     /// The difference between the stored instances of a node and those that it publishes.
     pub struct ServicesUpdate {
         /// ID of the node.
@@ -48,5 +58,13 @@ impl InstanceSpec {
     #[cfg(feature = "server")]
     pub(crate) fn tag_bytes(&self) -> usize {
         self.tags.iter().map(|tag| tag.len()).sum()
+    }
+}
+
+impl InstanceDetails {
+    /// Returns the size of the metadata in bytes.
+    #[cfg(feature = "server")]
+    pub(crate) fn meta_bytes(&self) -> usize {
+        self.meta.iter().map(|(key, value)| key.len() + value.len()).sum()
     }
 }

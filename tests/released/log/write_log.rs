@@ -29,7 +29,7 @@ use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use holdfast::wire::entry::secret::{SecretCopy, WithSecrets};
 use holdfast::wire::entry::server::ServerRecord;
-use holdfast::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
+use holdfast::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
 use holdfast::wire::entry::var::{LockName, Resealed, Sealed, VarApply, VarOp, VarOpKind};
 use holdfast::wire::entry::{Command, Entry};
@@ -147,6 +147,7 @@ pub fn entries() -> Vec<Entry> {
     pingless_liveness(&mut log);
     consul_clients(&mut log);
     log.push(Command::FencesExemptHeld);
+    registered_services(&mut log);
     log.entries
 }
 
@@ -505,6 +506,20 @@ fn pingless_liveness(log: &mut Log) {
     }
     log.push(register("pingless"));
     log.push(register_with("upgraded", ("holdfast.pings", "true")));
+}
+
+/// An instance with details, which it keeps through a change of health.
+fn registered_services(log: &mut Log) {
+    log.push(register("registrar"));
+    let name = InstanceName { namespace: "default".into(), service: "Main_db".into(), id: "Main_db-1".into() };
+    let (put, node_index) = (vec![InstanceSpec { name, ..Default::default() }], log.state.api_index().0);
+    let mut update = ServicesUpdate { node_id: "registrar".into(), node_index, put, ..Default::default() };
+    let mut details = InstanceDetails::default();
+    details.id.push_str("main/pg1");
+    details.meta.insert("version".into(), "17".into());
+    log.push(Command::ServicesRegister { update: update.clone(), details: [("Main_db-1".into(), details)].into() });
+    (update.revision, update.put[0].failure) = (log.state.api_index().0, Some("HTTP 503".into()));
+    log.push(Command::ServicesUpdate(update));
 }
 
 /// Instances of services, and the commands of nodes and namespaces that affect them.

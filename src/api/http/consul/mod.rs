@@ -5,6 +5,8 @@
 mod bodies;
 mod identity;
 mod paths;
+mod discovery;
+mod registration;
 mod render;
 
 use crate::api::cost::SMALL_BODY_BYTES;
@@ -54,6 +56,8 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
+        ("agent", rest) => ask.checked()?.agent(rest),
+        ("catalog" | "health", rest) => ask.checked()?.catalog(group, rest),
         ("status", "leader" | "peers") => super::planned(request, info, false, reads_body),
         _ => Err(ask.not_served()),
     }
@@ -93,7 +97,7 @@ impl<'a> ConsulRequest<'a> {
             return reply.into();
         }
         let HttpRequest { method, path, .. } = self.request;
-        let served = "this port has Consul's keys, sessions and transactions, but no catalog, health checks or ACL API";
+        let served = "holdfast-consul(7) and holdfast-discovery(7) list the routes of this port";
         refusal(501, &format!("not served by holdfast: {method} {path}; {served}"))
     }
 

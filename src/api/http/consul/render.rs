@@ -2,6 +2,7 @@
 
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
+use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
     KvWriteResponse,
@@ -43,6 +44,10 @@ pub enum ConsulRendering {
     True,
     /// The results or the errors of a transaction that only reads.
     TxnRead,
+    /// The JSON of a read of services.
+    Catalog,
+    /// The JSON of the node agent, which is empty after a write.
+    Agent,
 }
 
 /// Renders the reply of a successful call.
@@ -93,6 +98,14 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             let KvSessionsResponse { sessions, meta } = Msg::from_bytes(body)?;
             with_meta(written(&|out| push_list(&sessions, out, push_session)), &meta)
         }
+        ConsulRendering::Catalog => {
+            let CatalogResponse { json, meta } = Msg::from_bytes(body)?;
+            with_meta(json_bytes_reply(200, json.0, pretty), &meta)
+        }
+        ConsulRendering::Agent => match CatalogResponse::from_bytes(body)?.json.0 {
+            json if json.is_empty() => empty_reply(200),
+            json => json_bytes_reply(200, json, pretty),
+        },
         ConsulRendering::True => json(200, "true".to_owned()),
     })
 }

@@ -215,7 +215,9 @@ const NOT_OVER_HTTP: &[&str] = &[
     "FileSystem.Stat",
     "FileSystem.Stream",
     "Holdfast.Drain",
-    // Only the Consul listener has paths for the `KV` methods.
+    // Only the Consul listener has paths for these two and the `KV` methods.
+    "Holdfast.AgentService",
+    "Holdfast.Catalog",
     "Holdfast.KVApply",
     "Holdfast.KVList",
     "Holdfast.KVRead",

@@ -18,11 +18,7 @@ impl Reader {
     /// Returns the probe with the options in its check's table.
     pub(super) fn add_http_options(&mut self, table: &Table<'_>, probe: Probe) -> Probe {
         let headers = self.field(table, "headers", headers).unwrap_or_default();
-        let server_name = self.field(table, "tls_server_name", |value| {
-            let name = text(value)?;
-            let host = Host::parse(name).filter(|_| rustls_pki_types::ServerName::try_from(name).is_ok());
-            host.ok_or_else(|| "must be a host name or an IP address, without a port".to_owned())
-        });
+        let server_name = self.field(table, "tls_server_name", |value| tls_server_name(text(value)?));
         let ca_file = self.field(table, "tls_ca_file", |value| match checked(Kind::Path, value)? {
             Checked::Path(path) => Ok(Trust::File(path)),
             _ => Err(wrong_type(Kind::Path, value.type_str())),
@@ -62,17 +58,28 @@ fn headers(value: &DeValue<'_>) -> Result<Vec<(String, String)>, String> {
         };
         for value in values {
             let value = value.get_ref().as_str().ok_or(WRONG)?.trim_matches([' ', '\t']);
-            check_header(name.get_ref(), value)?;
             all.push((name.get_ref().to_string(), value.to_owned()));
         }
     }
+    check_headers(&all).map(|()| all)
+}
+
+/// Parses the name that a check's TLS asks for.
+pub(crate) fn tls_server_name(name: &str) -> Result<Host, String> {
+    let host = Host::parse(name).filter(|_| rustls_pki_types::ServerName::try_from(name).is_ok());
+    host.ok_or_else(|| "must be a host name or an IP address, without a port".to_owned())
+}
+
+/// Checks the names and values of a check's headers.
+pub(crate) fn check_headers(all: &[(String, String)]) -> Result<(), String> {
+    all.iter().try_for_each(|(name, value)| check_header(name, value))?;
     if all.iter().filter(|(name, _)| name.eq_ignore_ascii_case("host")).count() > 1 {
         return Err("must not have more than one Host".to_owned());
     }
     if all.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > HEADER_BYTES_MAX {
         return Err(format!("must not have more than {HEADER_BYTES_MAX} bytes"));
     }
-    Ok(all)
+    Ok(())
 }
 
 /// Checks a header against RFC 9110 sections 5.1, 5.5 and 7.2.

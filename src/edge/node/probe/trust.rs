@@ -46,6 +46,14 @@ impl CheckTls {
         Ok(CheckTls(configs))
     }
 
+    /// Adds the configurations for the checks that programs may register. Without a CA, such a check fails.
+    pub(in crate::edge::node) fn with_registered(mut self, ca_file: Option<&Path>) -> CheckTls {
+        for trust in [Trust::System, Trust::Any] {
+            self.0.extend(config(&trust, ca_file).ok().map(|config| (trust, Arc::new(config))));
+        }
+        self
+    }
+
     /// Returns the configuration for a probe, if it uses TLS.
     pub(in crate::edge::node) fn of(&self, probe: &Probe) -> Option<Arc<ClientConfig>> {
         self.0.get(probe.trust()?).cloned()

@@ -70,7 +70,11 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     let is_stored = |spec: &InstanceSpec| state.instance(&spec.name).is_some();
     match (command, finish) {
         (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
-        (Command::ServicesUpdate(update), _) if update.put.iter().all(is_stored) => Shortage::Critical,
+        (Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. }, _)
+            if update.put.iter().all(is_stored) =>
+        {
+            Shortage::Critical
+        }
         _ => refused_from(command),
     }
 }

@@ -1,5 +1,6 @@
 //! Schedules the probes of the services' checks, and derives each instance's health from their results.
 
+mod registered;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -8,10 +9,11 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{Check, REASON_BYTES_MAX, Service};
+use crate::base::service::{Check, Maintenance, REASON_BYTES_MAX, Service};
 use crate::base::time::Instant;
 use crate::server::io::NodeOutput;
 
+use self::registered::Registered;
 use self::schedule::Schedule;
 use super::step::{Action, Step};
 
@@ -38,6 +40,8 @@ pub(super) enum Health {
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) service: Service,
+    /// `None` for a service of the configuration.
+    pub(super) registered: Option<Registered>,
     pub(super) health: Health,
     /// The reason why the check does not pass, by its last probe; empty if it passes or has had none.
     pub(super) reason: String,
@@ -59,6 +63,7 @@ impl Instance {
         let schedule = Schedule::new(service.check.as_ref().map_or(Duration::ZERO, |check| check.interval));
         Instance {
             service,
+            registered: None,
             health,
             reason: String::new(),
             has_new_reason: false,
@@ -70,7 +75,17 @@ impl Instance {
     }
 
     fn due(&self) -> Option<Instant> {
-        self.service.check.as_ref().map(|_| self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline))
+        self.service
+            .check
+            .as_ref()
+            .map(|_| self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline))
+            .or_else(|| self.expires_at())
+    }
+
+    /// Returns the reason for the instance's maintenance, which an operator's order or its program has begun.
+    pub(super) fn maintenance<'a>(&'a self, orders: &'a [Maintenance]) -> Option<&'a str> {
+        let ordered = orders.iter().find(|order| order.covers(&self.service)).map(|order| order.reason.as_str());
+        ordered.or_else(|| self.registration()?.maintenance.as_deref())
     }
 
     /// Whether `other` is this instance with the same check, so that the results so far apply to it.
@@ -96,6 +111,7 @@ impl Instance {
         self.has_new_reason |= reason != self.reason;
         (self.health, self.reason) = (health, reason);
         if has_changed {
+            self.postpone_removal(step.now);
             self.report(step);
         }
         has_changed
@@ -126,7 +142,7 @@ fn bounded(reason: &str) -> String {
     text
 }
 
-/// The instances on this machine, in the order of the configuration.
+/// The instances on this machine, in the order of the configuration and then of registration.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     instances: Vec<Instance>,
@@ -137,6 +153,8 @@ pub(super) struct Checks {
     reasons_at: Instant,
     reason_pause: Duration,
     has_new_reasons: bool,
+    /// See [`Checks::outdated_at`].
+    outdated_at: Option<Instant>,
 }
 
 impl Checks {
@@ -151,6 +169,7 @@ impl Checks {
 
     fn update_due(&mut self) {
         self.due = self.instances.iter().filter_map(Instance::due).min();
+        self.outdated_at = self.instances.iter().filter_map(Instance::outdated_at).min();
         self.has_new_reasons = self.instances.iter().any(|instance| instance.has_new_reason);
     }
 
@@ -179,16 +198,23 @@ impl Checks {
         }
     }
 
-    /// Replaces the services. An instance whose check is unchanged keeps its health and its schedule.
+    /// Replaces the configured services. An instance whose check is unchanged keeps its health and its schedule.
     pub(super) fn configure(&mut self, now: Instant, services: &[Service]) {
         self.absorb_stall(now);
-        let mut before = std::mem::take(&mut self.instances);
+        let (mut before, registered): (Vec<_>, Vec<_>) =
+            self.instances.drain(..).partition(|one| one.registered.is_none());
         for service in services.iter().cloned() {
             self.instances.push(match before.iter().position(|old| old.continues_as(&service)) {
                 Some(at) => Instance { service, ..before.swap_remove(at) },
                 None => Instance::new(service),
             });
         }
+        self.instances.extend(registered);
+        self.place(now);
+    }
+
+    /// Schedules the new checks.
+    fn place(&mut self, now: Instant) {
         let checked = self.instances.iter_mut().filter(|instance| instance.service.check.is_some());
         schedule::place(now, checked.map(|instance| &mut instance.schedule));
         self.update_due();
@@ -207,6 +233,8 @@ impl Checks {
                 instance.probing = Some((self.last_ticket, now + timeout + ANSWER_MARGIN));
                 instance.schedule.on_started(now);
                 step.actions.push(Action::Io(NodeOutput::Probe { ticket: self.last_ticket, probe, timeout }));
+            } else {
+                has_changed |= instance.set_ttl_health(step, false, "the TTL has expired");
             }
         }
         self.update_due();

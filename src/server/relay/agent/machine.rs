@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::service::write::instance_id;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
-use crate::base::service::Maintenance;
+use crate::base::service::{Maintenance, Service};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::io::NodeSetup;
@@ -78,6 +79,35 @@ impl Agent {
         self.checks.instances()
     }
 
+    pub(super) fn checks(&self) -> &Checks {
+        &self.checks
+    }
+
+    /// Changes the registered instances. `change` returns whether to publish them, and so does this method.
+    pub(super) fn change_checks(&mut self, now: Instant, change: impl FnOnce(&mut Checks) -> bool) -> bool {
+        let has_changed = change(&mut self.checks);
+        if has_changed {
+            self.publisher.publish_now(now, false);
+        }
+        has_changed
+    }
+
+    /// Returns the ID by which Consul's API shows an instance.
+    pub(super) fn consul_id(&self, instance: &Instance) -> String {
+        if let Some(registration) = instance.registration() {
+            return registration.id.clone();
+        }
+        let Service { namespace, name, address, port, .. } = &instance.service;
+        let address = address.or(self.host.address).map(|address| address.to_string()).unwrap_or_default();
+        instance_id(&self.setup().id, namespace, name, &address, *port)
+    }
+
+    /// Whether this is the ID of an instance of the configuration.
+    pub(super) fn is_configured(&self, id: &str) -> bool {
+        let mut configured = self.instances().iter().filter(|one| one.registered.is_none());
+        configured.any(|one| id.starts_with(&one.service.name) && self.consul_id(one) == id)
+    }
+
     pub(super) fn maintenance(&self) -> &[Maintenance] {
         &self.publisher.maintenance
     }
@@ -136,7 +166,8 @@ impl Agent {
             self.publisher.on_health_changed();
         }
         if !can_call {
-            return;
+            // A program may fail its check because the servers are down, and would not register again.
+            return self.checks.postpone_removals(step.now);
         }
         if self.lookup_at.is_some_and(|at| at <= step.now) {
             self.lookup_at = Some(step.now + LOOKUP_LIMIT);
@@ -163,6 +194,7 @@ impl Agent {
     pub(super) fn on_paused(&mut self, now: Instant) {
         self.checks.configure(now, &[]);
         self.checks.configure(now, &self.host.setup.services);
+        self.checks.recheck_registered(now);
         self.publisher.on_health_changed();
     }
 
@@ -249,6 +281,7 @@ impl Agent {
             self.announce_stop(step);
         }
         self.checks.configure(step.now, &[]);
+        self.checks.register(step.now, &[], &[]);
         self.checks
     }
 

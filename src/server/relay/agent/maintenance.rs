@@ -103,7 +103,8 @@ impl MaintenanceCalls {
                 (Stage::Publishing, Some(agent)) if agent.is_published() => Ok(QueryMeta::default().to_bytes()),
                 (stage, _) if call.deadline <= cx.now => Err(with_status(503, overdue(stage))),
                 (Stage::Queued, Some(agent)) if self.saving.is_none() => {
-                    match changed(agent.maintenance(), &agent.setup().services, &call.request) {
+                    let services: Vec<_> = agent.instances().iter().map(|one| one.service.clone()).collect();
+                    match changed(agent.maintenance(), &services, &call.request) {
                         Ok(orders) => {
                             let save = NodeOutput::SaveMaintenance(agent.setup().id.clone(), orders.clone());
                             cx.outputs.output(Output::Node(save));

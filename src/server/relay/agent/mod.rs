@@ -3,6 +3,7 @@
 //! `machine` makes the decisions, with `checks`, `registration` and `publisher` as its parts. This module carries them
 //! out: it sends the calls over the relay's pooled connections, and keeps the node's session at a server, on which
 //! `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
+//! `registrar` serves the programs that register services themselves.
 
 mod checks;
 mod machine;
@@ -10,6 +11,7 @@ mod maintenance;
 mod ping_schedule;
 mod pings;
 mod publisher;
+pub(in crate::server) mod registrar;
 mod registration;
 mod requests;
 mod served;
@@ -43,6 +45,7 @@ use self::checks::{Checks, Health};
 use self::machine::Agent;
 use self::maintenance::{MAINTENANCE, MaintenanceCalls};
 use self::pings::Pings;
+use self::registrar::Registrar;
 use self::registration::not_registered;
 use self::requests::HostSettings;
 use self::served::{ReplyTo, STATS, StatsCalls};
@@ -78,6 +81,7 @@ pub(in crate::server) struct NodeAgent {
     stats: StatsCalls,
     pings: Pings,
     maintenance: MaintenanceCalls,
+    pub(in crate::server) registrar: Registrar,
 }
 
 /// Returns whether there is a leader to call, if only through another server. Nomad's servers name none.
@@ -91,7 +95,10 @@ fn can_call(forwarding: &Forwarding) -> bool {
 impl NodeAgent {
     pub(in crate::server) fn new(now: Instant, settings: &Settings) -> NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
-        let agent = setup.map(|setup| Agent::new(now, HostSettings::of(settings), setup, Checks::default()));
+        let mut checks = Checks::default();
+        checks.register(now, &settings.registrations.0, &[]);
+        checks.recheck_registered(now);
+        let agent = setup.map(|setup| Agent::new(now, HostSettings::of(settings), setup, checks));
         NodeAgent { agent, ..NodeAgent::default() }
     }
 
@@ -104,6 +111,7 @@ impl NodeAgent {
             own,
             self.stats.due(),
             self.maintenance.due(),
+            self.registrar.due(self.agent.as_ref()),
             self.next_ping(forwarding),
         ]
         .into_iter()
@@ -139,13 +147,28 @@ impl NodeAgent {
         links: &mut Links<'_>,
         event: impl FnOnce(&mut Agent, &mut Step<'_>) -> R,
     ) -> Option<R> {
+        self.step_with_registrar(cx, links, |agent, _, step| event(agent, step))
+    }
+
+    /// Does the work that follows from a new call or a verdict that the registrar has been given.
+    pub(in crate::server) fn advance_registrar(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        self.step(cx, links, |_, _| {});
+    }
+
+    fn step_with_registrar<R>(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        links: &mut Links<'_>,
+        event: impl FnOnce(&mut Agent, &mut Registrar, &mut Step<'_>) -> R,
+    ) -> Option<R> {
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
-        let result = event(self.agent.as_mut()?, &mut step);
+        let result = self.agent.as_mut().map(|agent| event(agent, &mut self.registrar, &mut step));
+        self.registrar.advance(&mut step, self.agent.as_mut());
         for action in step.actions {
             self.perform(cx, links, action);
         }
         self.maintenance.advance(cx, self.agent.as_ref());
-        Some(result)
+        result
     }
 
     fn perform(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, action: Action) {
@@ -239,6 +262,12 @@ impl NodeAgent {
             }
             NodeInput::HostStats(sample) => self.stats.on_sample(cx, sample),
             NodeInput::MaintenanceSaved(result) => self.maintenance.on_saved(cx, self.agent.as_mut(), result),
+            NodeInput::RegistrationsSaved(result) => {
+                self.step_with_registrar(cx, links, |agent, registrar, step| registrar.on_saved(step, agent, result));
+            }
+            NodeInput::Resolved(host, result) => {
+                self.step_with_registrar(cx, links, |_, registrar, step| registrar.on_resolved(step, &host, result));
+            }
             NodeInput::Replaced => self.stop(cx, links, false),
         }
     }
@@ -308,6 +337,7 @@ impl NodeAgent {
         links.sessions.close_own(cx);
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
         self.idle_checks = agent.stop(&mut step, leaves);
+        self.registrar.advance(&mut step, None);
         for action in step.actions {
             self.perform(cx, links, action);
         }
@@ -320,7 +350,7 @@ impl NodeAgent {
                 let cause = "the servers are Nomad's, which would place allocations on the node";
                 vec![not_registered(cause, "set node.enabled to false, and run Nomad's agent on this machine")]
             }
-            Some(agent) => agent.faults(now),
+            Some(agent) => agent.faults(now).into_iter().chain(self.registrar.fault()).collect(),
             None => Vec::new(),
         }
     }

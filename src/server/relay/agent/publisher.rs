@@ -10,10 +10,10 @@ use log::Level;
 
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
-use crate::base::service::{Maintenance, Service};
+use crate::base::service::Maintenance;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::wire::body::node_agent::AgentPublicationReply;
+use crate::wire::body::node_agent::{AgentPublicationReply, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService};
 use crate::wire::class::{Class, ErrorKind};
 
@@ -99,8 +99,8 @@ impl Publisher {
     }
 
     /// Returns the reason that is published for a service in maintenance.
-    fn maintenance_of(&self, service: &Service) -> Option<String> {
-        let Maintenance { reason, .. } = self.maintenance.iter().find(|order| order.covers(service))?;
+    fn maintenance_of(&self, instance: &Instance) -> Option<String> {
+        let reason = instance.maintenance(&self.maintenance)?;
         Some(if reason.is_empty() { "in maintenance".to_owned() } else { format!("in maintenance: {reason}") })
     }
 
@@ -110,7 +110,8 @@ impl Publisher {
             return;
         }
         let tokens = self.token.offer(info.setup.service_token.as_ref());
-        let published = |Instance { service, health, reason, .. }: &Instance| {
+        let published = |instance: &Instance| {
+            let Instance { service, health, reason, .. } = instance;
             let (passing, reason) = match health {
                 Health::Passing => (Some(true), ""),
                 Health::Failing => (Some(false), reason.as_str()),
@@ -118,7 +119,7 @@ impl Publisher {
                 Health::Unknown if reason.is_empty() => (Some(false), "the check has not passed yet"),
                 Health::Unknown => (Some(false), reason.as_str()),
             };
-            let maintenance = self.maintenance_of(service);
+            let maintenance = self.maintenance_of(instance);
             PublishedService {
                 namespace: service.namespace.clone(),
                 name: service.name.clone(),
@@ -130,12 +131,16 @@ impl Publisher {
             }
         };
         let is_stale = |instance: &Instance| {
-            self.is_health_stale
-                && instance.health == Health::Unknown
-                && self.maintenance_of(&instance.service).is_none()
+            self.is_health_stale && instance.health == Health::Unknown && self.maintenance_of(instance).is_none()
         };
         let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
-        let body = info.publication(instances.iter().map(published).collect(), stale, tokens);
+        let configured = instances.iter().filter(|one| one.registered.is_none()).map(published);
+        let registered = instances.iter().filter_map(|one| {
+            let stored = one.registration()?;
+            let (id, meta, token) = (stored.id.clone(), stored.meta.clone(), stored.token.clone());
+            Some(RegisteredService { id, meta, token, service: published(one) })
+        });
+        let body = info.publication(configured.collect(), registered.collect(), stale, tokens);
         (self.due, self.is_sent) = (None, true);
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
@@ -211,7 +216,8 @@ impl Publisher {
         }
         (!self.refused.is_empty()).then(|| {
             let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
-            let remedy = "see the log for their reason; with ACLs, node.token_file needs submit-job in the namespace";
+            let remedy = "see the log for their reason; with ACLs, node.token_file or the registering token needs submit-job \
+                          or a service rule in the namespace";
             Condition::degraded("services_refused", cause, remedy)
         })
     }

@@ -9,7 +9,7 @@ use crate::server::io::{NodeSetup, Settings};
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
     AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
-    NodeHolderRequest, PINGS,
+    NodeHolderRequest, PINGS, RegisteredService,
 };
 use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
@@ -168,6 +168,7 @@ impl HostInfo<'_> {
     pub(super) fn publication(
         self,
         services: Vec<PublishedService>,
+        registered: Vec<RegisteredService>,
         stale: Vec<u64>,
         (service_token, new_token): (String, Option<String>),
     ) -> Arc<[u8]> {
@@ -177,6 +178,6 @@ impl HostInfo<'_> {
             services,
             write: self.write(&self.setup.secret.0),
         };
-        AgentPublication { stale, new_token, request, agent: self.agent() }.to_shared()
+        AgentPublication { stale, new_token, registered, request, agent: self.agent() }.to_shared()
     }
 }

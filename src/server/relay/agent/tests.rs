@@ -29,7 +29,7 @@ fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-fn setup() -> NodeSetup {
+pub(super) fn setup() -> NodeSetup {
     let check = Check {
         probe: Probe::Tcp("127.0.0.1:80".into()),
         interval: seconds(5),

@@ -8,6 +8,7 @@
 
 mod cache;
 mod expiry;
+pub(in crate::server) mod last;
 mod reads;
 mod request;
 #[cfg(test)]

@@ -6,12 +6,15 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 
 use crate::server::tables::parked::Query;
+use crate::wire::body::catalog::CATALOG;
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
 use crate::wire::body::session::SEEN;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
+use crate::wire::patch::text_at;
 
 /// The methods that look up services.
-const METHODS: [&str; 4] = [
+const METHODS: [&str; 5] = [
+    CATALOG,
     "ServiceRegistration.GetService",
     "ServiceRegistration.List",
     "Holdfast.ServiceInstances",
@@ -47,7 +50,10 @@ impl Request {
         }
         let body = replace_fields(&query.body, &TIMING_FIELDS, &[("AllowStale", true.to_bytes())])?;
         let mut options = QueryOptions::from_bytes(&body).ok()?;
-        if options.namespace.is_empty() {
+        if query.method.name == CATALOG {
+            // The catalog has one namespace, and a refusal concerns only the service that was asked for.
+            options.namespace = ["/", text_at(&body, &["Name"]).unwrap_or_default()].concat();
+        } else if options.namespace.is_empty() {
             options.namespace = "default".to_owned();
         }
         let mut e = Encoder::new();

@@ -44,6 +44,11 @@ impl Schedule {
         self.slot = Some(self.next_at);
     }
 
+    /// Makes the next probe start at once.
+    pub(super) fn hasten(&mut self, now: Instant) {
+        self.next_at = now;
+    }
+
     /// Notes the end of a probe, so that a slot which it has overrun is not mistaken for a stall.
     pub(super) fn on_ended(&mut self, now: Instant) {
         self.next_at = self.next_at.max(now);

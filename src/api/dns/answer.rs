@@ -1,0 +1,239 @@
+//! Builds DNS responses. Every record has TTL 0, so that no cache keeps it.
+//!
+//! Sizes are computed in advance, because an SRV record goes only together with its address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use domain::base::iana::{Class, OptRcode, Rtype};
+use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, PushError};
+use domain::base::rdata::ComposeRecordData;
+use domain::base::record::ComposeRecord;
+use domain::base::wire::{Compose, Composer};
+use domain::base::{Header, MessageBuilder, Name, Serial, Ttl};
+use domain::rdata::{A, Aaaa, Soa, Srv};
+
+use crate::base::rng::Rng;
+use crate::base::service::check_name;
+
+use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
+
+/// Sizes of the header, and of the fixed fields of a question, a record, SRV data and an OPT record.
+const HEADER_BYTES: usize = 12;
+const QUESTION_BYTES: usize = 4;
+const RECORD_BYTES: usize = 10;
+const SRV_BYTES: usize = 6;
+const OPT_BYTES: usize = 11;
+/// The largest offset that a compressed name can point to, and the pointer to the question's name.
+const POINTER_MAX: usize = 0x3fff;
+const ASKED: &[u8] = &pointer(HEADER_BYTES);
+const APEX: &[u8] = b"\x06consul\0";
+
+const fn pointer(offset: usize) -> [u8; 2] {
+    (0xc000 | offset as u16).to_be_bytes()
+}
+
+/// A record whose owner is already encoded, which saves the search for a name to point to.
+struct Record<'a, D>(&'a [u8], D);
+
+impl<D: ComposeRecordData> ComposeRecord for Record<'_, D> {
+    fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
+        target.append_slice(self.0)?;
+        self.1.rtype().compose(target)?;
+        Class::IN.compose(target)?;
+        0_u32.compose(target)?;
+        self.1.compose_len_rdata(target)
+    }
+}
+
+/// An A or AAAA record with its encoded owner.
+struct AddressRecord<'a>(&'a [u8], IpAddr);
+
+impl ComposeRecord for AddressRecord<'_> {
+    fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
+        match self.1 {
+            IpAddr::V4(address) => Record(self.0, A::new(address)).compose_record(target),
+            IpAddr::V6(address) => Record(self.0, Aaaa::new(address)).compose_record(target),
+        }
+    }
+}
+
+fn name(encoded: &[u8]) -> &Name<[u8]> {
+    Name::from_slice(encoded).expect("the zone's own names have short labels")
+}
+
+fn soa() -> impl ComposeRecord {
+    let [refresh, retry, expire, minimum] = [3600, 600, 86_400, 0].map(Ttl::from_secs);
+    let (server, mailbox) = (name(b"\x02ns\x06consul\0"), name(b"\x0ahostmaster\x06consul\0"));
+    Record(APEX, Soa::new(server, mailbox, Serial(1), refresh, retry, expire, minimum))
+}
+
+fn address_bytes(address: IpAddr) -> usize {
+    if address.is_ipv4() { 4 } else { 16 }
+}
+
+fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
+    (1..items.len()).for_each(|nth| items.swap(nth, rng.below(nth as u64 + 1) as usize));
+}
+
+fn begin(asked: Header, code: OptRcode) -> MessageBuilder<Vec<u8>> {
+    let Ok(mut message) = MessageBuilder::from_target(Vec::with_capacity(UDP_BYTES_MIN.into()));
+    let header = message.header_mut();
+    header.set_id(asked.id());
+    header.set_qr(true);
+    header.set_opcode(asked.opcode());
+    header.set_rd(asked.rd());
+    header.set_cd(asked.cd());
+    header.set_aa([OptRcode::NOERROR, OptRcode::NXDOMAIN].contains(&code));
+    header.set_rcode(code.rcode());
+    message
+}
+
+/// Returns the response to a message whose question cannot be repeated.
+pub(super) fn header_only(asked: Header, code: OptRcode) -> Vec<u8> {
+    begin(asked, code).finish()
+}
+
+impl Zone<'_> {
+    /// Returns the encoded `addr.DC.consul`, without the datacenter if its name cannot stand there.
+    fn address_suffix(self) -> Vec<u8> {
+        let label = self.datacenter.to_ascii_lowercase();
+        let mut suffix = b"\x04addr".to_vec();
+        if check_name(&label).is_ok() && !["service", "addr"].contains(&&*label) {
+            suffix.push(label.len() as u8);
+            suffix.extend(label.bytes());
+        }
+        suffix.extend(APEX);
+        suffix
+    }
+
+    /// Returns the rank of an instance in this process's rendezvous hashing.
+    fn rank(self, instance: &SocketAddr) -> u64 {
+        let bits = match instance.ip() {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        let words =
+            self.process.bytes().map(u64::from).chain([(bits >> 64) as u64, bits as u64, instance.port().into()]);
+        words.fold(0, |hash, word| Rng::from_seed(hash ^ word).next_u64())
+    }
+}
+
+impl Question {
+    /// Returns the response for these instances, which are sorted.
+    pub(crate) fn answer(&self, zone: Zone<'_>, mut instances: Vec<SocketAddr>, rng: &mut Rng) -> Vec<u8> {
+        instances.dedup();
+        match self.kind {
+            _ if instances.is_empty() => self.negative(OptRcode::NXDOMAIN),
+            Rtype::SRV => self.services(zone, instances, rng),
+            _ => self.addresses(instances.iter().map(SocketAddr::ip).collect(), Some(rng)),
+        }
+    }
+
+    /// Returns SERVFAIL.
+    pub(crate) fn failure(&self) -> Vec<u8> {
+        self.error(OptRcode::SERVFAIL)
+    }
+
+    pub(super) fn error(&self, code: OptRcode) -> Vec<u8> {
+        self.respond(code, |answers| Ok(answers.additional()))
+    }
+
+    /// Returns NXDOMAIN or NODATA.
+    pub(super) fn negative(&self, code: OptRcode) -> Vec<u8> {
+        self.respond(code, |answers| {
+            let mut authority = answers.authority();
+            authority.push(soa()).map(|()| authority.additional())
+        })
+    }
+
+    pub(super) fn apex(&self) -> Vec<u8> {
+        self.respond(OptRcode::NOERROR, |mut answers| answers.push(soa()).map(|()| answers.additional()))
+    }
+
+    pub(super) fn addresses(&self, mut all: Vec<IpAddr>, rng: Option<&mut Rng>) -> Vec<u8> {
+        all.retain(|address| [Rtype::ANY, if address.is_ipv4() { Rtype::A } else { Rtype::AAAA }].contains(&self.kind));
+        all.dedup();
+        if all.is_empty() {
+            return self.negative(OptRcode::NOERROR);
+        }
+        if let Some(rng) = rng {
+            shuffle(&mut all, rng);
+        }
+        let count = self.fitting(all.iter().map(|address| ASKED.len() + RECORD_BYTES + address_bytes(*address)));
+        self.respond(OptRcode::NOERROR, |mut answers| {
+            answers.header_mut().set_tc(count < all.len());
+            all.iter().take(count).try_for_each(|address| answers.push(AddressRecord(ASKED, *address)))?;
+            Ok(answers.additional())
+        })
+    }
+
+    fn services(&self, zone: Zone<'_>, mut all: Vec<SocketAddr>, rng: &mut Rng) -> Vec<u8> {
+        let (suffix, can_point) = (zone.address_suffix(), self.response_bytes_max <= POINTER_MAX);
+        let fitting = |all: &[SocketAddr]| {
+            let mut seen = BTreeSet::new();
+            self.fitting(all.iter().map(SocketAddr::ip).map(|address| {
+                let target = 1 + 2 * address_bytes(address) + suffix.len();
+                let additional = if can_point { ASKED.len() } else { target } + RECORD_BYTES + address_bytes(address);
+                ASKED.len() + RECORD_BYTES + SRV_BYTES + target + if seen.insert(address) { additional } else { 0 }
+            }))
+        };
+        let is_truncated = fitting(&all) < all.len();
+        if is_truncated {
+            // HAProxy would replace its servers whenever the subset changed.
+            all.sort_by_cached_key(|instance| zone.rank(instance));
+            all.truncate(fitting(&all));
+        }
+        shuffle(&mut all, rng);
+        self.respond(OptRcode::NOERROR, |mut answers| {
+            answers.header_mut().set_tc(is_truncated);
+            let mut targets = BTreeMap::new();
+            for instance in &all {
+                let digits = match instance.ip() {
+                    IpAddr::V4(address) => hex::encode(address.octets()),
+                    IpAddr::V6(address) => hex::encode(address.octets()),
+                };
+                let target = [&[digits.len() as u8][..], digits.as_bytes(), &suffix].concat();
+                answers.push(Record(ASKED, Srv::new(1, 1, instance.port(), name(&target))))?;
+                targets.insert(instance.ip(), (pointer(answers.as_slice().len() - target.len()), target));
+            }
+            let mut additional = answers.additional();
+            for (address, (pointer, target)) in &targets {
+                additional.push(AddressRecord(if can_point { &pointer[..] } else { target }, *address))?;
+            }
+            Ok(additional)
+        })
+    }
+
+    /// Returns how many of the first items with these sizes fit into the response.
+    fn fitting(&self, sizes: impl Iterator<Item = usize>) -> usize {
+        let mut used = HEADER_BYTES + self.name.as_slice().len() + QUESTION_BYTES + self.edns.map_or(0, |_| OPT_BYTES);
+        let fits = |size: &usize| {
+            used += size;
+            used <= self.response_bytes_max
+        };
+        sizes.take_while(fits).count()
+    }
+
+    fn respond(
+        &self,
+        code: OptRcode,
+        fill: impl FnOnce(AnswerBuilder<Vec<u8>>) -> Result<AdditionalBuilder<Vec<u8>>, PushError>,
+    ) -> Vec<u8> {
+        let build = || {
+            let mut questions = begin(self.header, code).question();
+            questions.push((&self.name, self.kind, self.class))?;
+            let mut additional = fill(questions.answer())?;
+            if let Some(dnssec_ok) = self.edns {
+                additional.opt(|options| {
+                    options.set_udp_payload_size(UDP_BYTES_MAX);
+                    options.set_dnssec_ok(dnssec_ok);
+                    options.set_rcode(code);
+                    Ok(())
+                })?;
+            }
+            Ok(additional.finish())
+        };
+        build().unwrap_or_else(|_: PushError| header_only(self.header, OptRcode::SERVFAIL))
+    }
+}

@@ -1,0 +1,150 @@
+//! The zone `consul.`: decides what a DNS message asks for. `answer` builds the responses.
+
+mod answer;
+
+use std::net::IpAddr;
+
+use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
+use domain::base::{Header, Message, Name, ToName};
+use smallvec::SmallVec;
+
+use crate::base::service::check_name;
+
+/// Bounds of the size of a response over UDP: for any caller, for one beyond loopback, and for one on loopback.
+const UDP_BYTES_MIN: u16 = 512;
+const UDP_BYTES_MAX: u16 = 1232;
+const LOOPBACK_BYTES_MAX: u16 = 8192;
+
+/// The way in which a question has arrived, which limits the size of its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Udp { is_loopback: bool },
+    Tcp,
+}
+
+/// The names by which the zone depends on its process.
+#[derive(Clone, Copy)]
+pub(crate) struct Zone<'a> {
+    pub(crate) datacenter: &'a str,
+    pub(crate) region: &'a str,
+    /// The name of the process, which selects the SRV records if not all fit.
+    pub(crate) process: &'a str,
+}
+
+/// A well-formed question.
+pub(crate) struct Question {
+    header: Header,
+    name: Name<Vec<u8>>,
+    kind: Rtype,
+    class: Class,
+    /// The DO bit, if the caller uses EDNS.
+    edns: Option<bool>,
+    response_bytes_max: usize,
+    /// The tag that the instances must have.
+    pub(crate) tag: Option<Vec<u8>>,
+}
+
+/// The action that serves a message.
+pub(crate) enum Plan {
+    Ignore,
+    Reply(Vec<u8>),
+    /// Look up the service with this name in lower case.
+    Lookup(String, Question),
+}
+
+/// The meaning of a name in the zone.
+enum Subject {
+    Apex,
+    /// A name that has no records, but names below it.
+    Branch,
+    Address(IpAddr),
+    Service(String, Option<Vec<u8>>),
+}
+
+impl Zone<'_> {
+    /// Decides how to serve a message.
+    pub(crate) fn plan(self, bytes: &[u8], transport: Transport) -> Plan {
+        let Some(message) = Message::from_slice(bytes).ok().filter(|it| !it.header().qr()) else { return Plan::Ignore };
+        let is_query = message.header().opcode() == Opcode::QUERY;
+        let Some((question, version)) = Question::parse(message, transport) else {
+            let code = if is_query { OptRcode::FORMERR } else { OptRcode::NOTIMP };
+            return Plan::Reply(answer::header_only(message.header(), code));
+        };
+        let lower = question.name.to_canonical_name::<Vec<u8>>();
+        let labels: SmallVec<[&[u8]; 8]> = lower.iter().map(|label| label.as_slice()).collect();
+        let is_served = question.class == Class::IN && ![Rtype::AXFR, Rtype::IXFR].contains(&question.kind);
+        Plan::Reply(match labels.as_slice() {
+            _ if !is_query => question.error(OptRcode::NOTIMP),
+            _ if version > 0 => question.error(OptRcode::BADVERS),
+            [inner @ .., b"consul", b""] if is_served => match self.subject(inner) {
+                Some(Subject::Service(name, tag)) => return Plan::Lookup(name, Question { tag, ..question }),
+                Some(Subject::Address(address)) => question.addresses(vec![address], None),
+                Some(Subject::Apex) if [Rtype::SOA, Rtype::ANY].contains(&question.kind) => question.apex(),
+                Some(Subject::Apex | Subject::Branch) => question.negative(OptRcode::NOERROR),
+                None => question.negative(OptRcode::NXDOMAIN),
+            },
+            _ => question.error(OptRcode::REFUSED),
+        })
+    }
+
+    /// Interprets the labels before `consul`, in lower case. Returns `None` if the name cannot exist.
+    fn subject(self, labels: &[&[u8]]) -> Option<Subject> {
+        let is_own =
+            |label: &[u8]| [self.datacenter, self.region].iter().any(|it| label.eq_ignore_ascii_case(it.as_bytes()));
+        let labels = match labels {
+            [] => return Some(Subject::Apex),
+            [.., b"service" | b"addr"] => labels,
+            [rest @ .., last] => is_own(last).then_some(rest)?,
+        };
+        let service = |name: &[u8], tag| {
+            let name = str::from_utf8(name).ok().filter(|name| check_name(name).is_ok())?;
+            Some(Subject::Service(name.to_owned(), tag))
+        };
+        match labels {
+            [] | [b"service" | b"addr"] | [[b'_', ..], b"service"] => Some(Subject::Branch),
+            [[b'_', name @ ..], b"_tcp", b"service"] => service(name, None),
+            [[b'_', name @ ..], [b'_', tag @ ..], b"service"] => service(name, Some(tag.to_vec())),
+            [tag @ .., name, b"service"] => service(name, (!tag.is_empty()).then(|| tag.join(&b'.'))),
+            [digits, b"addr"] => {
+                let bytes = hex::decode(digits).ok()?;
+                let v4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
+                v4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from)).ok().map(Subject::Address)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Question {
+    /// Returns the only question of a message and its version of EDNS (RFC 6891), or `None` if it is malformed.
+    fn parse(message: &Message<[u8]>, transport: Transport) -> Option<(Question, u8)> {
+        let asked = message.sole_question().ok()?;
+        let mut options = None;
+        for record in message.additional().ok()? {
+            let record = record.ok()?;
+            let fields = (record.class().to_int(), record.ttl().as_secs().to_be_bytes());
+            if record.rtype() == Rtype::OPT && options.replace(fields).is_some() {
+                return None;
+            }
+        }
+        let (size, [_, version, flags, _]) = options.unwrap_or_default();
+        let limit = match transport {
+            Transport::Udp { is_loopback: true } => size.clamp(UDP_BYTES_MIN, LOOPBACK_BYTES_MAX),
+            Transport::Udp { is_loopback: false } => size.clamp(UDP_BYTES_MIN, UDP_BYTES_MAX),
+            Transport::Tcp => u16::MAX,
+        };
+        let question = Question {
+            header: message.header(),
+            name: asked.qname().to_name(),
+            kind: asked.qtype(),
+            class: asked.qclass(),
+            edns: options.map(|_| flags & 0x80 != 0),
+            response_bytes_max: limit.into(),
+            tag: None,
+        };
+        Some((question, version))
+    }
+}
+
+#[cfg(test)]
+mod tests;

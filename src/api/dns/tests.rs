@@ -1,0 +1,136 @@
+//! Tests of the zone, whose responses are read back with the crate's own parser.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use domain::base::{MessageBuilder, ParsedName};
+use domain::rdata::Srv;
+
+use super::*;
+use crate::base::rng::Rng;
+
+const ZONE: Zone<'_> = Zone { datacenter: "dc1", region: "global", process: "n1" };
+const LOCAL: Transport = Transport::Udp { is_loopback: true };
+
+fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
+    let mut questions = MessageBuilder::new_vec().question();
+    questions.push((Name::vec_from_str(name).unwrap(), kind)).unwrap();
+    let mut additional = questions.additional();
+    if let Some(size) = size {
+        let added = additional.opt(|options| {
+            options.set_udp_payload_size(size);
+            Ok(())
+        });
+        added.unwrap();
+    }
+    additional.finish()
+}
+
+/// Returns the response if every service has `count` instances, two on each address.
+fn respond(bytes: &[u8], transport: Transport, count: u16, seed: u64) -> Option<Message<Vec<u8>>> {
+    let instances = (0..count).map(|nth| SocketAddr::from(([10, 0, (nth >> 9) as u8, (nth >> 1) as u8], 1 + nth)));
+    let response = match ZONE.plan(bytes, transport) {
+        Plan::Ignore => return None,
+        Plan::Reply(response) => response,
+        Plan::Lookup(_, question) => question.answer(ZONE, instances.collect(), &mut Rng::from_seed(seed)),
+    };
+    let message = Message::from_octets(response).unwrap();
+    assert!(message.iter().all(|record| record.is_ok()) && message.header().qr() && !message.header().ra());
+    Some(message)
+}
+
+#[test]
+fn names_select_a_service_and_a_tag() {
+    for (name, tag) in [
+        ("Main_DB.Service.Consul", None),
+        ("v1.2.main_db.service.DC1.consul", Some("v1.2")),
+        ("_main_db._tcp.service.global.consul", None),
+        ("_main_db._Primary.service.consul", Some("primary")),
+    ] {
+        let Plan::Lookup(service, found) = ZONE.plan(&question(name, Rtype::A, None), LOCAL) else { panic!("{name}") };
+        assert_eq!((&*service, found.tag.as_deref()), ("main_db", tag.map(str::as_bytes)));
+    }
+}
+
+#[test]
+fn each_question_gets_its_code_and_records() {
+    let (nodata, missing) = ((OptRcode::NOERROR, 0, 1), (OptRcode::NXDOMAIN, 0, 1));
+    let (found, refused) = (|count| (OptRcode::NOERROR, count, 0), (OptRcode::REFUSED, 0, 0));
+    for (name, kind, expected) in [
+        ("wEb.service.consul", Rtype::A, found(2)),
+        ("web.service.consul", Rtype::ANY, found(2)),
+        ("web.service.consul", Rtype::SRV, found(4)),
+        ("web.service.consul", Rtype::AAAA, nodata),
+        ("web.service.consul", Rtype::TXT, nodata),
+        ("0a000001.addr.dc1.consul", Rtype::A, found(1)),
+        ("0a000001.addr.dc1.consul", Rtype::AAAA, nodata),
+        ("fd000000000000000000000000000001.addr.consul", Rtype::AAAA, found(1)),
+        ("0a00.addr.consul", Rtype::A, missing),
+        ("consul", Rtype::SOA, found(1)),
+        ("consul", Rtype::A, nodata),
+        ("dc1.consul", Rtype::A, nodata),
+        ("service.dc1.consul", Rtype::A, nodata),
+        ("_tcp.service.consul", Rtype::A, nodata),
+        ("web.service.dc2.consul", Rtype::A, missing),
+        ("n1.node.consul", Rtype::A, missing),
+        ("consul", Rtype::AXFR, refused),
+        ("example.org", Rtype::A, refused),
+    ] {
+        let asked = question(name, kind, None);
+        let got = respond(&asked, LOCAL, 4, 1).unwrap();
+        assert_eq!((got.opt_rcode(), got.header_counts().ancount(), got.header_counts().nscount()), expected, "{name}");
+        assert!(got.as_slice()[12..].starts_with(&asked[12..]) && got.header().aa() == (expected != refused));
+    }
+    let asked = question("web.service.consul", Rtype::A, Some(1232));
+    for (at, byte, code) in [
+        (0, 0, Some(OptRcode::NXDOMAIN)),
+        (2, 0x80, None),
+        (2, 0x28, Some(OptRcode::NOTIMP)),
+        (5, 2, Some(OptRcode::FORMERR)),
+        (asked.len() - 12, 3, Some(OptRcode::REFUSED)),
+        (asked.len() - 5, 1, Some(OptRcode::BADVERS)),
+    ] {
+        let mut changed = asked.clone();
+        changed[at] = byte;
+        assert_eq!(respond(&changed, LOCAL, 0, 1).map(|got| got.opt_rcode()), code, "{at}");
+    }
+}
+
+#[test]
+fn a_truncated_answer_is_full_and_steady_and_has_every_address() {
+    let remote = Transport::Udp { is_loopback: false };
+    for (size, transport, limit) in
+        [(None, LOCAL, 512), (Some(9000), LOCAL, 8192), (Some(9000), remote, 1232), (None, Transport::Tcp, 65_535)]
+    {
+        let full = |kind, seed| {
+            let got = respond(&question("web.service.consul", kind, size), transport, 9000, seed).unwrap();
+            assert!(got.header().tc() && (limit - 84..=limit).contains(&got.as_slice().len()), "{limit}");
+            got
+        };
+        full(Rtype::A, 1);
+        let [first, second] = [1, 2].map(|seed| {
+            let got = full(Rtype::SRV, seed);
+            let owners: BTreeSet<_> = got.additional().unwrap().map(|it| it.unwrap().owner().to_string()).collect();
+            let records = got.answer().unwrap().limit_to::<Srv<ParsedName<_>>>().map(|it| it.unwrap().into_data());
+            let checked = records.inspect(|srv| assert!(owners.contains(&srv.target().to_string())));
+            checked.map(|srv| srv.port()).collect::<Vec<_>>()
+        });
+        assert!(first != second && BTreeSet::from_iter(first) == BTreeSet::from_iter(second));
+    }
+}
+
+#[test]
+fn a_damaged_message_gets_a_well_formed_response_or_none() {
+    let (asked, mut rng) = (question("_web._tcp.service.dc1.consul", Rtype::SRV, Some(512)), Rng::from_seed(1));
+    for seed in 0..50_000 {
+        let mut bytes = asked.clone();
+        for _ in 0..=rng.below(3) {
+            let (at, any) = (rng.below(asked.len() as u64 - 1) as usize, rng.next_u64() as u8);
+            // Half of the changes are pointers into the message, which may form loops.
+            let pair = if rng.chance(1, 2) { [0xc0, any % 64] } else { [any, bytes[at + 1]] };
+            bytes[at..at + 2].copy_from_slice(&pair);
+        }
+        bytes.truncate(rng.below(4 * asked.len() as u64) as usize);
+        assert!(respond(&bytes, LOCAL, 2, seed).is_none_or(|got| got.as_slice().len() <= 512));
+    }
+}

@@ -1,0 +1,204 @@
+//! Handlers of Consul's view of the services in `consul.namespace`. Names and tags match in any letter case.
+
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded};
+use crate::api::auth::access::{Authorization, access};
+use crate::api::list::filter::Filter;
+use crate::api::list::page;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::{Ctx, Request};
+use crate::base::service::{SERVICES_PER_NODE_MAX, check_tags};
+use crate::state::State;
+use crate::state::acl::rules::Acl;
+use crate::state::node::{Node, NodeStatus};
+use crate::state::service::{Instance, Scope, Service, service_key};
+use crate::state::watch::WatchKey;
+use crate::wire::body::catalog::{CatalogRequest, Endpoints, view};
+use crate::wire::body::query::QueryMeta;
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::entry::liveness::Contact;
+use crate::wire::json::buffer::JsonBuffer;
+use crate::wire::msgpack::{Encoder, Fields, Msg, shared};
+
+pub(crate) use self::rows::filter_object;
+use self::rows::{Row, push_joined};
+
+/// Maximum length of the datacenter's name, which every row repeats.
+const DATACENTER_BYTES_MAX: usize = 256;
+
+/// Holdfast.AgentService at a server: tells an agent what its caller may do.
+pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let AgentServiceRequest { names, query, .. } = arguments(request)?;
+    let (access, namespace) = (access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
+    let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
+        let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);
+        asked.filter(|name| allows(&access.acl, namespace, name)).cloned().collect()
+    };
+    let obstacle = match state.namespace(namespace) {
+        None => Some(format!("consul.namespace {namespace:?} does not exist; create it")),
+        Some(_) if ctx.supports_registrations => None,
+        Some(_) => Some("all servers must run this version first".to_owned()),
+    };
+    Ok(body(&ServiceRights {
+        namespace: namespace.clone(),
+        has_acls: ctx.server.acl_enabled,
+        accessor: access.owner().to_string(),
+        readable: allowed(Acl::reads_service),
+        writable: allowed(Acl::publishes_service),
+        obstacle,
+    }))
+}
+
+/// Holdfast.Catalog. Omits what the caller may not read, except that DNS must tell a denial from a missing service.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let mut args: CatalogRequest = arguments(request)?;
+    args.name.make_ascii_lowercase();
+    let (access, namespace) = (access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
+    access.require(args.view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
+    check_tags(&args.tags).map_err(|why| coded(400, why))?;
+    if args.datacenter.len() > DATACENTER_BYTES_MAX {
+        return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
+    }
+    let granted = access.changed_at(state);
+    let catalog = Catalog { filter: page::filter(&args.query)?, args: &args, state, access, namespace };
+    let is_of_nodes = matches!(&*args.view, view::NODES | view::NODE_HEALTH);
+    let other_index = if is_of_nodes { state.nodes_index().max(granted) } else { granted };
+    let has_changed = |seen| other_index > seen || catalog.scopes().iter().any(|it| state.services_changed(it, seen));
+    let keys = || catalog.scopes().iter().map(Scope::watch_key).chain(is_of_nodes.then(WatchKey::nodes)).collect();
+    let index = state.services_index().max(other_index);
+    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| catalog.answer(&meta))
+}
+
+/// A query whose name is in lower case.
+struct Catalog<'a> {
+    args: &'a CatalogRequest,
+    state: &'a State,
+    access: Authorization,
+    namespace: &'a str,
+    filter: Option<Filter>,
+}
+
+impl<'a> Catalog<'a> {
+    /// Returns the scopes whose changes end a wait.
+    fn scopes(&self) -> Vec<Scope> {
+        let (namespace, name) = (self.namespace, &self.args.name);
+        match &*self.args.view {
+            view::SERVICES if self.filter.is_none() => vec![Scope::names(namespace)],
+            view::SERVICES | view::CHECKS => vec![Scope::all(namespace, "")],
+            view::NODES => Vec::new(),
+            view::NODE_HEALTH => self.named_nodes().map(|node| Scope::node(&node.id)).collect(),
+            _ if self.args.passing => vec![Scope::listed(namespace, name), Scope::capitalized(namespace, name)],
+            _ => vec![Scope::all(namespace, name), Scope::capitalized(namespace, name)],
+        }
+    }
+
+    fn is_visible(&self, namespace: &str, service: &str) -> bool {
+        namespace == self.namespace && self.access.acl.reads_service(namespace, service)
+    }
+
+    fn services(&self) -> impl Iterator<Item = &'a Service> {
+        let all = self.state.services_from(&service_key(self.namespace, ""));
+        all.take_while(|it| *it.namespace == *self.namespace).filter(|it| self.is_visible(&it.namespace, &it.name))
+    }
+
+    fn named_instances(&self) -> impl Iterator<Item = &'a Instance> {
+        let services = self.state.services_named(&self.args.name).filter(|it| self.is_visible(&it.namespace, &it.name));
+        services.flat_map(|service| self.state.instances_of(service)).filter(|instance| {
+            let has = |wanted: &String| instance.spec.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
+            (!self.args.passing || instance.is_listed()) && self.args.tags.iter().all(has)
+        })
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.state.nodes_from("").map(Arc::as_ref).take_while(|_| self.access.acl.node_read())
+    }
+
+    fn named_nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.nodes().filter(|node| node.name.eq_ignore_ascii_case(&self.args.name))
+    }
+
+    fn checks_on(&self, node: &'a Node) -> impl Iterator<Item = Row<'a>> {
+        let is_heard = self.state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
+        let instances = self.state.instances_on(&node.id).map(Arc::as_ref);
+        let visible = instances.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service));
+        [Row::NodeCheck(node, is_heard && node.status == NodeStatus::Ready)].into_iter().chain(visible.map(Row::Check))
+    }
+
+    fn passes(&self, row: Row<'_>) -> Result<bool, HandlerError> {
+        page::passes(self.filter.as_ref(), || row.to_msgpack(&self.args.datacenter))
+    }
+
+    fn answer(&self, meta: &QueryMeta) -> HandlerResult {
+        match &*self.args.view {
+            view::ENDPOINTS => Ok(self.endpoints(meta)),
+            view::SERVICES => self.names(meta),
+            view::SERVICE => self.list(self.named_instances().map(Row::Service), meta),
+            view::SERVICE_HEALTH => self.list(self.named_instances().map(Row::Health), meta),
+            view::NODES => self.list(self.nodes().map(Row::Node), meta),
+            view::NODE_HEALTH => self.list(self.named_nodes().flat_map(|node| self.checks_on(node)), meta),
+            view::CHECKS => {
+                let all = self.services().flat_map(|service| self.state.instances_of(service));
+                let wanted = all.filter(|it| ["any", rows::status(it.is_listed())].contains(&&*self.args.name));
+                self.list(wanted.map(Row::Check), meta)
+            }
+            _ => Err(coded(400, "the catalog has no such view")),
+        }
+    }
+
+    fn list(&self, rows: impl Iterator<Item = Row<'a>>, meta: &QueryMeta) -> HandlerResult {
+        let mut kept = Vec::new();
+        for row in rows {
+            kept.extend(self.passes(row)?.then_some(row));
+        }
+        Ok(json_reply(meta, |out| push_joined(out, ["[", "]"], kept, |row, out| row.push(&self.args.datacenter, out))))
+    }
+
+    fn names(&self, meta: &QueryMeta) -> HandlerResult {
+        let mut names: BTreeMap<&str, BTreeSet<&Arc<str>>> = BTreeMap::new();
+        for service in self.services() {
+            if self.filter.is_none() {
+                names.insert(&service.name, service.tags.keys().collect());
+                continue;
+            }
+            for instance in self.state.instances_of(service) {
+                if self.passes(Row::Service(instance))? {
+                    names.entry(&service.name).or_default().extend(&instance.spec.tags);
+                }
+            }
+        }
+        Ok(json_reply(meta, |out| {
+            push_joined(out, ["{", "}"], names, |(name, tags), out| {
+                rows::push_tags(out.text(name.as_bytes()).raw(":"), tags);
+            });
+        }))
+    }
+
+    fn endpoints(&self, meta: &QueryMeta) -> Outcome {
+        let listed: Vec<_> = self.named_instances().filter(|instance| instance.is_listed()).collect();
+        reply(Endpoints::FIELD, meta, |e| {
+            e.array(listed.len() * Endpoints::VALUES);
+            for Instance { spec, .. } in listed {
+                e.str(&spec.address);
+                spec.port.encode(e);
+                spec.tags.encode(e);
+            }
+        })
+    }
+}
+
+fn json_reply(meta: &QueryMeta, write: impl FnOnce(&mut JsonBuffer)) -> Outcome {
+    reply("JSON", meta, |e| JsonBuffer::write_into(e, write))
+}
+
+fn reply(field: &str, meta: &QueryMeta, write: impl FnOnce(&mut Encoder)) -> Outcome {
+    Outcome::Reply(Reply::of(ReplyResult::Body(shared(|e| {
+        e.map(1 + QueryMeta::COUNT);
+        e.str(field);
+        write(e);
+        meta.encode_fields(e);
+    }))))
+}

@@ -1,0 +1,154 @@
+//! Writes instances, nodes and checks in the JSON of Consul 1.7.3.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+use crate::api::list::filter::Filter;
+use crate::state::node::Node;
+use crate::state::service::Instance;
+use crate::wire::json::buffer::JsonBuffer;
+use crate::wire::msgpack::{Encoder, owned};
+
+/// An item of a list.
+#[derive(Clone, Copy)]
+pub(super) enum Row<'a> {
+    Service(&'a Instance),
+    Health(&'a Instance),
+    Check(&'a Instance),
+    Node(&'a Node),
+    /// The check of a node, and whether it passes.
+    NodeCheck(&'a Node, bool),
+}
+
+/// Returns Consul's word for the health of a check.
+pub(super) fn status(is_passing: bool) -> &'static str {
+    if is_passing { "passing" } else { "critical" }
+}
+
+impl Row<'_> {
+    pub(super) fn push(self, datacenter: &str, out: &mut JsonBuffer) {
+        match self {
+            Row::Service(instance @ Instance { spec, node, .. }) => {
+                open_node(out, [&node.id, &node.name, &spec.address, datacenter]);
+                out.raw(",\"ServiceID\":").text(instance.consul_id().as_bytes());
+                out.raw(",\"ServiceName\":").text(spec.name.service.as_bytes());
+                push_tags(out.raw(",\"ServiceTags\":"), &spec.tags);
+                out.raw(",\"ServiceAddress\":").text(spec.address.as_bytes());
+                push_meta(out.raw(",\"ServicePort\":").unsigned(spec.port.into()).raw(",\"ServiceMeta\":"), instance);
+            }
+            Row::Health(instance @ Instance { spec, node, .. }) => {
+                open_node(out.raw("{\"Node\":"), [&node.id, &node.name, &spec.address, datacenter]);
+                out.raw("},\"Service\":{\"ID\":").text(instance.consul_id().as_bytes());
+                out.raw(",\"Service\":").text(spec.name.service.as_bytes());
+                push_tags(out.raw(",\"Tags\":"), &spec.tags);
+                out.raw(",\"Address\":").text(spec.address.as_bytes());
+                push_meta(out.raw(",\"Port\":").unsigned(spec.port.into()).raw(",\"Meta\":"), instance);
+                out.raw(",\"Weights\":{\"Passing\":1,\"Warning\":1}},\"Checks\":[");
+                Row::Check(instance).push(datacenter, out);
+                out.raw("]");
+            }
+            Row::Check(instance @ Instance { spec, node, .. }) => {
+                let (id, service) = (instance.consul_id(), &*spec.name.service);
+                let (check, name) = (["service:", id].concat(), ["Service '", service, "' check"].concat());
+                let texts = [&*node.name, &check, &name, status(instance.is_listed()), instance.reason(), id, service];
+                open_check(out, texts, instance.modify_index);
+            }
+            Row::Node(node) => {
+                let host = node.http_addr.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+                open_node(out, [&node.id, &node.name, host, datacenter]);
+                out.raw(",\"TaggedAddresses\":{\"lan\":").text(host.as_bytes()).raw(",\"wan\":").text(host.as_bytes());
+                out.raw("},\"Meta\":{},\"CreateIndex\":").unsigned(node.create_index);
+                out.raw(",\"ModifyIndex\":").unsigned(node.modify_index);
+            }
+            Row::NodeCheck(node, is_up) => {
+                let output = if is_up { "Agent alive and reachable" } else { "Agent not live or unreachable" };
+                let texts = [&*node.name, "serfHealth", "Serf Health Status", status(is_up), output, "", ""];
+                open_check(out, texts, node.modify_index);
+            }
+        }
+        out.raw("}");
+    }
+
+    /// Returns the row in the form that a filter reads.
+    pub(super) fn to_msgpack(self, datacenter: &str) -> Vec<u8> {
+        let mut out = JsonBuffer::for_value(&[]);
+        self.push(datacenter, &mut out);
+        owned(|e| pack(&serde_json::from_slice(&out.into_bytes()).unwrap_or_default(), e))
+    }
+}
+
+/// Writes a node without its closing brace.
+fn open_node(out: &mut JsonBuffer, [id, name, address, datacenter]: [&str; 4]) {
+    out.raw("{\"ID\":").text(id.as_bytes()).raw(",\"Node\":").text(name.as_bytes());
+    out.raw(",\"Address\":").text(address.as_bytes()).raw(",\"Datacenter\":").text(datacenter.as_bytes());
+}
+
+/// Writes a check without its closing brace.
+fn open_check(out: &mut JsonBuffer, [node, id, name, status, output, service_id, service]: [&str; 7], index: u64) {
+    out.raw("{\"Node\":").text(node.as_bytes()).raw(",\"CheckID\":").text(id.as_bytes());
+    out.raw(",\"Name\":").text(name.as_bytes()).raw(",\"Status\":").text(status.as_bytes());
+    out.raw(",\"Output\":").text(output.as_bytes()).raw(",\"ServiceID\":").text(service_id.as_bytes());
+    out.raw(",\"ServiceName\":").text(service.as_bytes()).raw(",\"ModifyIndex\":").unsigned(index);
+}
+
+/// Writes items between two brackets, with commas between them.
+pub(super) fn push_joined<T>(
+    out: &mut JsonBuffer,
+    [open, close]: [&str; 2],
+    items: impl IntoIterator<Item = T>,
+    push: impl Fn(T, &mut JsonBuffer),
+) {
+    out.raw(open);
+    for (nth, item) in items.into_iter().enumerate() {
+        push(item, out.raw(if nth > 0 { "," } else { "" }));
+    }
+    out.raw(close);
+}
+
+pub(super) fn push_tags<'a>(out: &mut JsonBuffer, tags: impl IntoIterator<Item = &'a Arc<str>>) {
+    push_joined(out, ["[", "]"], tags, |tag, out| _ = out.text(tag.as_bytes()));
+}
+
+fn push_meta(out: &mut JsonBuffer, instance: &Instance) {
+    let pairs = instance.details.iter().flat_map(|details| &details.meta);
+    push_joined(out, ["{", "}"], pairs, |(key, value), out| {
+        _ = out.text(key.as_bytes()).raw(":").text(value.as_bytes())
+    });
+}
+
+/// Returns an object of the rows that pass a filter, which may be empty.
+///
+/// # Errors
+/// The filter is malformed, or does not fit the rows.
+pub(crate) fn filter_object(rows: impl Iterator<Item = (String, Value)>, filter: &str) -> Result<Value, String> {
+    let filter = Some(filter.trim()).filter(|text| !text.is_empty()).map(Filter::parse).transpose()?;
+    let mut kept = Map::new();
+    for (key, row) in rows {
+        if filter.as_ref().map_or(Ok(true), |filter| filter.matches_row(&owned(|e| pack(&row, e))))? {
+            kept.insert(key, row);
+        }
+    }
+    Ok(kept.into())
+}
+
+/// Converts a row, whose numbers are unsigned, to msgpack.
+fn pack(value: &Value, e: &mut Encoder) {
+    match value {
+        Value::Null => e.nil(),
+        Value::Bool(flag) => e.bool(*flag),
+        Value::Number(number) => e.u64(number.as_u64().unwrap_or(0)),
+        Value::String(text) => e.str(text),
+        Value::Array(items) => {
+            e.array(items.len());
+            items.iter().for_each(|item| pack(item, e));
+        }
+        Value::Object(fields) => {
+            e.map(fields.len());
+            for (name, field) in fields {
+                e.str(name);
+                pack(field, e);
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! UDP I/O of the DNS port. Its socket is among the listeners, so it is paused, handed over and closed with them.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+use crate::server::io::Input;
+use crate::server::machine::Machine;
+
+use super::EventLoop;
+
+const DATAGRAMS_PER_TURN: usize = 256;
+/// Size beyond which a question is cut, and so malformed.
+const QUESTION_BYTES_MAX: usize = 4096;
+
+impl<M: Machine> EventLoop<M> {
+    /// Reads the datagrams that wait at the listener with this number.
+    pub(super) fn receive_datagrams(&mut self, number: usize) {
+        let mut buffer = [0; QUESTION_BYTES_MAX];
+        for _ in 0..DATAGRAMS_PER_TURN {
+            let Some((acceptor, socket)) = self.acceptors.get_mut(number).zip(self.dns_socket.as_ref()) else { return };
+            match socket.recv_from(&mut buffer) {
+                Ok((count, peer)) => self.feed(Input::Datagram { peer, bytes: &buffer[..count] }),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => {
+                    acceptor.ready = false;
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Sends a datagram. One that cannot be sent counts as lost, and the caller asks again.
+    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: &[u8]) {
+        if let Some(socket) = &self.dns_socket {
+            let _ = socket.send_to(bytes, to);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Drives the DNS port: passes it its messages, routes its reads, and finds old results for those that fail.
+
+use std::sync::Arc;
+
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::base::id::{CallId, ConnId};
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::context::context;
+use crate::server::dns::Client;
+use crate::wire::class::ErrorKind;
+
+impl Server {
+    pub(super) fn on_dns_message(&mut self, now: Instant, client: Client, bytes: &[u8]) {
+        if let Some(id) = self.dns.on_message(context!(self, now), client, bytes) {
+            self.watch_lookup(now, id);
+            self.route_call(now, id);
+        }
+    }
+
+    pub(super) fn on_dns_bytes(&mut self, now: Instant, conn: ConnId, bytes: &[u8]) {
+        for message in self.dns.streams.receive(context!(self, now), conn, bytes) {
+            self.on_dns_message(now, Client::Tcp(conn), &message);
+        }
+        if self.shutdown.is_draining() {
+            self.dns.streams.end(context!(self, now), conn);
+        }
+    }
+
+    /// Handles the answer to a read of the DNS port.
+    pub(super) fn on_dns_read(&mut self, now: Instant, id: CallId, result: &ReplyResult, kind: ErrorKind) {
+        // A relay has kept or dropped the result already.
+        let query = self.dns.query_of(id).filter(|_| self.relay.is_none());
+        let body = match result {
+            ReplyResult::Body(body) => {
+                if let Some(query) = &query {
+                    self.dns_results.store(context!(self, now), query, body);
+                }
+                Some(Arc::clone(body))
+            }
+            _ if kind.rejects_token() => {
+                query.iter().for_each(|query| self.dns_results.refuse(query));
+                return self.dns.finish(context!(self, now), id, None, true);
+            }
+            _ => self.old_dns_result(now, id),
+        };
+        self.dns.finish(context!(self, now), id, body.as_deref(), false);
+    }
+
+    pub(super) fn on_dns_due(&mut self, now: Instant, read_until: Instant) {
+        self.dns.streams.close_idle(context!(self, now));
+        while let Some((id, is_over)) = self.dns.pop_due(read_until) {
+            let old = self.old_dns_result(now, id);
+            if is_over {
+                self.abandon(now, id);
+                self.dns.finish(context!(self, now), id, old.as_deref(), false);
+            } else {
+                self.dns.on_late(context!(self, now), id, old);
+            }
+        }
+    }
+
+    /// Returns the last result of a read. A server takes that of its own replica if it is newer.
+    fn old_dns_result(&mut self, now: Instant, id: CallId) -> Option<Arc<[u8]>> {
+        let query = self.dns.query_of(id)?;
+        if let Some(relay) = &self.relay {
+            return relay.lookups.last_result(context!(self, now), &query);
+        }
+        // The handler also checks that the token is still valid.
+        let Outcome::Reply(Reply { result: ReplyResult::Body(body), .. }) = self.run_light(now, &query, true) else {
+            return None;
+        };
+        if !self.leader.diverged && !self.forwarding.known_leader(context!(self, now)).is_barred {
+            self.dns_results.store(context!(self, now), &query, &body);
+        }
+        self.dns_results.get(context!(self, now), &query)
+    }
+}

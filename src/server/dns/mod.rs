@@ -1,0 +1,222 @@
+//! The DNS questions that wait for a read of their service. [`crate::api::dns`] has the zone and the wire format.
+//!
+//! Concurrent questions share one read, which is a call like any other.
+//!
+//! **Invariant:** only the leader's reply causes NXDOMAIN. An old result answers the questions for which it has
+//! instances, and the others end in SERVFAIL.
+
+mod streams;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::dns::{Plan, Question, Transport, Zone};
+use crate::api::{self, Caller};
+use crate::base::health::Condition;
+use crate::base::id::{CallId, ConnId};
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::base::timers::Timers;
+use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
+use crate::wire::body::query::{QueryOptions, RouteFields};
+
+use self::streams::Streams;
+use super::context::ServerContext;
+use super::io::{Output, Settings};
+use super::tables::calls::Origin;
+use super::tables::parked::Query;
+
+/// Time after which an old result stands in for a read, and after which the read is given up.
+const OLD_AFTER: Duration = Duration::from_millis(300);
+const READ_LIMIT: Duration = Duration::from_secs(2);
+/// Maximum number of questions that wait, and of reads.
+const WAITING_MAX: usize = 1024;
+/// Time for which health reports an answer that was old, failed or denied.
+const REPORT_FOR: Duration = Duration::from_secs(30);
+
+/// The destination of a response.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Client {
+    Udp(SocketAddr),
+    Tcp(ConnId),
+}
+
+struct Read {
+    service: String,
+    query: Query,
+    started_at: Instant,
+    /// The old result, once the read is late.
+    old: Option<Arc<[u8]>>,
+    waiting: Vec<(Client, Question)>,
+}
+
+/// The state machine of the DNS port.
+#[derive(Default)]
+pub(super) struct Dns {
+    pub(super) streams: Streams,
+    reads: BTreeMap<CallId, Read>,
+    by_service: BTreeMap<String, CallId>,
+    timers: Timers<CallId>,
+    waiting: usize,
+    /// The last times at which a question got no current answer, and at which a read was denied.
+    unconfirmed_at: Option<Instant>,
+    denied_at: Option<Instant>,
+}
+
+fn zone(settings: &Settings) -> Zone<'_> {
+    Zone { datacenter: &settings.datacenter, region: &settings.region, process: &settings.name }
+}
+
+/// Returns the read of a service.
+fn query(settings: &Settings, name: String) -> Query {
+    let (region, auth_token) = (settings.region.clone(), settings.dns_token.0.clone());
+    let query = QueryOptions { region, auth_token, ..QueryOptions::default() };
+    let body =
+        CatalogRequest { view: view::ENDPOINTS.to_owned(), name, query, ..CatalogRequest::default() }.to_sparse();
+    // The process reads for itself, so `tls.verify_https_client` does not apply. The name proves no role.
+    let has_tls = settings.dial_tls.is_some() || settings.certificates.requires_certificate;
+    let tls_names = has_tls.then(|| Arc::from(["listen.dns".to_owned()]));
+    let caller = Arc::new(Caller { tls_names, ..Caller::at(([0, 0, 0, 0], 0).into()) });
+    Query { method: api::method(CATALOG).expect("the method is in the table"), body, base: 0, caller }
+}
+
+impl Dns {
+    /// Returns the time at which to call [`Dns::pop_due`] and to close idle connections.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.timers.next().into_iter().chain(self.streams.next()).min()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting == 0
+    }
+
+    pub(super) fn query_of(&self, id: CallId) -> Option<Query> {
+        Some(self.reads.get(&id)?.query.clone())
+    }
+
+    /// Handles a message. Returns a new call, which must be routed.
+    pub(super) fn on_message(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: &[u8]) -> Option<CallId> {
+        let transport = match client {
+            Client::Udp(peer) => Transport::Udp { is_loopback: peer.ip().to_canonical().is_loopback() },
+            Client::Tcp(conn) => self.streams.has(conn).then_some(Transport::Tcp)?,
+        };
+        match (zone(cx.settings).plan(bytes, transport), client) {
+            (Plan::Lookup(service, question), _) => return self.look_up(cx, service, (client, question)),
+            (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
+            (Plan::Ignore, Client::Tcp(conn)) => self.streams.close(cx, conn),
+            (Plan::Ignore, Client::Udp(_)) => {}
+        }
+        None
+    }
+
+    fn look_up(&mut self, cx: &mut ServerContext<'_>, service: String, asked: (Client, Question)) -> Option<CallId> {
+        let running = self.by_service.get(&service).copied();
+        if let Some(old) = running.and_then(|id| self.reads.get(&id)?.old.clone())
+            && self.try_answer(cx, &asked, &Endpoints::parse(&old).unwrap_or_default())
+        {
+            return None;
+        }
+        if self.waiting >= WAITING_MAX || (running.is_none() && self.reads.len() >= WAITING_MAX) {
+            self.unconfirmed_at = Some(cx.now);
+            self.send(cx, asked.0, asked.1.failure(), "failed");
+            return None;
+        }
+        self.waiting += 1;
+        if let Some(read) = running.and_then(|id| self.reads.get_mut(&id)) {
+            read.waiting.push(asked);
+            return None;
+        }
+        let query = query(cx.settings, service.clone());
+        let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
+        let id = cx.calls.begin(cx.now, Origin::Dns, query.clone(), fields);
+        self.timers.set(cx.now + OLD_AFTER, id);
+        self.by_service.insert(service.clone(), id);
+        self.reads.insert(id, Read { service, query, started_at: cx.now, old: None, waiting: vec![asked] });
+        Some(id)
+    }
+
+    /// Returns a read that is late, and whether its time is up. It needs [`Dns::on_late`] or [`Dns::finish`].
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<(CallId, bool)> {
+        let (_, id) = self.timers.pop_due(now)?;
+        Some((id, now >= self.reads.get(&id)?.started_at + READ_LIMIT))
+    }
+
+    /// Answers from an old result, if there is one, until the read ends.
+    pub(super) fn on_late(&mut self, cx: &mut ServerContext<'_>, id: CallId, old: Option<Arc<[u8]>>) {
+        let Some(mut read) = self.reads.remove(&id) else { return };
+        self.answer_from(cx, &mut read, old.as_deref());
+        self.timers.set(read.started_at + READ_LIMIT, id);
+        self.reads.insert(id, Read { old, ..read });
+    }
+
+    /// Ends a read with its result or an old one, if any.
+    pub(super) fn finish(&mut self, cx: &mut ServerContext<'_>, id: CallId, result: Option<&[u8]>, is_denied: bool) {
+        let Some(mut read) = self.reads.remove(&id) else { return };
+        self.by_service.remove(&read.service);
+        self.timers.cancel(read.started_at + OLD_AFTER, id);
+        self.timers.cancel(read.started_at + READ_LIMIT, id);
+        self.answer_from(cx, &mut read, result);
+        self.waiting -= read.waiting.len();
+        if is_denied {
+            self.denied_at = Some(cx.now);
+        } else if !read.waiting.is_empty() {
+            self.unconfirmed_at = Some(cx.now);
+        }
+        for (client, question) in read.waiting {
+            self.send(cx, client, question.failure(), if is_denied { "denied" } else { "failed" });
+        }
+    }
+
+    fn answer_from(&mut self, cx: &mut ServerContext<'_>, read: &mut Read, result: Option<&[u8]>) {
+        let Some(endpoints) = result.and_then(|body| Endpoints::parse(body).ok()) else { return };
+        let before = read.waiting.len();
+        read.waiting.retain(|asked| !self.try_answer(cx, asked, &endpoints));
+        self.waiting -= before - read.waiting.len();
+    }
+
+    /// Answers a question, unless the result is old and has no instance for it. Returns whether the question is done.
+    fn try_answer(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        (client, question): &(Client, Question),
+        from: &Endpoints<'_>,
+    ) -> bool {
+        if matches!(client, Client::Tcp(conn) if !self.streams.has(*conn)) {
+            return true;
+        }
+        let instances = from.with_tag(question.tag.as_deref());
+        if !from.known_leader {
+            if instances.is_empty() {
+                return false;
+            }
+            self.unconfirmed_at = Some(cx.now);
+        }
+        let response = question.answer(zone(cx.settings), instances, cx.rng);
+        self.send(cx, *client, response, if from.known_leader { "current" } else { "old" });
+        true
+    }
+
+    fn send(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: Vec<u8>, outcome: &'static str) {
+        cx.outputs.metrics.count_labelled(Id::DnsAnswers, outcome);
+        match client {
+            Client::Udp(to) => cx.outputs.output(Output::Datagram { to, bytes }),
+            Client::Tcp(conn) => self.streams.send(cx, conn, &bytes),
+        }
+    }
+
+    /// Returns the conditions that recent questions have shown.
+    pub(super) fn conditions(&self, now: Instant) -> impl Iterator<Item = Condition> {
+        let recent = |at: Option<Instant>| at.filter(|at| now.since(*at) < REPORT_FOR);
+        let stale = recent(self.unconfirmed_at).map(|_| {
+            let remedy = "check that the servers have a leader and run this version, and the network to them";
+            Condition::degraded("dns_stale", "DNS questions get old answers or SERVFAIL", remedy)
+        });
+        let denied = recent(self.denied_at).map(|_| {
+            let remedy = "put a token with read-job in consul.namespace into dns.token_file, and reload";
+            Condition::degraded("dns_denied", "DNS may not read a service that it was asked for", remedy)
+        });
+        stale.into_iter().chain(denied)
+    }
+}

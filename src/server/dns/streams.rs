@@ -1,0 +1,131 @@
+//! DNS over TCP, where each message follows its length (RFC 7766).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::base::id::ConnId;
+use crate::base::time::Instant;
+use crate::base::timers::Timers;
+use crate::server::context::ServerContext;
+use crate::server::io::Output;
+
+/// Time without a whole question after which a connection is closed.
+const IDLE_LIMIT: Duration = Duration::from_secs(10);
+const QUESTION_BYTES_MAX: usize = 4096;
+/// Maximum size of the unread responses of one connection, and of all.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
+const ALL_UNSENT_BYTES_MAX: usize = 32 << 20;
+
+struct Stream {
+    peer: SocketAddr,
+    received: Vec<u8>,
+    unsent: Vec<u8>,
+    /// Number of questions that have not been answered.
+    open_questions: usize,
+    /// Whether the connection closes once they are.
+    is_ending: bool,
+    idle_at: Instant,
+}
+
+/// The connections to the DNS port.
+#[derive(Default)]
+pub(in crate::server) struct Streams {
+    all: BTreeMap<ConnId, Stream>,
+    timers: Timers<ConnId>,
+    unsent_bytes: usize,
+}
+
+impl Streams {
+    pub(in crate::server) fn has(&self, conn: ConnId) -> bool {
+        self.all.contains_key(&conn)
+    }
+
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    pub(in crate::server) fn accept(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, peer: SocketAddr) {
+        if !cx.conns.admit_dns(cx.now, cx.outputs, peer) {
+            return cx.outputs.output(Output::Close { conn, linger: false, abort: true });
+        }
+        let (received, unsent, idle_at) = (Vec::new(), Vec::new(), cx.now + IDLE_LIMIT);
+        self.timers.set(idle_at, conn);
+        self.all.insert(conn, Stream { peer, received, unsent, open_questions: 0, is_ending: false, idle_at });
+    }
+
+    /// Returns the messages that these bytes complete. Each needs a call of [`Streams::send`] or [`Streams::close`].
+    pub(in crate::server) fn receive(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        conn: ConnId,
+        bytes: &[u8],
+    ) -> Vec<Vec<u8>> {
+        let Some(stream) = self.all.get_mut(&conn) else { return Vec::new() };
+        stream.received.extend_from_slice(bytes);
+        let (mut rest, mut messages) = (stream.received.as_slice(), Vec::new());
+        while let Some((length, after)) = rest.split_first_chunk() {
+            let length = usize::from(u16::from_be_bytes(*length));
+            if !(1..=QUESTION_BYTES_MAX).contains(&length) {
+                self.close(cx, conn);
+                return Vec::new();
+            }
+            let Some((message, after)) = after.split_at_checked(length) else { break };
+            messages.push(message.to_vec());
+            rest = after;
+        }
+        stream.received = rest.to_vec();
+        stream.open_questions += messages.len();
+        if !messages.is_empty() {
+            self.timers.cancel(std::mem::replace(&mut stream.idle_at, cx.now + IDLE_LIMIT), conn);
+            self.timers.set(stream.idle_at, conn);
+        }
+        messages
+    }
+
+    pub(super) fn send(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, message: &[u8]) {
+        let Some(stream) = self.all.get_mut(&conn) else { return };
+        let has_space = stream.unsent.len() < UNSENT_BYTES_MAX && self.unsent_bytes < ALL_UNSENT_BYTES_MAX;
+        let Some(length) = u16::try_from(message.len()).ok().filter(|_| has_space) else { return self.close(cx, conn) };
+        stream.open_questions -= 1;
+        stream.unsent.extend(length.to_be_bytes().iter().chain(message));
+        self.unsent_bytes += size_of::<u16>() + message.len();
+        cx.outputs.output(Output::Flush(conn));
+    }
+
+    pub(in crate::server) fn to_send(&self, conn: ConnId) -> Option<&[u8]> {
+        Some(&self.all.get(&conn)?.unsent)
+    }
+
+    pub(in crate::server) fn sent(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, bytes: usize) {
+        let Some(stream) = self.all.get_mut(&conn) else { return };
+        stream.unsent = stream.unsent.split_off(bytes);
+        self.unsent_bytes -= bytes;
+        if stream.is_ending {
+            self.end(cx, conn);
+        }
+    }
+
+    /// Closes a connection as soon as its questions have been answered.
+    pub(in crate::server) fn end(&mut self, cx: &mut ServerContext<'_>, conn: ConnId) {
+        let Some(stream) = self.all.get_mut(&conn) else { return };
+        stream.is_ending = true;
+        if stream.open_questions == 0 && stream.unsent.is_empty() {
+            self.close(cx, conn);
+        }
+    }
+
+    pub(in crate::server) fn close(&mut self, cx: &mut ServerContext<'_>, conn: ConnId) {
+        let Some(stream) = self.all.remove(&conn) else { return };
+        self.timers.cancel(stream.idle_at, conn);
+        self.unsent_bytes -= stream.unsent.len();
+        cx.conns.release_dns(stream.peer);
+        cx.outputs.output(Output::Close { conn, linger: false, abort: false });
+    }
+
+    pub(in crate::server) fn close_idle(&mut self, cx: &mut ServerContext<'_>) {
+        while let Some((_, conn)) = self.timers.pop_due(cx.now) {
+            self.close(cx, conn);
+        }
+    }
+}

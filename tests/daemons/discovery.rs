@@ -1,0 +1,258 @@
+//! Consul's service discovery at a node agent with a real server: registration, reads, DNS and permissions.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal};
+
+use crate::node_agent::{Successor, start_agent};
+use crate::rig::consul::{Consul, index_of};
+use crate::rig::daemon::{Log, program};
+use crate::rig::{Daemon, HttpClient, Setup, TIMEOUT, Value, eventually, json};
+
+const PORTS: &str = "listen.consul = '127.0.0.1:0'\nlisten.dns = '127.0.0.1:0'\n";
+const SERVFAIL: Result<Vec<u8>, u8> = Err(2);
+const NXDOMAIN: Result<Vec<u8>, u8> = Err(3);
+
+fn dns_of(daemon: &Daemon) -> SocketAddr {
+    daemon.log.until(" dns=").rsplit('=').next().unwrap().trim().parse().unwrap()
+}
+
+fn question(name: &str) -> Vec<u8> {
+    let labels = name.split('.').chain(["service", "consul", ""]);
+    let labels = labels.flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+    [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 1, 0, 1]).collect()
+}
+
+/// Returns the last byte of each address of `NAME.service.consul`, or the response code.
+fn dig(daemon: &Daemon, name: &str) -> Result<Vec<u8>, u8> {
+    let (socket, asked, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), question(name), [0; 512]);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.send_to(&asked, dns_of(daemon)).unwrap();
+    let length = socket.recv(&mut response).unwrap();
+    let mut found: Vec<u8> = response[asked.len()..length].chunks_exact(16).map(|record| record[15]).collect();
+    found.sort_unstable();
+    if response[3] == 0 { Ok(found) } else { Err(response[3]) }
+}
+
+#[track_caller]
+fn until_dig(daemon: &Daemon, name: &str, wanted: Result<Vec<u8>, u8>) {
+    eventually(&format!("{name} is {wanted:?}"), || (dig(daemon, name) == wanted).then_some(()));
+}
+
+#[track_caller]
+fn put(consul: &Consul, path: &str, body: Value, status: u16) -> String {
+    let response = consul.request("PUT", &format!("agent/{path}"), body.to_string());
+    assert_eq!(response.status, status, "{path} {body}: {}", response.text());
+    response.text()
+}
+
+/// Registers an instance at 192.0.2.`host`.
+#[track_caller]
+fn register(consul: &Consul, (name, host): (&str, u8), mut body: Value, status: u16) -> String {
+    (body["name"], body["id"], body["port"]) = (json!(name), json!(format!("i/{host}")), json!(80));
+    body["address"] = json!(format!("192.0.2.{host}"));
+    put(consul, "service/register", body, status)
+}
+
+#[test]
+fn registered_instances_are_checked_and_read() {
+    let server = Daemon::start(PORTS);
+    let agent = start_agent(&server, &format!("{PORTS}node.service = [{{ name = 'ssh', port = 22 }}]"));
+    let (consul, listener) = (Consul::of(&agent), TcpListener::bind("127.0.0.1:0").unwrap());
+    let probed = json!({ "tcp": listener.local_addr().unwrap().to_string(), "Interval": "0.5s" });
+    register(&consul, ("Main_DB", 1), json!({ "Tags": ["Primary"], "Meta": { "v": "17" }, "Checks": [probed] }), 200);
+    register(&consul, ("main_db", 2), json!({ "Weights": { "Passing": 1 }, "Kind": "", "Check": {} }), 200);
+    until_dig(&agent, "main_db", Ok(vec![1, 2]));
+    assert_eq!([dig(&server, "primary.MAIN_db"), dig(&agent, "replica.main_db")], [Ok(vec![1]), NXDOMAIN]);
+    let names = consul.get("catalog/services");
+    assert_eq!(names.json(), json!({ "Main_DB": ["Primary"], "main_db": [], "ssh": [] }));
+
+    put(&consul, "check/register", json!({ "ID": "sealed", "ServiceID": "i/2", "TTL": "1h" }), 200);
+    register(&consul, ("main_db", 2), json!({}), 200);
+    until_dig(&agent, "main_db", Ok(vec![1]));
+    for (path, pointer, expected) in [
+        ("health/service/main_db?passing=false", "/1/Checks/0/Status", json!("critical")),
+        ("health/service/main_db?passing", "/1", Value::Null),
+        ("health/service/main_db?tag=primary", "/0/Service/Meta/v", json!("17")),
+        ("health/service/main_db?tag=primary&tag=b", "", json!([])),
+        ("health/service/main_db?filter=Service.ID==%22i/2%22", "/0/Node/Address", json!("192.0.2.2")),
+        ("catalog/services?filter=Primary+in+ServiceTags", "", json!({ "Main_DB": ["Primary"] })),
+        ("catalog/service/MAIN_DB", "/1/ServiceID", json!("i/2")),
+        ("health/state/critical", "/0/CheckID", json!("service:i/2")),
+        ("health/node/n1", "/0/CheckID", json!("serfHealth")),
+        ("catalog/nodes", "/0/Address", json!("127.0.0.1")),
+        ("catalog/datacenters", "", json!(["dc1"])),
+        ("agent/checks", "/sealed/ServiceID", json!("i/2")),
+        ("agent/services", "/i~11/Service", json!("Main_DB")),
+    ] {
+        assert_eq!(consul.get(path).json().pointer(pointer).unwrap_or(&Value::Null), &expected, "{path}");
+    }
+    for path in ["catalog/services", "health/service/ssh"] {
+        let began = Instant::now();
+        consul.get(&format!("{path}?index={}&wait=200ms", index_of(&names)));
+        assert!(began.elapsed() >= Duration::from_millis(200), "{path} woke");
+    }
+    let seen = index_of(&consul.get("health/service/main_db"));
+    drop(listener);
+    assert_eq!(consul.get(&format!("health/service/main_db?passing&index={seen}")).json(), json!([]));
+    put(&consul, "check/update/sealed", json!({ "Status": "passing" }), 200);
+    until_dig(&agent, "main_db", Ok(vec![2]));
+    put(&consul, "service/maintenance/i%2F2?enable=true", json!({}), 200);
+    until_dig(&agent, "main_db", NXDOMAIN);
+
+    let ssh = consul.get("catalog/service/ssh").json()[0]["ServiceID"].as_str().unwrap().to_owned();
+    for (path, body, status, text) in [
+        ("service/register", json!({ "Name": "a", "Port": 1, "Kind": "mesh" }), 400, "Kind"),
+        ("service/register", json!({ "Name": "a" }), 400, "Port"),
+        ("service/register", json!({ "Name": "a", "Port": 1, "Check": { "Args": ["x"] } }), 400, "Args"),
+        (
+            "service/register",
+            json!({ "Name": "a", "Port": 1, "Check": { "CheckID": "sealed", "TTL": 5 } }),
+            400,
+            "another",
+        ),
+        ("check/register", json!({ "ServiceID": "i/2", "TTL": "1s" }), 400, "only one"),
+        ("check/pass/service:i/1", json!({}), 400, "TTL"),
+        ("check/pass/none", json!({}), 404, "Unknown"),
+        ("check/warn/sealed", json!({}), 501, "not served"),
+        (&format!("service/deregister/{ssh}"), json!({}), 400, "configuration"),
+        ("service/deregister/none", json!({}), 200, ""),
+        ("service/deregister/i/1", json!({}), 200, ""),
+    ] {
+        assert!(put(&consul, path, body, status).contains(text), "{path}");
+    }
+    assert_eq!(consul.get(&format!("catalog/services?index={seen}")).json(), json!({ "main_db": [], "ssh": [] }));
+    assert_eq!(
+        ["agent/service/deregister/a", "catalog/services?peer=a"].map(|path| consul.get(path).status),
+        [405, 400]
+    );
+    assert!(register(&Consul::of(&server), ("a", 1), json!({}), 501).contains("node.enabled=true"));
+}
+
+#[test]
+fn registrations_survive_a_kill_an_upgrade_and_a_restore() {
+    let server = Daemon::start("").with_keys();
+    let agent = start_agent(&server, PORTS);
+    let check = json!({ "TTL": "1h", "Status": "passing" });
+    register(&Consul::of(&agent), ("web", 1), json!({ "Check": check, "Meta": { "k": "" } }), 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    let snapshot = HttpClient::dial(server.http).get("/v1/operator/snapshot").body;
+    let file = server.setup.folder().join("state/registrations.json");
+    assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let mut agent = agent.killed_and_again();
+    let consul = Consul::of(&agent);
+    register(&consul, ("web", 2), json!({}), 200);
+    agent.reload();
+    agent.signal(Signal::USR2);
+    let line = agent.log.until("this one ends: successor=");
+    let _successor = Successor(Pid::from_raw(line.rsplit('=').next().unwrap().trim().parse().unwrap()).unwrap());
+    assert_eq!(agent.exit().code(), Some(0));
+    assert_eq!(HttpClient::dial(server.http).request("PUT", "/v1/operator/snapshot", &[], &snapshot).status, 200);
+    assert_eq!(
+        consul.get("catalog/service/web?filter=ServiceID==%22i/1%22").json()[0]["ServiceMeta"],
+        json!({ "k": "" })
+    );
+    register(&consul, ("web", 3), json!({}), 200);
+    until_dig(&agent, "web", Ok(vec![1, 2, 3]));
+}
+
+#[test]
+fn dns_outlasts_malformed_messages_and_the_last_server() {
+    let mut server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    register(&Consul::of(&agent), ("web", 1), json!({}), 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    let (asked, socket) = (question("web"), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let framed = [&[0, asked.len() as u8], &*asked].concat();
+    let over_tcp = |bytes: &[u8]| {
+        let (mut stream, mut response) = (TcpStream::connect(dns_of(&agent)).unwrap(), Vec::new());
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(bytes).unwrap();
+        // The agent may have closed the connection already.
+        let _ = stream.shutdown(Shutdown::Write);
+        stream.read_to_end(&mut response).unwrap()
+    };
+    for cut in 0..asked.len() {
+        socket.send_to(&asked[..cut], dns_of(&agent)).unwrap();
+        assert_eq!(over_tcp(&framed[..cut]), 0);
+    }
+    assert_eq!([over_tcp(&[255; 99]), over_tcp(&framed.repeat(3))], [0, 3 * (framed.len() + 16)]);
+    assert_eq!(dig(&agent, "db"), NXDOMAIN);
+
+    server.signal(Signal::STOP);
+    assert_eq!(dig(&agent, "web"), Ok(vec![1]));
+    server.kill();
+    assert_eq!(["db", "web", "tag.web"].map(|name| dig(&agent, name)), [SERVFAIL, Ok(vec![1]), SERVFAIL]);
+    assert_eq!(agent.metrics().labelled("holdfast.dns.answers", "failed"), 2.0);
+    agent.log.until("DNS questions get old answers");
+}
+
+#[test]
+fn the_token_of_the_caller_decides() {
+    let mut server = Daemon::start("acl.enabled = true");
+    let http = server.http;
+    let acl = |method, path: &str, token: &str, body: Value| {
+        let (path, header) = (format!("/v1/acl/{path}"), format!("X-Nomad-Token: {token}"));
+        HttpClient::dial(http).request(method, &path, &[&header], body.to_string().as_bytes()).json_or_null()
+    };
+    let secret = |token: Value| token["SecretID"].as_str().unwrap().to_owned();
+    let root = secret(acl("PUT", "bootstrap", "", json!({})));
+    let token = |name: &str, glob: &str, policy: &str| {
+        let rules = format!("namespace \"default\" {{\n service {glob:?} {{ policy = {policy:?} }}\n}}");
+        acl("PUT", &format!("policy/{name}"), &root, json!({ "Name": name, "Rules": rules }));
+        secret(acl("PUT", "token", &root, json!({ "Type": "client", "Policies": [name] })))
+    };
+    let [one, two, other, reader] =
+        [("one", "DB*", "write"), ("two", "db", "write"), ("other", "vault", "write"), ("r", "db", "read")]
+            .map(|(name, glob, policy)| token(name, glob, policy));
+    let [own, dns] = ["own", "dns"].map(|name| server.setup.folder().join(name));
+    fs::write(&own, &root).and_then(|()| fs::write(&dns, &reader)).unwrap();
+    let files = format!("relay.token_file = {own:?}\nnode.token_file = {own:?}\ndns.token_file = {dns:?}");
+    let agent = start_agent(&server, &format!("{PORTS}{files}"));
+    let with = |token: &str| Consul::of(&agent).with_token(token);
+    register(&with(&one), ("db", 1), json!({}), 200);
+    register(&with(&two), ("db", 2), json!({}), 200);
+    register(&with(&other), ("vault", 3), json!({}), 200);
+    for (token, instance) in
+        [("", ("db", 4)), ("x", ("db", 4)), (&reader, ("db", 4)), (&one, ("vault", 1)), (&one, ("db", 3))]
+    {
+        register(&with(token), instance, json!({}), 403);
+    }
+    put(&with(&other), "service/deregister/i/1", json!({}), 403);
+    until_dig(&agent, "db", Ok(vec![1, 2]));
+    assert_eq!(with(&one).get("catalog/services").json(), json!({ "db": [] }));
+    for path in ["catalog/services", "health/service/db", "health/state/any", "catalog/nodes", "agent/services"] {
+        assert!(["{}", "[]"].contains(&&*with("").get(path).text()), "{path}");
+    }
+    assert_eq!(dig(&agent, "vault"), SERVFAIL);
+    agent.log.until("DNS may not read");
+
+    acl("DELETE", "policy/one", &root, json!({}));
+    put(&with(&other), "service/deregister/i/3", json!({}), 200);
+    until_dig(&agent, "db", Ok(vec![2]));
+    server.kill();
+    register(&with(&two), ("db", 2), json!({ "Tags": ["replica"] }), 200);
+    assert_eq!(dig(&agent, "db"), Ok(vec![2]));
+    assert_eq!([&one, &two, &reader].map(|secret| agent.log.count(secret) + server.log.count(secret)), [0; 3]);
+}
+
+#[test]
+fn dev_with_agent_needs_nothing_else() {
+    let (setup, mut command) = (Setup::new(""), program());
+    command.args(["--dev", "--agent"]).env("TMPDIR", setup.folder());
+    command.args(["rpc", "http", "consul", "dns"].map(|key| format!("--set=listen.{key}=127.0.0.1:0")));
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let (log, rpc) = (Log::read(child.stderr.take().unwrap()), ([127, 0, 0, 1], 0).into());
+    let mut daemon = Daemon { setup, child, log, rpc, http: rpc, start_time: Duration::ZERO };
+    daemon.log.until("node registered");
+    put(&Consul::of(&daemon), "service/register", json!({ "Name": "web", "Port": 80, "Address": "localhost" }), 200);
+    until_dig(&daemon, "web", Ok(vec![1]));
+    daemon.stop();
+    assert_eq!(fs::read_dir(daemon.setup.folder()).unwrap().count(), 1, "a temporary directory is left");
+}

@@ -15,9 +15,11 @@ import time
 import psutil
 import psycopg2
 from network import HOST, Proxy, reserve_port
+from resolver import Resolver
 
 SCOPE = 'main'
 POLICY = f'''namespace "default" {{
+  service "{SCOPE}" {{ policy = "write" }}
   variables {{
     path "service/{SCOPE}/*" {{ capabilities = ["read", "write", "destroy"] }}
   }}
@@ -66,12 +68,13 @@ class Account:
 class Machine:
     """The other machine reaches this one through proxies, which drop traffic while `is_cut` says so."""
 
-    def __init__(self, name, cluster, account, is_cut):
+    def __init__(self, name, address, cluster, account, is_cut):
         self.name, self.account, self.cleanup = name, account, cluster.cleanup
         self.home, self.log = cluster.folder / name, cluster.folder / f'{name}.log'
         self.home.mkdir()
         account.own(self.home)
         self.relay = cluster.relay(f'{name}-relay')
+        self.address, self.resolver = address, Resolver(self.relay.dns, f'primary.{SCOPE}.service.consul')
         self.rest, self.postgres = reserve_port(self.cleanup), reserve_port(self.cleanup)
         self.config = self.home / 'patroni.yml'
         self.config.write_text(json.dumps(self.settings(cluster.token_with(name, POLICY), is_cut), indent=2))
@@ -84,14 +87,15 @@ class Machine:
         return {
             'scope': SCOPE,
             'name': self.name,
-            'consul': {'host': f'{HOST}:{self.relay.consul}', 'token': token},
+            'consul': {'host': f'{HOST}:{self.relay.consul}', 'token': token, 'register_service': True},
+            'log': {'format': '%(created)f %(levelname)s: %(message)s'},
             'restapi': {'listen': f'{HOST}:{self.rest}', 'connect_address': Proxy(self.rest, is_cut).address},
             # By default Patroni arms /dev/watchdog, which would reset the host after a failed test.
             'watchdog': {'mode': 'off'},
             'bootstrap': {'dcs': TIMES, 'initdb': ['no-sync']},
             'postgresql': {
                 'listen': f'{HOST}:{self.postgres}',
-                'connect_address': Proxy(self.postgres, is_cut).address,
+                'connect_address': Proxy(self.postgres, is_cut, self.address).address,
                 'data_dir': str(self.home / 'data'),
                 'bin_dir': postgres_programs(),
                 'pgpass': str(self.home / 'pgpass'),
@@ -171,6 +175,12 @@ class Machine:
                 return cursor.fetchone()[0]
         except psycopg2.Error:
             return False
+
+    def registered_as_primary(self, since: float) -> float | None:
+        """Returns the calendar time at which Patroni first registered with that tag, from `since` on."""
+        lines = self.log.read_text(errors='replace').splitlines()
+        times = (float(line.split()[0]) for line in lines if 'Register service' in line and "'primary'" in line)
+        return next((at for at in times if at >= since), None)
 
     def logged(self, text):
         """Counts a text in Patroni's log, in any letter case."""

@@ -38,10 +38,10 @@ class Connection:
 class Proxy:
     """Forwards connections to a port. While `is_cut(connection)` is true, neither side gets data or an error."""
 
-    def __init__(self, port, is_cut):
+    def __init__(self, port, is_cut, host=HOST):
         self.target, self.is_cut = (HOST, port), is_cut
-        self.listener = socket.create_server((HOST, 0))
-        self.address = f'{HOST}:{self.listener.getsockname()[1]}'
+        self.listener = socket.create_server((host, 0))
+        self.address = f'{host}:{self.listener.getsockname()[1]}'
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self):

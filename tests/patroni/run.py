@@ -32,7 +32,7 @@ class Scenario:
 
     def a_primary_and_a_replica_start(self):
         self.cluster, account = Cluster(self.folder, self.cleanup), Account(self.folder)
-        machines = [Machine(name, self.cluster, account, self.is_cut) for name in ('db1', 'db2')]
+        machines = [Machine(f'db{nth}', f'127.0.0.1{nth}', self.cluster, account, self.is_cut) for nth in (1, 2)]
         for machine in machines:
             machine.start()
         eventually('a primary', lambda: any(machine.wrote_since(0) for machine in machines))
@@ -74,6 +74,10 @@ class Scenario:
         assert self.replica.logged('Leader key released'), 'the old primary did not delete the leader key'
         self.until_replicated()
 
+    def dns_follows_the_switchover(self) -> str:
+        delay = max(self.until_dns_names(self.primary, machine, 0) for machine in (self.primary, self.replica))
+        return f'after_registration={delay:.2f}s'
+
     def a_primary_that_is_cut_off_stops_before_its_successor_starts(self):
         old, new = self.primary, self.replica
         before_renewal = time.monotonic()
@@ -106,6 +110,27 @@ class Scenario:
         assert not any(machine.logged('Permission denied') for machine in machines), 'the policy is too narrow'
         return f'writes={len(writes)} refused={sum(machine.refusals for machine in machines)}'
 
+    def a_crash_with_the_leader_never_leaves_two_addresses(self) -> str:
+        old, new, leader, began = self.primary, self.replica, self.cluster.leader(), time.time()
+        eventually('the name of the primary', lambda: new.resolver.first([old.address], began))
+        old.relay.process.kill()
+        leader.process.kill()
+        crash = time.time()
+        old.stop()
+        self.until_dns_names(new, new, crash)
+        answers = [(at - crash, found) for at, found in new.resolver.answers if at >= crash]
+        assert all(len(found) < 2 for _, found in answers), f'two addresses: {answers}'
+        listed = max((at for at, found in answers if old.address in found), default=0)
+        assert listed < 8, f'the dead machine was listed for {listed:.1f} s'
+        return f'answers={len(answers)} dead_machine_listed={listed:.1f}s'
+
+    def until_dns_names(self, primary: Machine, asker: Machine, since: float) -> float:
+        """Returns the time from a primary's registration until a machine's DNS has only its address."""
+        registered = eventually('the registration', lambda: primary.registered_as_primary(since))
+        delay = eventually('the new address', lambda: asker.resolver.first([primary.address], registered)) - registered
+        assert delay < 2, f'the DNS of {asker.name} followed after {delay:.1f} s'
+        return delay
+
     def is_cut(self, _connection):
         """With two machines, the cut of either one separates them."""
         return self.cluster.cut_relay is not None
@@ -136,9 +161,11 @@ STEPS = [
     Scenario.a_primary_and_a_replica_start,
     Scenario.faults_of_the_leader_demote_nobody,
     Scenario.patronictl_switches_over,
+    Scenario.dns_follows_the_switchover,
     Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
     Scenario.the_old_primary_registers_again_and_leaves_the_lock_alone,
     Scenario.there_were_never_two_primaries,
+    Scenario.a_crash_with_the_leader_never_leaves_two_addresses,
 ]
 
 

@@ -26,13 +26,14 @@ class Daemon:
 
     def __init__(self, name, folder, cleanup):
         self.name, self.folder, self.cleanup = name, folder, cleanup
-        self.rpc, self.http, self.consul = (reserve_port(cleanup) for _ in range(3))
+        self.rpc, self.http, self.consul, self.dns = (reserve_port(cleanup) for _ in range(4))
         self.config = folder / f'{name}.toml'
         self.process = None
 
     def configure(self, lines):
         self.config.write_text(f'name = "{self.name}"\n{lines}\n[listen]\nrpc = "{HOST}:{self.rpc}"\n'
-                               f'http = "{HOST}:{self.http}"\nconsul = "{HOST}:{self.consul}"\n')
+                               f'http = "{HOST}:{self.http}"\nconsul = "{HOST}:{self.consul}"\n'
+                               f'dns = "{HOST}:{self.dns}"\n')
 
     def start(self):
         with open(self.folder / f'{self.name}.log', 'ab') as log:
@@ -125,12 +126,13 @@ class Cluster:
         return self.api('PUT', '/v1/acl/token', {'Name': name, 'Type': 'client', 'Policies': [name]})['SecretID']
 
     def relay(self, name):
-        """Starts a relay with a token that has no rights."""
+        """Starts a node agent with a token that may only look up services."""
         token = self.folder / f'{name}.token'
         token.touch(0o600)
-        token.write_text(self.token_with(name, 'namespace "default" { policy = "deny" }'))
+        token.write_text(self.token_with(name, 'namespace "default" { capabilities = ["read-job"] }'))
         relay = Daemon(name, self.folder, self.cleanup)
-        relay.configure(f'role = "relay"\n[relay]\nservers = {json.dumps(list(self.servers))}\ntoken_file = "{token}"')
+        relay.configure(f'role = "relay"\n[relay]\nservers = {json.dumps(list(self.servers))}\ntoken_file = "{token}"'
+                        f'\n[dns]\ntoken_file = "{token}"\n[node]\nenabled = true\nstate_dir = "{self.folder / name}"')
         relay.start()
         eventually(f'{name} knows the leader', relay.leader)
         return relay

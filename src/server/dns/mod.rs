@@ -130,7 +130,7 @@ impl Dns {
         }
         let query = query(cx.settings, service.clone());
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
-        let id = cx.calls.begin(cx.now, Origin::Dns, query.clone(), fields);
+        let id = cx.calls.begin(cx.now, Origin::Dns, query.clone(), fields, None);
         self.timers.set(cx.now + OLD_AFTER, id);
         self.by_service.insert(service.clone(), id);
         self.reads.insert(id, Read { service, query, started_at: cx.now, old: None, waiting: vec![asked] });

@@ -3,9 +3,9 @@
 //! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it.
 
 mod bodies;
+mod discovery;
 mod identity;
 mod paths;
-mod discovery;
 mod registration;
 mod render;
 

@@ -215,7 +215,7 @@ methods! {
     "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
-    "Holdfast.AgentService" Light => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.AgentService" Light vital => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
@@ -263,7 +263,7 @@ methods! {
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
-    "Holdfast.ServicePublish" Light of_node repeatable => service::write::publish,
+    "Holdfast.ServicePublish" Light vital of_node repeatable => service::write::publish,
         "own secret" (nomad "no such call"),
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,

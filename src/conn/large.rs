@@ -183,6 +183,16 @@ impl Conn {
         }
     }
 
+    /// Returns the requests of a yamux session that wait for a grant, for [`Conn::deny`].
+    pub(crate) fn paused_requests(&self) -> Vec<Demand> {
+        if let Layer::Streams(streams) = &self.layer { streams.paused_requests() } else { Vec::new() }
+    }
+
+    /// Whether the incomplete messages of a yamux session take three quarters of `max_partial_bytes`.
+    pub(crate) fn is_crowded(&self) -> bool {
+        matches!(&self.layer, Layer::Streams(streams) if streams.ungranted_bytes() > self.limits.max_partial_bytes / 4 * 3)
+    }
+
     /// Answers a call with a shared body.
     pub(crate) fn reply_shared(&mut self, now: Instant, stream: StreamId, seq: u64, method: &str, body: SharedBody) {
         self.act(now, stream, |stream, cx| match stream {

@@ -1,6 +1,7 @@
 //! Holdfast.KVTxn, and Holdfast.KVTxnRead for a transaction that changes nothing and so needs no log entry.
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::memory::ListLimit;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
@@ -74,7 +75,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         .access
         .require(permissions.access.acl.allows_some_variable(permissions.namespace, VarCapability::Read))?;
     let mut reply = KvTxnReadResponse { meta: query_meta(ctx, state.kv_index().0.max(1)), ..Default::default() };
-    let mut bytes = 0;
+    let (mut bytes, mut limit) = (0, ListLimit::new());
     for ((op_index, verb), requested) in (0..).zip(check_all(&args.ops, ctx)?).zip(&args.ops) {
         let op = match verb {
             _ if verb.changes() => return Err(coded(400, format_args!("operation {op_index}: it changes keys"))),
@@ -88,6 +89,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             if bytes > LIST_BYTES_MAX as u64 {
                 return Err(coded(400, format_args!("the results exceed the limit of {LIST_BYTES_MAX} bytes")));
             }
+            limit.check(bytes as usize, state, ctx)?;
             reply.results.push(entry(&result, ctx)?);
         }
     }

@@ -1,6 +1,7 @@
 //! Sends the shared replies of a yamux session in turns, and measures the session's memory.
 
 use crate::base::id::StreamId;
+use crate::conn::large::Demand;
 use crate::conn::outbox::OUTBOX_BYTES;
 use crate::conn::stream::{Disposition, LayerContext, Stream};
 
@@ -26,6 +27,17 @@ impl Streams {
 
     pub(in crate::conn) fn stream(&self, id: StreamId) -> Option<&Stream> {
         self.streams.get(id)
+    }
+
+    pub(in crate::conn) fn paused_requests(&self) -> Vec<Demand> {
+        let requests = self.streams.iter().filter(|(_, stream)| matches!(stream, Stream::Rpc(_)));
+        requests
+            .filter_map(|(id, stream)| Some(Demand { stream: id, bytes: 0, since: stream.input()?.paused_at()? }))
+            .collect()
+    }
+
+    pub(in crate::conn) fn ungranted_bytes(&self) -> usize {
+        self.tally.partial_bytes
     }
 
     pub(in crate::conn) fn buffered_bytes(&self) -> usize {

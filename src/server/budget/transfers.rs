@@ -48,11 +48,12 @@ impl Budget {
         let count = |reviews: u8, moved: usize| if moved < PROGRESS_BYTES { reviews.saturating_add(1) } else { 0 };
         let mut by_conn: BTreeMap<ConnId, usize> = BTreeMap::new();
         self.transfers.retain(|&(conn, stream), transfer| {
-            let position = position(conn, stream);
+            let (before, position) = (transfer.position, position(conn, stream));
             let moved =
                 position.map_or(PROGRESS_BYTES, |at| at.abs_diff(std::mem::replace(&mut transfer.position, at)));
             *by_conn.entry(conn).or_default() += moved;
-            transfer.slow.1 = count(transfer.slow.1, moved);
+            // Many transfers that share a slow link each need several reviews for one step of progress.
+            transfer.slow.1 = count(transfer.slow.1, before % PROGRESS_BYTES + moved);
             position.is_some()
         });
         let mut slow = Vec::new();

@@ -219,6 +219,7 @@ fn note_error(cx: &mut ServerContext<'_>, account: &Account, peer: SocketAddr, k
         // The text of a denial may quote a credential.
         _ if kind.rejects_token() => (Cause::Denied, kind.word()),
         (ErrorKind::WrongSessionKey | ErrorKind::NotLocal, _) | (_, 403) => (Cause::Denied, kind.word()),
+        (ErrorKind::OverBudget, _) => (Cause::OverBudget, text),
         (ErrorKind::Overloaded | ErrorKind::OverQuota | ErrorKind::EntryTooLarge, _) | (_, 413 | 429) => {
             (Cause::OverLimit, text)
         }
@@ -227,7 +228,11 @@ fn note_error(cx: &mut ServerContext<'_>, account: &Account, peer: SocketAddr, k
     cx.outputs.usage.add(cx.now, account, Usage::REFUSAL);
     // The line omits a claimed address, which a program that bans addresses from the log would believe.
     let Label { token, accessor_id, method, .. } = &account.label;
-    let key = RefusalKey::new(peer.ip(), cause, (accessor_id, kind.word(), status));
+    let key = match cause {
+        // The memory budget knows a client only by its address.
+        Cause::OverBudget => RefusalKey::new(peer.ip(), cause, ""),
+        _ => RefusalKey::new(peer.ip(), cause, (accessor_id, kind.word(), status)),
+    };
     let error: String = error.chars().take(ERROR_CHARS_MAX).collect();
     let fields = format_args!("remote_addr={peer} token={token:?} method={method} error={error:?}");
     cx.outputs.log_cause_once(cx.now, key, fields);

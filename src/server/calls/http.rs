@@ -90,8 +90,10 @@ impl StreamContext<'_> {
         if let Some((_, length)) = pending
             && !matches!(&plan, Plan::Reply(reply) if reply.status > 400)
         {
-            if let Some(text) = length.and_then(|length| self.excess_of(&plan, length)) {
-                self.http_send(conn, text_reply(413, &text), false);
+            if let Some(text) = length.and_then(|length| self.excess_of(&plan, &request.path, length)) {
+                let reply = text_reply(413, &text);
+                self.count_without_call(conn, 0, &reply);
+                self.http_send(conn, reply, false);
                 return None;
             }
             // These routes read a body without saying so.
@@ -153,10 +155,13 @@ impl StreamContext<'_> {
     }
 
     /// Returns the error for a body of `length` bytes, if its route can use none so large.
-    fn excess_of(&self, plan: &Plan, length: usize) -> Option<String> {
+    fn excess_of(&self, plan: &Plan, path: &str, length: usize) -> Option<String> {
         let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
+        let has_values =
+            self.http.info.is_consul && !path.starts_with("/v1/agent/") && !path.starts_with("/v1/session/");
         let limit = match name {
-            _ if self.http.info.is_consul => self.http.info.agent.max_value_bytes,
+            _ if has_values => self.http.info.agent.max_value_bytes,
+            _ if self.http.info.is_consul => SMALL_BODY_BYTES,
             // A relay does not know the servers' limit.
             "Variables.Apply" | "Variables.RenewLock" if !self.settings.is_relay() => {
                 JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * self.settings.variables_max_bytes
@@ -165,7 +170,7 @@ impl StreamContext<'_> {
         };
         (length > limit).then(|| match name {
             "Holdfast.KVApply" => too_large("value", length, limit, &self.http.info.agent.name),
-            _ if self.http.info.is_consul => too_large("request body", length, limit, &self.http.info.agent.name),
+            _ if has_values => too_large("request body", length, limit, &self.http.info.agent.name),
             _ => format!("the request body is too large: {length} bytes, the limit is {limit}"),
         })
     }

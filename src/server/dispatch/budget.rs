@@ -13,7 +13,10 @@ use crate::conn::{Answer, Demand, Protocol, RpcCall};
 use crate::server::Server;
 use crate::server::budget::pool::{Claim, Waiter};
 use crate::server::budget::{Part, Paused};
+use crate::server::calls::accounting;
 use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::context::context;
+use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Listener;
 use crate::wire::class::{Class, ErrorKind, with_status};
 
@@ -26,12 +29,18 @@ const FREE_CALLS: usize = 1024;
 const FREE_BYTES: usize = 2048;
 
 impl Server {
-    /// Counts and logs a refusal for lack of memory, and returns its status and text. Every refusal passes through here.
-    pub(super) fn refuse_memory(&mut self, now: Instant, part: Part, client: IpAddr, bytes: usize) -> (u16, String) {
-        let (status, text) = self.budget.refusal(part, client, bytes);
+    /// Returns the status and text of a refusal for lack of memory. Every refusal passes through here. The answer of a
+    /// call or stream attributes it to its client; any other needs [`Server::attribute_refusal`].
+    pub(super) fn refuse_memory(&mut self, part: Part, client: IpAddr, bytes: usize) -> (u16, String) {
         self.outputs.metrics.count(Id::BudgetRefused);
-        self.outputs.log_cause(now, Cause::OverBudget, format_args!("client={client} error={text:?}"));
-        (status, text)
+        self.budget.refusal(part, client, bytes)
+    }
+
+    /// Counts a refusal outside a call against the peer of a connection, and logs the first.
+    fn attribute_refusal(&mut self, now: Instant, conn: ConnId, text: &str) {
+        if let Some(caller) = self.conns.caller_of(conn) {
+            self.outputs.refuse_client(now, caller.peer, Cause::OverBudget, "", format_args!(" error={text:?}"));
+        }
     }
 
     /// Claims the memory of a routable call with a request of `bytes`. Returns `false` if the call has been refused.
@@ -54,7 +63,7 @@ impl Server {
             held => held,
         };
         if claim.is_none() {
-            let (status, text) = self.refuse_memory(now, Part::Calls, client, cost);
+            let (status, text) = self.refuse_memory(Part::Calls, client, cost);
             self.answer_error(now, id, &with_status(status, text));
             return false;
         }
@@ -64,15 +73,18 @@ impl Server {
 
     /// Claims the memory of a streaming call, unless it has. Returns `false` if the call has been refused.
     pub(super) fn charge_stream(&mut self, now: Instant, key: Key) -> bool {
-        let Some((conn, bytes, claim)) = self.streams.unclaimed(key) else { return true };
-        let Some(client) = self.conns.caller_of(conn).map(|caller| caller.peer.ip()) else { return true };
-        let cost = CALL_BYTES + COPIES * bytes;
+        let Some((conn, _, _, body)) = self.streams.starting(key) else { return true };
+        let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return true };
+        let (client, cost) = (caller.peer.ip(), CALL_BYTES + COPIES * body.len());
+        let Some(claim) = self.streams.unclaimed(key) else { return true };
         *claim = self.budget.pool(Part::Calls).take(client, cost);
         if claim.is_some() {
             return true;
         }
-        let (status, text) = self.refuse_memory(now, Part::Calls, client, cost);
-        self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(status, text)));
+        let (status, text) = self.refuse_memory(Part::Calls, client, cost);
+        let text = with_status(status, text);
+        accounting::count_stream(context!(self, now), &mut self.streams, key, Some(&text));
+        self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
         false
     }
 
@@ -94,7 +106,8 @@ impl Server {
     ) -> Option<Claim> {
         let claim = self.claim_received(client, call.body.len());
         if claim.is_none() {
-            let (status, text) = self.refuse_memory(now, Part::Requests, client, COPIES * call.body.len());
+            let (status, text) = self.refuse_memory(Part::Requests, client, COPIES * call.body.len());
+            self.attribute_refusal(now, conn, &text);
             let text = with_status(status, text);
             // Only the body tells whether an earlier attempt may have been applied, so the class leaves that open.
             let answer = Answer::Coded(&text, Class::NotSent, ErrorKind::OverBudget);
@@ -118,8 +131,10 @@ impl Server {
             _ => (Part::Requests, CALL_BYTES + COPIES * demand.bytes),
         };
         let waiter = Waiter { client, bytes, since: now, work: Paused::Message(conn, demand) };
+        // Paused requests must leave room in their session for a renewal that arrives in two pieces.
+        let is_crowded = part == Part::Requests && self.conns.table.conn(conn).is_some_and(|c| c.is_crowded());
         match self.budget.pool(part).take_any(client, bytes, false) {
-            None => self.await_memory(now, part, waiter),
+            None if !is_crowded => self.await_memory(now, part, waiter),
             claim => self.end_wait(now, part, &waiter, claim),
         }
     }
@@ -154,7 +169,7 @@ impl Server {
                 self.route_call(now, id);
             }
             (work, None) => {
-                let (status, text) = self.refuse_memory(now, part, waiter.client, waiter.bytes);
+                let (status, text) = self.refuse_memory(part, waiter.client, waiter.bytes);
                 match work {
                     Paused::Read(id) => self.answer_error(now, id, &with_status(status, text)),
                     Paused::Message(conn, demand) => self.deny_message(now, (conn, demand), status, &text),
@@ -165,10 +180,15 @@ impl Server {
 
     fn deny_message(&mut self, now: Instant, (conn, demand): (ConnId, Demand), status: u16, text: &str) {
         if self.conns.table.conn(conn).is_some_and(|c| c.protocol() != Protocol::Http) {
+            // The refusal of a server's answer counts against the client whose call fails.
+            if matches!(self.conns.via(conn), Some(ConnOrigin::Accepted(_))) {
+                self.attribute_refusal(now, conn, text);
+            }
             self.conns.with(now, conn, |now, c| c.deny(now, demand, &with_status(status, text)));
         } else if let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0)) {
             self.answer_error(now, id, &with_status(status, text));
         } else {
+            self.attribute_refusal(now, conn, text);
             let is_consul = self.conns.via(conn) == Some(ConnOrigin::Accepted(Listener::Consul));
             self.stream_context(now).1.send_dated(conn, &text_reply(if is_consul { 500 } else { status }, text));
         }
@@ -196,21 +216,33 @@ impl Server {
         }
     }
 
-    /// Records the size of a connection's buffers, and closes connections while all buffers together are too large.
+    /// Records the size of a connection's buffers, and frees buffers while all together are too large.
+    ///
+    /// A session first loses only its paused requests, because a forwarder's also carries the calls of other clients. It
+    /// is counted again once it has settled.
     pub(super) fn count_buffers(&mut self, now: Instant, conn: ConnId, client: IpAddr, bytes: usize) {
         if bytes == 0 {
             return self.budget.forget_buffers(conn);
         }
         self.budget.count_buffers(conn, client, bytes);
         while let Some(largest) = self.budget.pop_overflowing() {
-            self.note_cut_off(now, largest, Part::Buffers);
-            self.conns.with(now, largest, |now, c| c.close(now));
+            let Some(client) = self.conns.caller_of(largest).map(|caller| caller.peer.ip()) else { continue };
+            let paused = self.conns.table.conn(largest).map(|c| c.paused_requests()).unwrap_or_default();
+            if paused.is_empty() {
+                self.note_cut_off(now, largest, Part::Buffers);
+                self.conns.with(now, largest, |now, c| c.close(now));
+            }
+            for demand in paused {
+                let (status, text) = self.refuse_memory(Part::Buffers, client, 0);
+                self.deny_message(now, (largest, demand), status, &text);
+            }
         }
     }
 
     fn note_cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
         if let Some(caller) = self.conns.caller_of(conn) {
-            self.refuse_memory(now, part, caller.peer.ip(), 0);
+            let (_, text) = self.refuse_memory(part, caller.peer.ip(), 0);
+            self.attribute_refusal(now, conn, &text);
         }
     }
 }

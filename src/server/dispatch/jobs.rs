@@ -82,7 +82,10 @@ impl Server {
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }
-            "Holdfast.ServicePublish" => self.ctx.growth_refusal = self.space.refusal().map(Into::into),
+            "Holdfast.ServicePublish" => {
+                let of_memory = self.budget.state.refusal(&self.current_state.load(), &self.ctx, query.body.len());
+                self.ctx.growth_refusal = self.space.refusal().or(of_memory).map(Into::into);
+            }
             "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {

@@ -10,6 +10,7 @@ use crate::api::Access;
 use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::time::Instant;
+use crate::conn::report::Cause;
 use crate::server::Server;
 use crate::server::budget::pool::Waiter;
 use crate::server::budget::replies::SharedReply;
@@ -18,6 +19,7 @@ use crate::server::calls::jobs::JobPurpose;
 use crate::server::io::Work;
 use crate::server::tables::calls::{Origin, Phase};
 use crate::server::tables::parked::Query;
+use crate::wire::body::registration::AGENT_SERVICE;
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::http::HttpReply;
 
@@ -41,7 +43,9 @@ impl Server {
         let Some(call) = self.calls.get(id) else { return ControlFlow::Continue(None) };
         let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
         let Some(query) = query else { return ControlFlow::Continue(None) };
-        let is_read = matches!(query.method.access, Access::Read | Access::LocalRegion);
+        // An agent answers this method itself. Routing the call again would yield the servers' reply to its question.
+        let is_local = query.method.access == Access::Local || query.method.name == AGENT_SERVICE;
+        let is_read = !is_local && matches!(query.method.access, Access::Read | Access::LocalRegion);
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),
             // The reply is decoded at once.
@@ -68,13 +72,22 @@ impl Server {
         if !is_read && body.len() <= SMALL_BYTES + query.body.len() {
             return ControlFlow::Continue(None);
         }
-        let is_local = query.method.access == Access::Local;
         if is_read || parked.is_some() {
             // The query has finished blocking, so its next run must not wait.
             self.calls.reactivate(id, now, query, self.notified_index, now);
             self.await_memory(now, Part::Replies, Waiter { client, bytes, since: now, work: Paused::Read(id) });
         } else {
-            let (status, text) = self.refuse_memory(now, Part::Replies, client, bytes);
+            let (status, text) = self.refuse_memory(Part::Replies, client, bytes);
+            if !is_local {
+                // The error of an unknown outcome is not recognized as a refusal.
+                self.outputs.refuse_client(
+                    now,
+                    query.caller.peer,
+                    Cause::OverBudget,
+                    "",
+                    format_args!(" error={text:?}"),
+                );
+            }
             let text = if is_local { with_status(status, text) } else { format!("{OUTCOME_UNKNOWN}: {text}") };
             self.answer_error(now, id, &text);
         }

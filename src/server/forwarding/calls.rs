@@ -264,6 +264,8 @@ impl Forwarding {
             return reply_too_large(retry::after(ended, kind));
         }
         if let (ForwardFailure::Error(text, class), ErrorKind::OverBudget) = (ended, error_kind) {
+            // The other server has counted its refusal. Only the refusal of its answer here has an unknown outcome.
+            active.answered_remotely = class != Class::OutcomeUnknown;
             // The call has waited for memory already, so it is not repeated.
             let is_harmless = kind == Idempotency::Read || class.surely_not_applied();
             return Next::Fail(if is_harmless {

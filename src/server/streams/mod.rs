@@ -198,11 +198,9 @@ impl ServedStreams {
         self.actions.pop_front()
     }
 
-    /// Returns the connection of a new stream, the size of its argument, and the place for its claim.
-    pub(super) fn unclaimed(&mut self, key: Key) -> Option<(ConnId, usize, &mut Option<Claim>)> {
-        let served = self.by_key.get_mut(key).filter(|served| served.claim.is_none())?;
-        let StreamKind::Starting { body, .. } = &served.kind else { return None };
-        Some((served.conn, body.len(), &mut served.claim))
+    /// Returns the place for the claim of a stream that has none.
+    pub(super) fn unclaimed(&mut self, key: Key) -> Option<&mut Option<Claim>> {
+        self.by_key.get_mut(key).map(|served| &mut served.claim).filter(|claim| claim.is_none())
     }
 
     /// Returns the earliest timer of any stream.

@@ -156,6 +156,24 @@ fn many_small_partial_requests_cost_only_their_own_connection() {
 }
 
 #[test]
+fn full_buffers_cost_a_session_only_its_paused_requests() {
+    let mut rig = small();
+    send(&mut rig, Listener::Http, head(TXN, "", LARGE));
+    let part = &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..100_000];
+    let forwarder = rig.dial(3);
+    (0..10).for_each(|nth| rig.say(forwarder, &frame(2 * nth + 1, part)));
+    assert!(is_open(&rig, forwarder));
+    assert!(String::from_utf8_lossy(&rig.received(forwarder)).contains("no memory to spare"));
+}
+
+#[test]
+fn a_consul_session_with_a_large_body_is_refused_at_the_head() {
+    let mut rig = small();
+    let conn = send(&mut rig, Listener::Consul, head("PUT /v1/session/create", "", 100_000));
+    assert_eq!(response(&mut rig, conn).0, 413);
+}
+
+#[test]
 fn parked_calls_and_streams_have_a_share() {
     for path in ["vars?index=999999&prefix=", "event/stream?topic=Node:"] {
         let mut rig = small();

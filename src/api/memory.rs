@@ -6,7 +6,7 @@ use super::Ctx;
 use super::answer::{HandlerError, coded};
 
 /// Memory that a row takes beyond its size in a snapshot, in bytes.
-const ROW_OVERHEAD_BYTES: u64 = 320;
+pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
 /// Size up to which a list is always built, in bytes.
 const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
 /// Memory for building one list while another is being sent, as a multiple of their size.

@@ -15,6 +15,7 @@ use crate::server::io::work::{AppliedWrite, Attempt};
 use crate::server::io::{Job, JobOutcome, Work};
 use crate::server::tables::parked::Query;
 use crate::server::tasks::reencrypt::reencrypt;
+use crate::server::tasks::restore::room::Room;
 use crate::server::tasks::restore::unpack;
 
 impl AppliedWrite {
@@ -60,7 +61,7 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
         Work::Restore { archive } => {
             let cipher = job.ctx.sealer.as_deref().filter(|_| state.stores_digests());
-            JobOutcome::Unpacked(unpack(archive, cipher).map(Arc::new))
+            JobOutcome::Unpacked(unpack(archive, cipher, Room::beside(state, job.ctx.memory_bytes)).map(Arc::new))
         }
     }
 }

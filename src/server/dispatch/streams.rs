@@ -22,6 +22,7 @@ impl Server {
             wall: self.ctx.wall,
             is_leader: self.ctx.is_leader,
             settings: &self.settings,
+            current_state: &self.current_state,
             index: self.current_state.load().api_index(),
             conns: &mut self.conns,
             outputs: &mut self.outputs,

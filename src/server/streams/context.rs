@@ -3,15 +3,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
+
 use crate::base::id::{ConnId, Index, StreamId};
+use crate::base::slab::Key;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Conn;
+use crate::state::State;
 
 use crate::server::conns::Connections;
 use crate::server::conns::http_cache::HttpState;
 use crate::server::io::Settings;
 use crate::server::outputs::Outputs;
-use crate::server::tasks::restore::Restores;
+use crate::server::tasks::restore::room::Room;
+use crate::server::tasks::restore::{RestoreResult, Restores};
 
 /// The parts of the server that streams and HTTP responses use, borrowed for one input.
 pub(in crate::server) struct StreamContext<'a> {
@@ -19,6 +24,7 @@ pub(in crate::server) struct StreamContext<'a> {
     pub(in crate::server) wall: WallTime,
     pub(in crate::server) is_leader: bool,
     pub(in crate::server) settings: &'a Settings,
+    pub(in crate::server) current_state: &'a ArcSwap<State>,
     /// Index of the last entry applied to the state.
     pub(in crate::server) index: Index,
     pub(in crate::server) conns: &'a mut Connections,
@@ -35,6 +41,12 @@ impl StreamContext<'_> {
         work: impl FnOnce(Instant, &mut Conn) -> R,
     ) -> Option<R> {
         self.conns.with(self.now, id, work)
+    }
+
+    /// Begins a restore within the memory that the state leaves.
+    pub(super) fn begin_restore(&mut self, caller: Key, force: bool) -> RestoreResult<()> {
+        let room = Room::beside(&self.current_state.load(), self.settings.memory_bytes);
+        self.restores.begin(caller, self.is_leader, force, room)
     }
 
     /// Resets a stream, and ignores its further events.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::memory::state_bytes;
 use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::stream_error;
 use crate::base::metric::Id;
@@ -65,9 +66,12 @@ impl ServedStreams {
         rest: Option<ArchiveStream>,
     ) {
         let downloads = self.by_key.iter().filter_map(|(_, served)| served.download.as_ref());
-        let is_exempt = downloads.filter(|download| download.is_exempt).count() < EXEMPT_MAX;
-        if !is_exempt && rest.is_some() {
-            let text = format!("{EXEMPT_MAX} other snapshots are being saved: try again later");
+        let others = downloads.filter(|download| download.is_exempt).count();
+        let is_exempt = others < EXEMPT_MAX;
+        // Writes can turn the version of the state that a slow download holds into a whole copy.
+        let copies = cx.settings.memory_bytes / 2 / state_bytes(&cx.current_state.load()).max(1);
+        if rest.is_some() && others >= copies.clamp(1, EXEMPT_MAX) {
+            let text = format!("too many other snapshots are being saved ({others}): try again later");
             return self.send_last(cx, key, stream_error::response(429, &text).into());
         }
         let Some(served) = self.by_key.get_mut(key) else { return };

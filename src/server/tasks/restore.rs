@@ -5,6 +5,7 @@
 //! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
 pub(in crate::server) mod plan;
+pub(in crate::server) mod room;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 
 use self::plan::{Plan, Target};
+use self::room::Room;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::Index;
@@ -64,7 +66,7 @@ struct Restore {
 
 enum Phase {
     /// The archive is being uploaded.
-    Receiving(Vec<u8>),
+    Receiving(Vec<u8>, Room),
     /// The archive is being unpacked and validated, by the job with this run number.
     Unpacking(u64),
     /// The snapshot's keys are being looked for on the disk.
@@ -112,17 +114,25 @@ impl fmt::Debug for Unpacked {
 /// # Errors
 /// Returns the reason why the archive cannot be restored.
 pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
-    let (meta, state, _) = looked_through(bytes)?;
+    let (meta, state, _) = looked_through(bytes, Room::UNLIMITED)?;
     snapshot::read(&state).map_err(|error| error.to_string())?;
     Ok((meta, state))
 }
 
-fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, Summary), String> {
+fn looked_through(bytes: &[u8], room: Room) -> Result<(Meta, Vec<u8>, Summary), String> {
     if bytes.len() > MAX_ARCHIVE_BYTES {
         return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
     }
     let mut state = Vec::with_capacity(bytes.len());
-    let (meta, summary, _) = summarize(bytes, |piece| state.extend_from_slice(piece))?;
+    let mut fits = Ok(());
+    let (meta, summary, _) = summarize(bytes, |piece| {
+        if fits.is_ok() {
+            state.extend_from_slice(piece);
+            fits = room.check_part(state.len());
+        }
+    })?;
+    // The summary knows the whole need, so its error is preferred.
+    room.check_decoding(&summary, 0).and(fits)?;
     Ok((meta, state, summary))
 }
 
@@ -130,11 +140,12 @@ fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, Summary), String> {
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored, worded for the caller.
-pub(in crate::server) fn unpack(bytes: &[u8], cipher: Option<&VariableCipher>) -> Result<Unpacked, String> {
+pub(in crate::server) fn unpack(bytes: &[u8], cipher: Option<&VariableCipher>, room: Room) -> Result<Unpacked, String> {
     let failed = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
-    let (meta, mut state, summary) = looked_through(bytes).map_err(|error| failed(&error))?;
+    let (meta, mut state, summary) = looked_through(bytes, room).map_err(|error| failed(&error))?;
     let (mut keys, mut newest_command) = (summary.required_keys().cloned().collect(), summary.newest_command);
     if let Some(cipher) = cipher.filter(|_| summary.has_readable_secrets()) {
+        room.check_decoding(&summary, bytes.len()).map_err(|error| failed(&error))?;
         let mut read = snapshot::read(&state).map_err(|error| failed(&error))?;
         read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
         state.clear();
@@ -188,14 +199,14 @@ impl Restores {
     ///
     /// # Errors
     /// Another restore is under way, or this server does not lead.
-    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool, force: bool) -> RestoreResult<()> {
+    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool, force: bool, room: Room) -> RestoreResult<()> {
         if self.current.is_some() {
             return Err((429, "another snapshot is being restored".to_owned()));
         }
         if !leads {
             return Err((500, NO_LEADER.to_owned()));
         }
-        self.current = Some(Restore { caller: Some(caller), force, phase: Phase::Receiving(Vec::new()) });
+        self.current = Some(Restore { caller: Some(caller), force, phase: Phase::Receiving(Vec::new(), room) });
         Ok(())
     }
 
@@ -205,10 +216,13 @@ impl Restores {
 
     /// Appends bytes to the archive, or aborts the upload if it grows too large.
     fn take(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
-        let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return };
+        let Some(Restore { phase: Phase::Receiving(held, room), .. }) = self.of(caller) else { return };
         if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
             let text = format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes");
             return self.give_up(caller, upload, 413, &text);
+        }
+        if let Err(why) = room.check_part(held.len() + bytes.len()) {
+            return self.give_up(caller, upload, 413, &format!("{RESTORE_FAILED}{why}"));
         }
         held.extend_from_slice(bytes);
     }
@@ -219,7 +233,7 @@ impl Restores {
         upload.frames.clear();
         let run = self.run + 1;
         let Some(restore) = self.of(caller) else { return };
-        let Phase::Receiving(bytes) = &mut restore.phase else { return };
+        let Phase::Receiving(bytes, _) = &mut restore.phase else { return };
         let archive = Arc::new(std::mem::take(bytes));
         restore.phase = Phase::Unpacking(run);
         self.run = run;
@@ -230,14 +244,14 @@ impl Restores {
     pub(in crate::server) fn abandon(&mut self, caller: Key) {
         let Some(restore) = self.of(caller) else { return };
         restore.caller = None;
-        if matches!(restore.phase, Phase::Receiving(_)) {
+        if matches!(restore.phase, Phase::Receiving(..)) {
             self.current = None;
         }
     }
 
     /// Returns whether the caller's archive is completely uploaded, so that it only waits for the result.
     pub(in crate::server) fn is_running(&mut self, caller: Key) -> bool {
-        self.of(caller).is_some_and(|restore| !matches!(restore.phase, Phase::Receiving(_)))
+        self.of(caller).is_some_and(|restore| !matches!(restore.phase, Phase::Receiving(..)))
     }
 
     /// Plans the restore of an unpacked archive, or fails it. `id` identifies the restore in the log.

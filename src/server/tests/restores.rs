@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
+use super::large_calls::{roomy, with_settings};
 use super::operators::{frame, last_frame};
 use super::rig::{Rig, query_options, write};
 use crate::base::id::ReplicaId;
 use crate::consensus::{Leadership, Membership, Notice};
-use crate::server::io::Input;
+use crate::server::io::{Input, Settings};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreBegin;
-use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
-use crate::wire::msgpack::Msg;
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp, VarOpKind};
+use crate::wire::msgpack::{Msg, SharedBytes};
 
 const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";
 const NO_ITEMS: &[u8] = b"\x80";
@@ -98,6 +99,21 @@ fn a_snapshot_that_is_dated_in_the_future_is_restored_with_a_warning() {
     let postdated = rig.save();
     assert_eq!(force(&mut rig, &sound), [""; 0]);
     assert!(force(&mut rig, &postdated)[0].starts_with("the snapshot is dated after"));
+}
+
+#[test]
+fn a_restore_that_exceeds_the_memory_never_reaches_the_log() {
+    let mut large = Rig::new();
+    let sealed = Some(EncryptedItems { key_id: "key".into(), bytes: SharedBytes(vec![0; 4 << 20].into()) });
+    let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
+    large.apply_and_notify(Command::VarApply(VarApply { ops: vec![op] }));
+    // The first is too large once it is unpacked, the second already as an upload.
+    for (archive, code) in [(large.save(), 500), (vec![0; (7 << 19) + 1], 413)] {
+        let mut rig = with_settings(Settings { memory_bytes: 8 << 20, ..roomy() });
+        let reply = rig.restore(&archive, 32_000);
+        assert!(reply.error_code == code && reply.error_msg.contains("limits.memory"), "{reply:?}");
+        assert!(!rig.proposed.iter().any(|command| matches!(command, Command::RestoreBegin(_))));
+    }
 }
 
 // R1.95

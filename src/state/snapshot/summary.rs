@@ -121,6 +121,11 @@ impl Summary {
         self.rows.get(&tag).copied().unwrap_or(0)
     }
 
+    /// Returns the number of rows that the decoded state would have in all its tables.
+    pub(crate) fn row_count(&self) -> usize {
+        self.rows.values().sum::<usize>() + self.instances
+    }
+
     /// Returns the kinds of objects, as operators know them, with their numbers.
     pub(crate) fn counts(&self) -> Vec<(&'static str, usize)> {
         let mut counts = vec![

@@ -232,6 +232,13 @@ fn the_token_of_the_caller_decides() {
     }
     assert_eq!(dig(&agent, "vault"), SERVFAIL);
     agent.log.until("DNS may not read");
+    let top = agent.holdfast_as(&root, &["--json", "operator", "top", "--limit", "50"]).json();
+    let refusals = |method: &str| -> u64 {
+        let rows = top["refusals"].as_array().unwrap().iter().filter(|row| row["method"] == method);
+        rows.map(|row| row["refusals"].as_u64().unwrap()).sum()
+    };
+    assert_eq!(["(dns)", "Holdfast.AgentService"].map(refusals), [1, 6], "{top}");
+    assert!(!top.to_string().contains("0.0.0.0"), "{top}");
 
     acl("DELETE", "policy/one", &root, json!({}));
     put(&with(&other), "service/deregister/i/3", json!({}), 200);

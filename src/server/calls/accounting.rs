@@ -88,6 +88,7 @@ impl Source<'_> {
         let claim = self.fields.caller.as_ref().and_then(|note| note.peer.parse::<SocketAddr>().ok());
         let claimed_address = claim
             .map(|claim| claim.ip().to_canonical())
+            .filter(|claim| !claim.is_unspecified())
             .filter(|claim| relay.is_none() && *claim != address && !names_no_other_host(*claim, address));
         let (relay, method) = (relay.filter(|relay| *relay != address), self.method.into());
         let mut label = Label { address: Some(address), relay, claimed_address, method, ..Label::default() };

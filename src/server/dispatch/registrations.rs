@@ -52,6 +52,8 @@ impl Server {
                     Next::Route
                 }
                 CallStep::Answer(result, accessor) => {
+                    // A server has at most reported the permissions, so a refusal is counted and logged here.
+                    active.answered_remotely &= result.is_ok();
                     if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                         let error = result.as_ref().err().map_or("", String::as_str);
                         audit::relay_command(context!(self, now), id, accessor, error);

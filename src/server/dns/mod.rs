@@ -27,6 +27,7 @@ use super::context::ServerContext;
 use super::io::{Output, Settings};
 use super::tables::calls::Origin;
 use super::tables::parked::Query;
+use super::usage::Usage;
 
 /// Time after which an old result stands in for a read, and after which the read is given up.
 const OLD_AFTER: Duration = Duration::from_millis(300);
@@ -102,6 +103,7 @@ impl Dns {
             Client::Udp(peer) => Transport::Udp { is_loopback: peer.ip().to_canonical().is_loopback() },
             Client::Tcp(conn) => self.streams.has(conn).then_some(Transport::Tcp)?,
         };
+        self.charge(cx, client, Usage::call(bytes.len(), 0));
         match (zone(cx.settings).plan(bytes, transport), client) {
             (Plan::Lookup(service, question), _) => return self.look_up(cx, service, (client, question)),
             (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
@@ -120,6 +122,7 @@ impl Dns {
         }
         if self.waiting >= WAITING_MAX || (running.is_none() && self.reads.len() >= WAITING_MAX) {
             self.unconfirmed_at = Some(cx.now);
+            self.charge(cx, asked.0, Usage::REFUSAL);
             self.send(cx, asked.0, asked.1.failure(), "failed");
             return None;
         }
@@ -165,6 +168,9 @@ impl Dns {
             self.unconfirmed_at = Some(cx.now);
         }
         for (client, question) in read.waiting {
+            if is_denied {
+                self.charge(cx, client, Usage::REFUSAL);
+            }
             self.send(cx, client, question.failure(), if is_denied { "denied" } else { "failed" });
         }
     }
@@ -200,9 +206,21 @@ impl Dns {
 
     fn send(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: Vec<u8>, outcome: &'static str) {
         cx.outputs.metrics.count_labelled(Id::DnsAnswers, outcome);
+        self.charge(cx, client, Usage { bytes_out: bytes.len(), ..Usage::default() });
         match client {
             Client::Udp(to) => cx.outputs.output(Output::Datagram { to, bytes }),
             Client::Tcp(conn) => self.streams.send(cx, conn, &bytes),
+        }
+    }
+
+    /// Attributes usage to the sender of a question. The shared read belongs to no client.
+    fn charge(&self, cx: &mut ServerContext<'_>, client: Client, usage: Usage) {
+        let peer = match client {
+            Client::Udp(peer) => Some(peer),
+            Client::Tcp(conn) => self.streams.peer_of(conn),
+        };
+        if let Some(peer) = peer {
+            cx.outputs.usage.add_by_address(cx.now, peer.ip(), "(dns)", usage);
         }
     }
 

@@ -41,6 +41,10 @@ impl Streams {
         self.all.contains_key(&conn)
     }
 
+    pub(super) fn peer_of(&self, conn: ConnId) -> Option<SocketAddr> {
+        Some(self.all.get(&conn)?.peer)
+    }
+
     pub(super) fn next(&self) -> Option<Instant> {
         self.timers.next()
     }

@@ -108,7 +108,13 @@ pub(in crate::server) fn effective_caller(cx: &ServerContext<'_>, own: Arc<Calle
 /// Replaces a loopback address that a forwarder reports with the forwarder's own, so that the local callers of different
 /// forwarders can be told apart.
 fn seen_from_here(reported: SocketAddr, forwarder: IpAddr) -> SocketAddr {
-    if names_no_other_host(reported.ip(), forwarder) { SocketAddr::new(forwarder, reported.port()) } else { reported }
+    // The forwarder's own reads, as for DNS, have neither address nor port.
+    let is_own = reported.port() == 0 && reported.ip().is_unspecified();
+    if is_own || names_no_other_host(reported.ip(), forwarder) {
+        SocketAddr::new(forwarder, reported.port())
+    } else {
+        reported
+    }
 }
 
 /// Limits the names that a relay reports for a caller: it is never a server, and a node only if the relay could be one.

@@ -136,15 +136,21 @@ impl UsageMeter {
         if now >= self.current_end {
             self.begin_period(now);
         }
-        for (count, more) in account.counts.iter().zip([usage.calls, usage.bytes_in, usage.bytes_out, usage.refusals]) {
-            count.store(count.load(Relaxed).wrapping_add(more as u64), Relaxed);
+        let [calls, bytes_in, bytes_out, refusals] = &account.counts;
+        let add = |count: &AtomicU64, more: usize| count.store(count.load(Relaxed).wrapping_add(more as u64), Relaxed);
+        add(calls, usage.calls);
+        add(bytes_in, usage.bytes_in);
+        add(bytes_out, usage.bytes_out);
+        if usage.refusals > 0 {
+            add(refusals, usage.refusals);
         }
     }
 
     /// Counts traffic of which only the address is known. `kind` stands in for the method.
     pub(super) fn add_by_address(&mut self, now: Instant, address: IpAddr, kind: &'static str, usage: Usage) {
-        let label = Label { address: Some(address.to_canonical()), method: kind.into(), ..Label::default() };
-        let account = self.open(self.fingerprint(address, kind), label);
+        let label = || Label { address: Some(address.to_canonical()), method: kind.into(), ..Label::default() };
+        let fingerprint = self.fingerprint(address, kind);
+        let account = self.find(fingerprint).unwrap_or_else(|| self.open(fingerprint, label()));
         self.add(now, &account, usage);
     }
 

@@ -29,6 +29,7 @@ use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::Forwarding;
 use crate::server::tables::calls::Step;
+use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER};
 
@@ -312,7 +313,15 @@ impl Lookups {
             Some(StaleResult::Listed(listing)) if listing.meta.index >= index_min.max(cache.index(&key)) => {
                 (listing.aged(Duration::ZERO)?, "stale")
             }
-            _ => (cache.get(cx.now, cx.ctx.wall, &key, index_min)?, "cached"),
+            _ => {
+                let body = cache.get(cx.now, cx.ctx.wall, &key, index_min)?;
+                // No server counts this answer.
+                let usage = Usage::call(cx.calls.active(id)?.query.body.len(), body.len());
+                if let Some(account) = &cx.calls.get(id)?.account {
+                    cx.outputs.usage.add(cx.now, account, usage);
+                }
+                (body, "cached")
+            }
         };
         // The answer must not count as a sign that the leader serves.
         let active = cx.calls.active(id)?;

@@ -36,7 +36,9 @@ impl ListLimit {
         let mib = self.0 >> 20;
         Err(coded(
             400,
-            format_args!("the list is too large, limits.memory allows {mib} MiB: use a longer prefix, or pages"),
+            format_args!(
+                "the list is too large, limits.memory allows {mib} MiB: use a longer prefix, a filter or pages"
+            ),
         ))
     }
 }

@@ -243,6 +243,10 @@ fn the_token_of_the_caller_decides() {
     acl("DELETE", "policy/one", &root, json!({}));
     put(&with(&other), "service/deregister/i/3", json!({}), 200);
     until_dig(&agent, "db", Ok(vec![2]));
+    eventually("the revoked token is refused", || {
+        (with(&one).request("PUT", "agent/service/maintenance/i/1?enable=false", String::new()).status == 403)
+            .then_some(())
+    });
     server.kill();
     register(&with(&two), ("db", 2), json!({ "Tags": ["replica"] }), 200);
     assert_eq!(dig(&agent, "db"), Ok(vec![2]));

@@ -107,15 +107,17 @@ impl Zone<'_> {
         suffix
     }
 
-    /// Returns the rank of an instance in this process's rendezvous hashing.
-    fn rank(self, instance: &SocketAddr) -> u64 {
-        let bits = match instance.ip() {
-            IpAddr::V4(address) => address.to_bits().into(),
-            IpAddr::V6(address) => address.to_bits(),
-        };
-        let words =
-            self.process.bytes().map(u64::from).chain([(bits >> 64) as u64, bits as u64, instance.port().into()]);
-        words.fold(0, |hash, word| Rng::from_seed(hash ^ word).next_u64())
+    /// Sorts instances by this process's rendezvous hashing.
+    fn rank(self, instances: &mut [SocketAddr]) {
+        let mix = |hash: u64, word: u64| Rng::from_seed(hash ^ word).next_u64();
+        let seed = self.process.bytes().map(u64::from).fold(0, mix);
+        instances.sort_by_cached_key(|instance| {
+            let bits: u128 = match instance.ip() {
+                IpAddr::V4(address) => address.to_bits().into(),
+                IpAddr::V6(address) => address.to_bits(),
+            };
+            [(bits >> 64) as u64, bits as u64, u64::from(instance.port())].into_iter().fold(seed, mix)
+        });
     }
 }
 
@@ -181,7 +183,7 @@ impl Question {
         let is_truncated = fitting(&all) < all.len();
         if is_truncated {
             // HAProxy would replace its servers whenever the subset changed.
-            all.sort_by_cached_key(|instance| zone.rank(instance));
+            zone.rank(&mut all);
             all.truncate(fitting(&all));
         }
         shuffle(&mut all, rng);

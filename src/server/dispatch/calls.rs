@@ -380,8 +380,8 @@ impl Server {
         audit::abandoned(context!(self, now), id);
         if let Some(relay) = &mut self.relay {
             relay.lookups.forget(id);
-            relay.agent.registrar.forget(id);
         }
+        self.abandon_registration(now, id);
         self.parking.unpark(context!(self, now), id);
         accounting::abandoned(context!(self, now), id);
         self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));

@@ -10,6 +10,7 @@ use crate::server::relay::agent::registrar::{CallStep, Source};
 use crate::server::tables::calls::Step;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, ServiceRights};
+use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::msgpack::{Bytes, Msg};
 
 impl Server {
@@ -38,6 +39,14 @@ impl Server {
         self.calls.enter(id, Step::Running { seen: 0 });
         self.with_agent(now, |agent, cx, links| agent.advance_registrar(cx, links));
         true
+    }
+
+    /// Drops a call of the agent whose caller is gone, and audits it if it may still take effect.
+    pub(super) fn abandon_registration(&mut self, now: Instant, id: CallId) {
+        let accessor = self.relay.as_mut().and_then(|relay| relay.agent.registrar.forget(id));
+        if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
+            audit::relay_command(context!(self, now), id, accessor, OUTCOME_UNKNOWN);
+        }
     }
 
     /// Takes the steps that the agent has decided on.

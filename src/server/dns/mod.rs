@@ -37,6 +37,12 @@ const WAITING_MAX: usize = 1024;
 /// Time for which health reports an answer that was old, failed or denied.
 const REPORT_FOR: Duration = Duration::from_secs(30);
 
+/// An answer takes time in proportion to its result. Those from results above the first size may read the second in
+/// each period, in bytes, so that they cannot stall the event loop.
+const SMALL_RESULT_BYTES: usize = 16 << 10;
+const PERIOD_BYTES_MAX: usize = 8 << 20;
+const PERIOD: Duration = Duration::from_millis(100);
+
 /// The destination of a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Client {
@@ -64,6 +70,9 @@ pub(super) struct Dns {
     /// The last times at which a question got no current answer, and at which a read was denied.
     unconfirmed_at: Option<Instant>,
     denied_at: Option<Instant>,
+    /// The end of the current [`PERIOD`], and the size of the large results that have been read in it.
+    period_end: Instant,
+    period_bytes: usize,
 }
 
 fn zone(settings: &Settings) -> Zone<'_> {
@@ -116,6 +125,7 @@ impl Dns {
     fn look_up(&mut self, cx: &mut ServerContext<'_>, service: String, asked: (Client, Question)) -> Option<CallId> {
         let running = self.by_service.get(&service).copied();
         if let Some(old) = running.and_then(|id| self.reads.get(&id)?.old.clone())
+            && self.has_time_for(cx.now, old.len())
             && self.try_answer(cx, &asked, &Endpoints::parse(&old).unwrap_or_default())
         {
             return None;
@@ -182,7 +192,21 @@ impl Dns {
         self.waiting -= before - read.waiting.len();
     }
 
-    /// Answers a question, unless the result is old and has no instance for it. Returns whether the question is done.
+    /// Counts one pass over a result of this size. Returns `false` if the period has no time left for it.
+    fn has_time_for(&mut self, now: Instant, bytes: usize) -> bool {
+        if bytes <= SMALL_RESULT_BYTES {
+            return true;
+        }
+        if now >= self.period_end {
+            (self.period_end, self.period_bytes) = (now + PERIOD, 0);
+        }
+        let before = self.period_bytes;
+        self.period_bytes = before.saturating_add(bytes);
+        before < PERIOD_BYTES_MAX
+    }
+
+    /// Answers a question, unless there is no time, or the result is old and has no instance for it. Returns whether
+    /// the question is done.
     fn try_answer(
         &mut self,
         cx: &mut ServerContext<'_>,
@@ -191,6 +215,9 @@ impl Dns {
     ) -> bool {
         if matches!(client, Client::Tcp(conn) if !self.streams.has(*conn)) {
             return true;
+        }
+        if !self.has_time_for(cx.now, from.bytes) {
+            return false;
         }
         let instances = from.with_tag(question.tag.as_deref());
         if !from.known_leader {
@@ -228,7 +255,8 @@ impl Dns {
     pub(super) fn conditions(&self, now: Instant) -> impl Iterator<Item = Condition> {
         let recent = |at: Option<Instant>| at.filter(|at| now.since(*at) < REPORT_FOR);
         let stale = recent(self.unconfirmed_at).map(|_| {
-            let remedy = "check that the servers have a leader and run this version, and the network to them";
+            let remedy =
+                "check that the servers have a leader and run this version, the network, and the rate of questions";
             Condition::degraded("dns_stale", "DNS questions get old answers or SERVFAIL", remedy)
         });
         let denied = recent(self.denied_at).map(|_| {
@@ -236,5 +264,18 @@ impl Dns {
             Condition::degraded("dns_denied", "DNS may not read a service that it was asked for", remedy)
         });
         stale.into_iter().chain(denied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_for_a_large_service_is_cut_and_spares_small_ones() {
+        let (mut dns, now) = (Dns::default(), Instant::ZERO);
+        assert_eq!((0..WAITING_MAX).filter(|_| dns.has_time_for(now, 1 << 20)).count(), 8);
+        assert!(dns.has_time_for(now, SMALL_RESULT_BYTES));
+        assert!(dns.has_time_for(now + PERIOD, 2 * PERIOD_BYTES_MAX));
     }
 }

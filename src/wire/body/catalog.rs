@@ -72,6 +72,8 @@ pub(crate) struct Endpoints<'a> {
     all: Vec<(SocketAddr, &'a [u8])>,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
+    /// Size of the reply.
+    pub(crate) bytes: usize,
 }
 
 impl<'a> Endpoints<'a> {
@@ -79,8 +81,14 @@ impl<'a> Endpoints<'a> {
     /// Number of values for each instance.
     pub(crate) const VALUES: usize = 3;
 
+    /// Whether `body` is such a reply without an instance.
+    pub(crate) fn is_empty_reply(body: &[u8]) -> bool {
+        let mut d = Decoder::new(body);
+        d.map().is_ok() && d.str().is_ok_and(|name| name == Endpoints::FIELD) && matches!(d.array(), Ok(Some(0)))
+    }
+
     pub(crate) fn parse(body: &'a [u8]) -> Result<Endpoints<'a>> {
-        let (mut d, mut found) = (Decoder::new(body), Endpoints::default());
+        let (mut d, mut found) = (Decoder::new(body), Endpoints { bytes: body.len(), ..Endpoints::default() });
         for _ in 0..d.map()?.unwrap_or(0) {
             match d.str()? {
                 Endpoints::FIELD => {

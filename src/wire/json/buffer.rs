@@ -46,6 +46,11 @@ impl JsonBuffer {
         e.out[start - 4..start].copy_from_slice(&len.to_be_bytes());
     }
 
+    /// Returns the number of bytes in the buffer.
+    pub(crate) fn size(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the JSON.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0

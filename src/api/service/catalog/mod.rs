@@ -9,6 +9,7 @@ use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_par
 use crate::api::auth::access::{Authorization, access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
+use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 use crate::base::service::{SERVICES_PER_NODE_MAX, check_tags};
@@ -64,7 +65,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
     }
     let granted = access.changed_at(state);
-    let catalog = Catalog { filter: page::filter(&args.query)?, args: &args, state, access, namespace };
+    let catalog = Catalog { filter: page::filter(&args.query)?, args: &args, state, ctx, access, namespace };
     let is_of_nodes = matches!(&*args.view, view::NODES | view::NODE_HEALTH);
     let other_index = if is_of_nodes { state.nodes_index().max(granted) } else { granted };
     let has_changed = |seen| other_index > seen || catalog.scopes().iter().any(|it| state.services_changed(it, seen));
@@ -77,6 +78,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 struct Catalog<'a> {
     args: &'a CatalogRequest,
     state: &'a State,
+    ctx: &'a Ctx,
     access: Authorization,
     namespace: &'a str,
     filter: Option<Filter>,
@@ -134,7 +136,7 @@ impl<'a> Catalog<'a> {
 
     fn answer(&self, meta: &QueryMeta) -> HandlerResult {
         match &*self.args.view {
-            view::ENDPOINTS => Ok(self.endpoints(meta)),
+            view::ENDPOINTS => self.endpoints(meta),
             view::SERVICES => self.names(meta),
             view::SERVICE => self.list(self.named_instances().map(Row::Service), meta),
             view::SERVICE_HEALTH => self.list(self.named_instances().map(Row::Health), meta),
@@ -154,7 +156,7 @@ impl<'a> Catalog<'a> {
         for row in rows {
             kept.extend(self.passes(row)?.then_some(row));
         }
-        Ok(json_reply(meta, |out| push_joined(out, ["[", "]"], kept, |row, out| row.push(&self.args.datacenter, out))))
+        self.json_reply(meta, ["[", "]"], kept, |row, out| row.push(&self.args.datacenter, out))
     }
 
     fn names(&self, meta: &QueryMeta) -> HandlerResult {
@@ -170,28 +172,45 @@ impl<'a> Catalog<'a> {
                 }
             }
         }
-        Ok(json_reply(meta, |out| {
-            push_joined(out, ["{", "}"], names, |(name, tags), out| {
-                rows::push_tags(out.text(name.as_bytes()).raw(":"), tags);
-            });
-        }))
+        self.json_reply(meta, ["{", "}"], names, |(name, tags), out| {
+            rows::push_tags(out.text(name.as_bytes()).raw(":"), tags);
+        })
     }
 
-    fn endpoints(&self, meta: &QueryMeta) -> Outcome {
+    /// Replies with items between two brackets, unless they outgrow the memory for a list.
+    fn json_reply<T>(
+        &self,
+        meta: &QueryMeta,
+        brackets: [&str; 2],
+        items: impl IntoIterator<Item = T>,
+        push: impl Fn(T, &mut JsonBuffer),
+    ) -> HandlerResult {
+        let mut limit = ListLimit::new();
+        let mut fits: Result<(), HandlerError> = Ok(());
+        let push_if_fits = |item: T, out: &mut JsonBuffer| {
+            if fits.is_ok() {
+                push(item, out);
+                fits = limit.check(out.size(), self.state, self.ctx);
+            }
+        };
+        let outcome =
+            reply("JSON", meta, |e| JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits)));
+        fits.map(|()| outcome)
+    }
+
+    fn endpoints(&self, meta: &QueryMeta) -> HandlerResult {
         let listed: Vec<_> = self.named_instances().filter(|instance| instance.is_listed()).collect();
-        reply(Endpoints::FIELD, meta, |e| {
+        let bytes = listed.iter().map(|it| it.spec.address.len() + it.spec.tag_bytes()).sum();
+        ListLimit::new().check(bytes, self.state, self.ctx)?;
+        Ok(reply(Endpoints::FIELD, meta, |e| {
             e.array(listed.len() * Endpoints::VALUES);
             for Instance { spec, .. } in listed {
                 e.str(&spec.address);
                 spec.port.encode(e);
                 spec.tags.encode(e);
             }
-        })
+        }))
     }
-}
-
-fn json_reply(meta: &QueryMeta, write: impl FnOnce(&mut JsonBuffer)) -> Outcome {
-    reply("JSON", meta, |e| JsonBuffer::write_into(e, write))
 }
 
 fn reply(field: &str, meta: &QueryMeta, write: impl FnOnce(&mut Encoder)) -> Outcome {

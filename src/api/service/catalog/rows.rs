@@ -97,7 +97,7 @@ pub(super) fn push_joined<T>(
     out: &mut JsonBuffer,
     [open, close]: [&str; 2],
     items: impl IntoIterator<Item = T>,
-    push: impl Fn(T, &mut JsonBuffer),
+    mut push: impl FnMut(T, &mut JsonBuffer),
 ) {
     out.raw(open);
     for (nth, item) in items.into_iter().enumerate() {

@@ -108,6 +108,11 @@ impl Agent {
         configured.any(|one| id.starts_with(&one.service.name) && self.consul_id(one) == id)
     }
 
+    /// Whether the servers have refused this registered instance in the last publication.
+    pub(super) fn is_refused(&self, id: &str) -> bool {
+        self.publisher.refused_ids.iter().any(|refused| refused == id)
+    }
+
     pub(super) fn maintenance(&self) -> &[Maintenance] {
         &self.publisher.maintenance
     }

@@ -59,6 +59,9 @@ pub(super) struct Publisher {
     error: Option<Refusal>,
     /// The instances that the last publication was refused for, with the reasons, as they were logged.
     refused: Vec<String>,
+    /// The registered ID of each instance in the last publication that was sent, and those that were last refused.
+    sent_ids: Vec<Option<String>>,
+    pub(super) refused_ids: Vec<String>,
 }
 
 impl Publisher {
@@ -142,6 +145,7 @@ impl Publisher {
         });
         let body = info.publication(configured.collect(), registered.collect(), stale, tokens);
         (self.due, self.is_sent) = (None, true);
+        self.sent_ids = instances.iter().map(|one| one.registration().map(|stored| stored.id.clone())).collect();
         self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
         step.actions.push(Action::Call {
             channel: Channel::Services,
@@ -180,6 +184,8 @@ impl Publisher {
             step.log(Level::Error, line.clone());
         }
         self.refused = lines;
+        let positions = refused.iter().filter_map(|one| usize::try_from(one.position).ok());
+        self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned().flatten()).collect();
         self.is_current = self.is_sent;
         self.not_before = step.now + PAUSE;
         if self.due.is_some() {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::{Instant, WallTime};
+use crate::wire::body::catalog::Endpoints;
 
 use super::expiry::Expiry;
 use super::request::{Credentials, Key, Listing, Request};
@@ -27,6 +28,8 @@ struct Entry {
     index: u64,
     namespace: String,
     stored_at: Instant,
+    /// False for a DNS result without instances. These make room first, since anybody can ask for countless names.
+    can_answer: bool,
 }
 
 impl Entry {
@@ -39,7 +42,7 @@ impl Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     entries: BTreeMap<Key, Entry>,
-    by_age: BTreeSet<(Instant, Key)>,
+    by_age: BTreeSet<(bool, Instant, Key)>,
     /// The known expiries of credentials that have an entry, each with an index at which its token existed.
     expiries: BTreeMap<Credentials, (Expiry, u64)>,
     bytes: usize,
@@ -84,13 +87,14 @@ impl Cache {
             return false;
         }
         self.remove(key);
+        let can_answer = !Endpoints::is_empty_reply(&listing.body);
         let listing = (listing.body.len() <= RESULT_BYTES_MAX).then(|| listing.clone());
-        let entry = Entry { listing, index, namespace: request.options.namespace.clone(), stored_at: now };
+        let entry = Entry { listing, index, namespace: request.options.namespace.clone(), stored_at: now, can_answer };
         self.bytes += entry.bytes();
         self.entries.insert(key, entry);
-        self.by_age.insert((now, key));
+        self.by_age.insert((can_answer, now, key));
         while self.bytes > BYTES_MAX
-            && let Some((_, oldest)) = self.by_age.pop_first()
+            && let Some((_, _, oldest)) = self.by_age.pop_first()
         {
             self.remove(oldest);
             if self.entries.range(keys_of(oldest.credentials)).next().is_none() {
@@ -103,7 +107,7 @@ impl Cache {
     fn remove(&mut self, key: Key) {
         if let Some(entry) = self.entries.remove(&key) {
             self.bytes -= entry.bytes();
-            self.by_age.remove(&(entry.stored_at, key));
+            self.by_age.remove(&(entry.can_answer, entry.stored_at, key));
         }
     }
 

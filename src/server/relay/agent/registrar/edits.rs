@@ -11,6 +11,8 @@ use crate::wire::class::with_status;
 const ITEMS_MAX: usize = 8192;
 /// Maximum length of the reason for a maintenance.
 const REASON_BYTES_MAX: usize = 200;
+/// Maximum length of a stored token. Without ACLs any text is accepted, and every publication repeats it.
+const TOKEN_BYTES_MAX: usize = 1024;
 
 /// Returns the registration that a request is about.
 pub(super) fn target<'a>(all: &'a [Arc<Registration>], request: &AgentServiceRequest) -> Option<&'a Registration> {
@@ -61,6 +63,9 @@ fn edited(
     let mut new = old.cloned().unwrap_or_default();
     let was_passing = new.check.as_ref().map(|check| check.is_passing);
     match &*request.action {
+        action::REGISTER if request.query.auth_token.len() > TOKEN_BYTES_MAX => {
+            return Err(with_status(400, format_args!("a token has at most {TOKEN_BYTES_MAX} bytes")));
+        }
         action::REGISTER => {
             let Registration { check, maintenance, namespace, accessor, .. } = new;
             new = Registration {

@@ -121,7 +121,7 @@ impl Call {
     }
 
     /// Decides whether the caller may make its change to `old`. Returns `false` if the servers must be asked first.
-    fn authorize(&mut self, old: Option<&Registration>) -> Result<bool, String> {
+    fn authorize(&mut self, agent: &Agent, old: Option<&Registration>) -> Result<bool, String> {
         let request = &mut self.request;
         let new = (request.action == action::REGISTER).then_some(&request.registration);
         let mut names: Vec<String> = old.into_iter().chain(new).map(|one| one.name.clone()).collect();
@@ -131,8 +131,10 @@ impl Call {
             // Digests are compared, so that the time reveals nothing about the stored token.
             let hash = |token: &str| digest(&SHA256, token.as_bytes());
             let own = old.filter(|old| hash(&old.token).as_ref() == hash(&request.query.auth_token).as_ref());
-            let is_allowed =
-                names.len() == usize::from(own.is_some()) && (self.source.is_loopback || self.source.has_acls);
+            // A refused token may have been revoked, and an empty one may be from the time before ACLs.
+            let own = own.filter(|own| !agent.is_refused(&own.id));
+            let has_token = self.source.has_acls && !request.query.auth_token.is_empty();
+            let is_allowed = names.len() == usize::from(own.is_some()) && (self.source.is_loopback || has_token);
             (request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
             return Ok(is_allowed);
         };
@@ -162,7 +164,7 @@ impl Call {
             return self.set_check(step, agent);
         }
         let Some(draft) = draft else { return Ok(Stage::Queued) };
-        if !self.authorize(edits::target(&draft.all, &self.request))? {
+        if !self.authorize(agent, edits::target(&draft.all, &self.request))? {
             return Ok(Stage::Asking);
         }
         if agent.is_configured(&self.request.id) {
@@ -179,11 +181,11 @@ impl Call {
     fn set_check(&mut self, step: &mut Step<'_>, agent: &mut Agent) -> Result<Stage, String> {
         let stored: Vec<_> = agent.checks().stored().cloned().collect();
         let target = edits::target(&stored, &self.request);
-        if !self.authorize(target)? {
+        if !self.authorize(agent, target)? {
             return Ok(Stage::Asking);
         }
         // Renewals are too frequent for the audit log.
-        self.accessor = None;
+        let accessor = self.accessor.take();
         let AgentServiceRequest { id, is_on, note, .. } = &self.request;
         if target.is_none() && !id.strip_prefix("service:").is_some_and(|id| agent.is_configured(id)) {
             return Err(with_status(404, format_args!("Unknown check ID {id:?}")));
@@ -192,6 +194,7 @@ impl Call {
         let target =
             target.ok_or_else(|| with_status(400, format_args!("CheckID {id:?} does not have associated TTL")))?;
         let has_changed = agent.change_checks(step.now, |checks| checks.set_ttl(step, &target.id, *is_on, note));
+        self.accessor = accessor.filter(|_| has_changed);
         Ok(if has_changed { Stage::Unsaved } else { Stage::Done })
     }
 
@@ -251,9 +254,11 @@ impl Registrar {
         });
     }
 
-    /// Drops a call whose caller is gone.
-    pub(in crate::server) fn forget(&mut self, id: CallId) {
-        self.calls.retain(|call| call.id != id);
+    /// Drops a call whose caller is gone. Returns its accessor for the audit if its change may still take effect.
+    pub(in crate::server) fn forget(&mut self, id: CallId) -> Option<String> {
+        let at = self.calls.iter().position(|call| call.id == id)?;
+        let Call { accessor, stage, .. } = self.calls.remove(at);
+        accessor.filter(|_| matches!(stage, Stage::Unsaved | Stage::Saving | Stage::Publishing))
     }
 
     /// Whether a call waits for the answer to its [`CallStep::Ask`].

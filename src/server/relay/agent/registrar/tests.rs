@@ -125,4 +125,14 @@ fn without_acls_only_local_callers_write() {
     for request in [register(), set(true)] {
         assert_eq!(rig.call(request), Err(with_status(403, NOT_LOCAL)));
     }
+    rig.source.has_acls = true;
+    assert!(rig.call(register()).is_err(), "a remote caller without a token was taken for the owner");
+}
+
+#[test]
+fn an_oversized_token_is_not_stored() {
+    let (mut rig, mut request) = (Rig::new(), register());
+    request.query.auth_token = "x".repeat(1025);
+    assert!(rig.call(request).unwrap_err().contains("a token has at most"));
+    assert_eq!(rig.saves, 0);
 }

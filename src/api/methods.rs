@@ -238,7 +238,7 @@ methods! {
         "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVTxn" Light small(cost::kv_write) => kv::txn::write, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
-        COMMON.records(WithValues);
+        ALWAYS;
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;

@@ -1,6 +1,7 @@
 //! Reads in transactions.
 
 use super::*;
+use crate::api::audit::{Extract, Recorded};
 use crate::api::replay::{kept, repeat};
 use crate::state::session::results::StoredResult;
 
@@ -46,4 +47,11 @@ fn neither_a_read_nor_its_replay_shows_a_hidden_key() {
         let outcome = repeat(method(name).unwrap(), &request, &stored, &world.state, &world.ctx);
         assert_eq!(matches!(outcome, Outcome::Reply(Reply { result: ReplyResult::Body(_), .. })), is_shown);
     }
+}
+
+#[test]
+fn a_field_that_the_handler_ignores_keeps_no_read_out_of_the_audit_log() {
+    let body = KvListRequest { keys_only: true, ..KvListRequest::default() }.to_bytes();
+    let extract = Extract::of("Holdfast.KVTxnRead", &body);
+    assert!(Recorded::of("Holdfast.KVTxnRead").includes(&State::new(), || &extract));
 }

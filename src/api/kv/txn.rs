@@ -22,6 +22,9 @@ use super::read::LIST_BYTES_MAX;
 use super::write::{check, check_quota, permissions_of, prepare, too_large};
 use super::{Permissions, open};
 
+/// Most `get-tree` operations of a read that may cover a prefix with hidden keys. No limit on results bounds that work.
+const OVERLAPS_MAX: usize = 4;
+
 /// Returns the error text for a transaction with this many operations.
 pub(in crate::api) fn too_many_operations(count: usize) -> String {
     format!("Transaction contains too many operations ({count} > {MAX_TXN_OPS})")
@@ -79,6 +82,10 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     for ((op_index, verb), requested) in (0..).zip(check_all(&args.ops, ctx)?).zip(&args.ops) {
         let op = match verb {
             _ if verb.changes() => return Err(coded(400, format_args!("operation {op_index}: it changes keys"))),
+            KvVerb::GetTree if is_scanned_too_often(&requested.key, &args.ops, &permissions) => {
+                let text = format!("operation {op_index}: more than {OVERLAPS_MAX} operations read this prefix");
+                return Err(coded(400, text));
+            }
             KvVerb::GetTree => KvOp { verb, key: requested.key.as_str().into(), ..KvOp::default() },
             _ => prepare(verb, requested, &permissions, state, ctx)?,
         };
@@ -97,6 +104,11 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         reply.results.clear();
     }
     Ok(body(&reply))
+}
+
+fn is_scanned_too_often(prefix: &str, ops: &[KvOperation], permissions: &Permissions<'_>) -> bool {
+    let covering = ops.iter().filter(|op| op.verb == KvVerb::GetTree.as_word() && prefix.starts_with(op.key.as_str()));
+    covering.count() > OVERLAPS_MAX && !permissions.allow_all_under(prefix, VarCapability::Read)
 }
 
 fn entry(result: &KvResult, ctx: &Ctx) -> Result<KvEntry, HandlerError> {

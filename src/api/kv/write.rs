@@ -130,7 +130,10 @@ pub(super) fn prepare(
         op.sealed = Some(cipher.encrypt_value_with(seed, key, &requested.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.
         if may_compare && state.signing_keys().len() > 1 {
-            let same = state.kv(key).filter(|row| open(row, ctx).is_ok_and(|value| value == requested.value.0));
+            // A short request must not make the event loop decrypt large values.
+            let bytes = VarUsage::of_stored(&op.key, op.sealed.as_ref()).bytes;
+            let as_long = state.kv(key).filter(|row| row.usage().bytes == bytes);
+            let same = as_long.filter(|row| open(row, ctx).is_ok_and(|value| value == requested.value.0));
             op.same_at = same.map_or(0, |row| row.modify_index);
         }
     }

@@ -287,6 +287,9 @@ impl Server {
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
+                if !self.claim_kv_reads(now, id, &state, &command) {
+                    return;
+                }
                 if let Command::RootKeyDelete { key_id } = &command {
                     self.retire_key(&state, key_id);
                 }

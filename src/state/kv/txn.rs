@@ -12,13 +12,18 @@ use crate::wire_structs;
 use super::writes::{Failure, check};
 use super::{Kv, KvRow};
 
-// These three numbers decide the replicated state, so a change needs a new command.
+// These four numbers decide the replicated state, so a change needs a new command.
 /// Most that the reads of one entry return, in bytes. It fits the largest value, and bounds every replica's work.
 const READ_BYTES_MAX: u64 = 9 * 1024 * 1024;
 /// Size that is counted for each key that is read, in addition to its name and value.
 const ROW_BYTES: u64 = 256;
 /// Most of such bytes that a client session stores for a replay.
 const STORED_BYTES_MAX: u64 = 32 * 1024;
+/// Size of the errors' texts beyond which a client session stores only the first, in bytes.
+const STORED_ERROR_BYTES_MAX: usize = 4 * 1024;
+
+/// Number of keys that an estimate of a transaction's reads visits before it assumes the limit.
+const ESTIMATED_KEYS_MAX: usize = 256;
 
 wire_structs! {
     /// A key as an operation has found or left it.
@@ -56,6 +61,8 @@ impl KvResults {
     pub(in crate::state) fn encode_stored(&self, e: &mut Encoder) {
         if self.read_bytes() > STORED_BYTES_MAX {
             KvResults { is_lost: true, ..KvResults::default() }.encode(e);
+        } else if self.errors.iter().map(|error| error.what.len()).sum::<usize>() > STORED_ERROR_BYTES_MAX {
+            KvResults { errors: self.errors.iter().take(1).cloned().collect(), ..KvResults::default() }.encode(e);
         } else {
             self.encode(e);
         }
@@ -110,6 +117,14 @@ impl Kv {
 }
 
 impl State {
+    /// Estimates the size of all that a `KvTransact` with these operations would read.
+    pub(crate) fn kv_read_bytes_about(&self, ops: &[KvOp]) -> u64 {
+        let reads = ops.iter().filter(|op| op.verb.reads());
+        let mut results = reads.flat_map(|op| self.kv.results_of(op, |_| true));
+        let bytes: u64 = results.by_ref().take(ESTIMATED_KEYS_MAX).map(|result| result.read_bytes()).sum();
+        if results.next().is_some() { READ_BYTES_MAX } else { bytes.min(READ_BYTES_MAX) }
+    }
+
     /// Returns the results of an operation that changes nothing, or the reason why it fails.
     pub(crate) fn kv_results(
         &self,

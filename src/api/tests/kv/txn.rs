@@ -55,3 +55,17 @@ fn a_field_that_the_handler_ignores_keeps_no_read_out_of_the_audit_log() {
     let extract = Extract::of("Holdfast.KVTxnRead", &body);
     assert!(Recorded::of("Holdfast.KVTxnRead").includes(&State::new(), || &extract));
 }
+
+#[test]
+fn the_work_of_reading_prefixes_is_bounded_and_known_beforehand() {
+    let (mut world, token) = world_with_rules(&[("a/*", &["read"])]);
+    assert!(world.kv("set", "a/open", "open", ""));
+    let mut read = |prefix| world.kv_as(&token, "Holdfast.KVTxnRead", vec![op("get-tree", prefix, "", ""); 5]);
+    assert_eq!(read("a/").body::<KvTxnReadResponse>().results.len(), 5);
+    assert!(read("").error().contains("more than 4 operations"));
+
+    let ops = vec![KvOp { verb: KvVerb::GetTree, ..KvOp::default() }; 128];
+    assert!((32_768..65_536).contains(&world.state.kv_read_bytes_about(&ops)));
+    assert!(world.kv("set", "b", "", "") && world.kv("set", "c", "", ""));
+    assert_eq!(world.state.kv_read_bytes_about(&ops), 9 << 20);
+}

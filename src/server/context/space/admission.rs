@@ -3,6 +3,7 @@
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
 use crate::state::State;
+use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::service::InstanceSpec;
@@ -24,6 +25,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
             levels.min().unwrap_or(Shortage::Reserve)
         }
         Command::KvApply(op) | Command::KvDeleteTree { op, .. } => kv_refused_from(op),
+        Command::KvTxn { ops } | Command::KvTransact { ops } if may_store_much(ops) => Shortage::Reserve,
         Command::KvTxn { ops } | Command::KvTransact { ops } => {
             ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve)
         }
@@ -52,6 +54,12 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }
+}
+
+/// Whether the results of a transaction, which a client session stores, may be large although it writes no value.
+fn may_store_much(ops: &[KvOp]) -> bool {
+    let key_bytes: usize = ops.iter().filter(|op| !op.verb.deletes()).map(|op| op.key.len()).sum();
+    key_bytes > MAX_KEY_BYTES || ops.iter().any(|op| op.verb.reads())
 }
 
 fn kv_refused_from(op: &KvOp) -> Shortage {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::memory::ListLimit;
 use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::session::address_of;
@@ -40,6 +41,8 @@ const TTLS_PER_LIFETIME: u32 = 2;
 const MAX_NAME_BYTES: usize = 512;
 /// Maximum length of a session ID and of the text of a TTL, in bytes.
 const MAX_WORD_BYTES: usize = 64;
+/// Approximate size of a session in a reply, without its names.
+const STUB_BYTES: usize = 200;
 
 /// Validates a session ID from a request. Any short text passes, as the name of a session that does not exist.
 pub(super) fn check_id(id: &str) -> Result<(), String> {
@@ -180,8 +183,13 @@ fn show<'a>(
     let keys = || vec![WatchKey::kv_sessions()];
     blocking(request, ctx, query, state.kv_sessions_index(), keys, |meta| {
         let sees_all = permissions.access.acl.operator_read();
-        let visible = sessions.filter(|session| sees_all || permissions.may_use(session, state));
-        Ok(body(&KvSessionsResponse { sessions: visible.map(|session| stub(session, state)).collect(), meta }))
+        let (mut stubs, mut bytes, mut limit) = (Vec::new(), 0, ListLimit::new());
+        for session in sessions.filter(|session| sees_all || permissions.may_use(session, state)) {
+            bytes += STUB_BYTES + session.spec.name.len() + session.spec.node.len();
+            limit.check(bytes, state, ctx)?;
+            stubs.push(stub(session, state));
+        }
+        Ok(body(&KvSessionsResponse { sessions: stubs, meta }))
     })
 }
 

@@ -54,6 +54,17 @@ impl Kv {
         Applied::touching(WatchKey::kv_sessions())
     }
 
+    /// Returns the error for a new session without a TTL, if half of a limit is used. Forgotten ones never end, and must
+    /// not keep Patroni or Vault from getting theirs.
+    pub(super) fn refusal_without_ttl(&self, owner: &str) -> Option<String> {
+        let (own, all) = (self.by_owner.get(owner).copied().unwrap_or(0), self.sessions.len());
+        (own >= MAX_SESSIONS_OF_ONE / 2 || all >= MAX_SESSIONS / 2).then(|| {
+            format!(
+                "RPC Error:: 429,{owner} has {own} of {all} sessions, so another needs a TTL: see holdfast kv sessions"
+            )
+        })
+    }
+
     /// Adds a session that does not exist yet.
     pub(super) fn add_session(&mut self, index: Index, session: KvSession) {
         let id = Arc::clone(&session.spec.id);

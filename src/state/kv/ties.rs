@@ -83,6 +83,9 @@ impl State {
         if node_id.is_some_and(|id| self.node(id).is_none_or(|node| node.status == NodeStatus::Down)) {
             return refused("Check 'serfHealth' is in critical state: the agent's node is down");
         }
+        if let Some(text) = self.kv.refusal_without_ttl(&spec.owner) {
+            return refused(text);
+        }
         let applied = self.kv.create_session(at, &KvSessionSpec { lifetime: NEVER, ..spec.clone() });
         if !applied.result.is_refusal() {
             self.kv.ties.by_session.touch(at.index);

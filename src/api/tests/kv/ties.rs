@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::wire::body::node_agent::PINGS;
+use crate::wire::entry::kv::KvSessionSpec;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
 fn register(world: &mut World) {
@@ -78,4 +79,14 @@ fn after_a_restore_without_its_node_a_session_waits_for_the_agent() {
         }
         assert!(world.expires(&id, 999 * SECOND));
     }
+}
+
+#[test]
+fn forgotten_sessions_leave_room_for_those_with_a_ttl() {
+    let mut world = world();
+    let spec = |nth: u32| KvSessionSpec { id: nth.to_string().into(), ..KvSessionSpec::default() };
+    (0..8_193).for_each(|nth| world.write_after(0, Command::KvSessionOpen { spec: spec(nth), node_id: None }));
+    assert_eq!(world.state.kv_session_count(), 8_192);
+    world.write_after(0, Command::KvSessionCreate(spec(9_000)));
+    assert_eq!(world.state.kv_session_count(), 8_193);
 }

@@ -85,7 +85,7 @@ fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     kv("put app/a").failed(2);
     kv("get").failed(2);
     assert!(!kv("put app/a @hunter2").failed(2).contains("hunter2"));
-    assert_eq!(kv("delete -recurse /").status, Some(0));
+    assert_eq!(["delete -recurse /", "delete -recurse /app"].map(|line| kv(line).status), [Some(0); 2]);
     assert!(kv("delete app").ok().contains("Nothing was deleted"));
     assert!(kv(r#"import --dry-run [{"key":"app/a","value":""}]"#).ok().starts_with("differs  app/a\n"));
     assert_eq!(kv("get -recurse").ok(), "app/a:hi\napp/empty:\n");

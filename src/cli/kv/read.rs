@@ -45,10 +45,15 @@ pub(super) fn has_keys(context: &Context, prefix: &str) -> Result<bool, Error> {
 
 /// Removes a leading slash as `consul kv` does, unless the key is stored with it.
 pub(super) fn resolve_key(context: &Context, typed: &str) -> Result<String, Error> {
-    Ok(match typed.strip_prefix('/') {
-        Some(rest) if !rest.is_empty() && peek(context, typed)?.is_none() => rest.to_owned(),
-        _ => typed.to_owned(),
-    })
+    let Some(rest) = typed.strip_prefix('/').filter(|rest| !rest.is_empty()) else { return Ok(typed.to_owned()) };
+    let is_stored = match read(context, typed) {
+        Ok(entry) => entry.is_some(),
+        // Only a stored value can lack its keyring key.
+        Err(error) if error.kind() == ErrorKind::MissingKey => true,
+        Err(error) if error.kind() == ErrorKind::Denied => false,
+        Err(error) => return Err(error),
+    };
+    Ok((if is_stored { typed } else { rest }).to_owned())
 }
 
 /// Like [`resolve_key`], for a prefix. The result may be empty.

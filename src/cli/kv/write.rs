@@ -119,10 +119,14 @@ pub(super) fn delete(
 }
 
 pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, asks: bool) -> Result<Exit, Failure> {
-    // In a script, `/` may be what is left of `$FOLDER/`. It means all keys only to somebody who is asked.
-    let prefix = if typed == "/" && !asks { typed.to_owned() } else { resolve_prefix(context, typed)? };
+    let prefix = resolve_prefix(context, typed)?;
+    // In a script, `/app` may be what is left of `$FOLDER/app`, or an earlier run may have deleted the keys under it.
+    let keeps_slash = !asks && prefix != typed;
+    let prefix = if keeps_slash { typed.to_owned() } else { prefix };
     if asks {
         confirm(&question(context, &prefix)?)?;
+    } else if keeps_slash {
+        log_line(&format!("warning: no key that the token may list begins with {prefix:?}; omit the leading slash"));
     } else if !has_keys(context, &prefix)? {
         log_line(&format!("warning: no key that the token may list begins with {prefix:?}"));
     }

@@ -16,7 +16,7 @@ use super::answer::namespace_or_default;
 use super::auth::access::rules_bytes;
 use super::outcome::{Finish, Resolved};
 use super::var::read::ALL_NAMESPACES;
-use super::{Method, Weight};
+use super::{Access, Method, Weight};
 
 /// Largest request body that is decoded on the event loop, in bytes of JSON or msgpack.
 pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
@@ -34,6 +34,10 @@ const SMALL_READ_BYTES: usize = 1024 * 1024;
 /// Cost of an entry of a stored map, and of a byte of a policy's rules, in copied bytes.
 const ENTRY_COST: usize = 256;
 const RULES_COST: usize = 16;
+
+/// Estimated size of an instance in a reply, and a generous one of its tags and metadata, in bytes.
+const INSTANCE_BYTES: u64 = 512;
+const INSTANCE_TAG_BYTES: u64 = 8 * 1024;
 
 /// Most tokens or roles that the reply to a write lists if it is built on the event loop.
 const SMALL_WRITTEN_ROWS: usize = 8;
@@ -111,11 +115,37 @@ pub(super) fn one_service(body: &[u8], state: &State) -> bool {
 
 /// Whether a read of Consul's catalog is small. The namespace is not known here, so namesakes in others count too.
 pub(super) fn catalog(body: &[u8], state: &State) -> bool {
-    if !matches!(text_at(body, &["View"]), Some(view::SERVICE | view::SERVICE_HEALTH | view::ENDPOINTS)) {
+    if !views_one_service(body) {
         return is_small_scan(body, state);
     }
     let services = state.services_named(text_at(body, &["Name"]).unwrap_or_default()).take(SMALL_STATE_ROWS + 1);
     services.map(|service| service.counts.all()).sum::<usize>() <= SMALL_STATE_ROWS && !has_filter(body)
+}
+
+/// Returns the estimated size of the data that a call may list. Most reads may list the whole state.
+pub(crate) fn listed_bytes(method: &Method, body: &[u8], state: &State) -> u64 {
+    if method.access == Access::Write || method.row().is_vital() {
+        return 0;
+    }
+    let Some(name) = service_looked_up(method, body) else { return state.bytes_about() };
+    let instances: u64 = state.services_named(name).map(|service| service.counts.all() as u64).sum();
+    let all_tags: u64 = state.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
+    instances * INSTANCE_BYTES + all_tags.min(instances * INSTANCE_TAG_BYTES)
+}
+
+/// Returns the name of the service, if a call reads only one.
+fn service_looked_up<'a>(method: &Method, body: &'a [u8]) -> Option<&'a str> {
+    let name = match method.name {
+        _ if body.len() > SMALL_BODY_BYTES => None,
+        "ServiceRegistration.GetService" | "Holdfast.ServiceInstances" => text_at(body, &["ServiceName"]),
+        "Holdfast.Catalog" if views_one_service(body) => text_at(body, &["Name"]),
+        _ => None,
+    };
+    name.filter(|name| !name.is_empty())
+}
+
+fn views_one_service(body: &[u8]) -> bool {
+    matches!(text_at(body, &["View"]), Some(view::SERVICE | view::SERVICE_HEALTH | view::ENDPOINTS))
 }
 
 /// Whether a list of variables is small.

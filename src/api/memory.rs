@@ -17,6 +17,13 @@ pub(crate) fn state_bytes(state: &State) -> usize {
     usize::try_from(state.bytes_about() + state.row_count() as u64 * ROW_OVERHEAD_BYTES).unwrap_or(usize::MAX)
 }
 
+/// Returns the smallest known `limits.memory` among the members, each of which holds the state, and that server's name.
+pub(crate) fn smallest_limit(ctx: &Ctx) -> (usize, &str) {
+    let known = ctx.servers.iter().filter(|server| server.is_member && server.memory_bytes > 0);
+    let limits = known.map(|it| (usize::try_from(it.memory_bytes).unwrap_or(usize::MAX), it.name.as_str()));
+    limits.min().filter(|(bytes, _)| *bytes < ctx.memory_bytes).unwrap_or((ctx.memory_bytes, ctx.server.name.as_str()))
+}
+
 /// The size of the largest list that there is memory for. It is computed once a list is large.
 pub(super) struct ListLimit(usize);
 

@@ -41,7 +41,7 @@ pub(crate) struct Row {
     pub(super) without_acls: bool,
     /// Flag for a write that may be sent twice without a session. A duplicate session, for one, expires unused.
     pub(crate) repeatable: bool,
-    /// Flag for a method that keeps a lock or reports health, and so is exempt from the memory budget.
+    /// Flag for a method that keeps a lock or reports health, and so has a reserve in the memory budget.
     vital: bool,
     /// Flag for a write that only prolongs a session.
     pub(crate) keepalive: bool,

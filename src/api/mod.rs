@@ -320,6 +320,8 @@ pub struct ServerEntry {
     /// Whether the address is known only from a data directory or database that may be a copy. It may then lead to the
     /// original cluster, and is not given to relays and agents.
     pub may_be_foreign: bool,
+    /// The server's `limits.memory`, as last reported; 0 if unknown.
+    pub memory_bytes: u64,
 }
 
 /// Name of the health condition of a server whose database does not answer.

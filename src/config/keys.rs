@@ -215,7 +215,7 @@ pub const KEYS: &[Key] = &[
         "events.buffer",
         Kind::Size(MIB, 4 * GIB),
         "\"32MiB\"",
-        "How much is kept of past events; never fewer than 20,000 events",
+        "How much is kept of past events; at least 20,000 if memory allows",
     ),
     key(
         "limits.rpc_max_conns_per_client",

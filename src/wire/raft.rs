@@ -208,6 +208,8 @@ pub struct Hello {
     pub met: Vec<MetServer>,
     /// Whether the sender understands [`RaftFrame::Fragment`]. False from a build that does not send it.
     pub takes_fragments: bool,
+    /// The sender's effective `limits.memory`. 0 from a build that does not send it.
+    pub memory_bytes: u64,
 }
 
 /// A server that another has been linked to.

@@ -106,7 +106,7 @@ impl FairQueue {
         let (own, own_bytes) =
             waiting.by_address.queues.get(&address).map_or((0, 0), |queue| (queue.count, queue.bytes));
         let bytes = large_bytes(&job);
-        let most_bytes = QUEUED_BYTES_MAX.min((job.ctx.memory_bytes / 4).max(2 * bytes));
+        let most_bytes = QUEUED_BYTES_MAX.min((job.ctx.memory_bytes / 8).max(2 * bytes));
         let lacks_bytes = bytes > 0 && own_bytes + bytes > most_bytes.saturating_sub(waiting.bytes);
         if waiting.closed || own >= self.most.saturating_sub(waiting.count) || lacks_bytes {
             return Err(job);

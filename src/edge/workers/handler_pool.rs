@@ -3,6 +3,8 @@
 //!
 //! A handler never blocks; it returns what it needs to wait for. Clients are served round-robin (`fair_queue.rs`). A job is
 //! rejected at once if the queue is full.
+//!
+//! Jobs that may have to wait for memory have their own queue and threads, so that no other job waits behind them.
 
 use std::io;
 use std::sync::Arc;
@@ -18,11 +20,13 @@ use crate::state::State;
 
 use super::fair_queue::{FairQueue, address_of};
 use super::inbox::{InboxMessage, InboxSender};
-use super::working_memory::{WorkingMemory, estimate};
+use super::working_memory::{WorkingMemory, estimate, is_large};
 
 /// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
 /// [`JobOutcome::Overloaded`].
 pub const QUEUED_JOBS_MAX: usize = 4096;
+/// Most large jobs of one client that run at once.
+const LARGE_AT_ONCE_MAX: usize = 4;
 /// Time allowed at shutdown for running handlers to finish.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -30,6 +34,10 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct HandlerPool {
     queue: Arc<FairQueue>,
+    /// Number of the threads that serve `queue`.
+    ordinary_threads: usize,
+    large_queue: Arc<FairQueue>,
+    current_state: Arc<ArcSwap<State>>,
     threads: Vec<JoinHandle<()>>,
     /// Channel that carries no messages and disconnects when the last thread has ended.
     all_ended: Receiver<()>,
@@ -45,7 +53,7 @@ pub fn thread_count(setting: usize) -> usize {
 
 impl HandlerPool {
     /// Starts `threads` threads that any one client may occupy, plus one for the other clients. The queue holds
-    /// `queued_max` jobs of one client and twice as many in total.
+    /// `queued_max` jobs of one client and twice as many in total. Large jobs get a second queue and a few more threads.
     ///
     /// # Errors
     /// A thread cannot be spawned.
@@ -57,14 +65,23 @@ impl HandlerPool {
     ) -> io::Result<HandlerPool> {
         let queue = Arc::new(FairQueue::new(2 * queued_max, threads));
         let (ended, all_ended) = crossbeam_channel::bounded::<()>(0);
-        let mut pool = HandlerPool { queue, threads: Vec::new(), all_ended };
+        let (ordinary_threads, large_at_once) = (threads + 1, threads.min(LARGE_AT_ONCE_MAX));
+        let large_queue = Arc::new(FairQueue::new(2 * queued_max, large_at_once));
+        let mut pool = HandlerPool {
+            queue,
+            ordinary_threads,
+            large_queue,
+            current_state: Arc::clone(current_state),
+            threads: Vec::new(),
+            all_ended,
+        };
         let memory = Arc::new(WorkingMemory::default());
-        for number in 0..=threads {
-            let memory = Arc::clone(&memory);
-            let (jobs, current_state, inbox, ended) =
-                (Arc::clone(&pool.queue), Arc::clone(current_state), inbox.clone(), ended.clone());
+        for number in 0..=ordinary_threads + large_at_once {
+            let memory = (number >= ordinary_threads).then(|| Arc::clone(&memory));
+            let jobs = Arc::clone(if memory.is_some() { &pool.large_queue } else { &pool.queue });
+            let (current_state, inbox, ended) = (Arc::clone(current_state), inbox.clone(), ended.clone());
             let thread = thread::Builder::new().name(format!("handler-{number}")).spawn(move || {
-                work(&jobs, &memory, &current_state, &inbox);
+                work(&jobs, memory.as_deref(), &current_state, &inbox);
                 drop(ended);
             })?;
             pool.threads.push(thread);
@@ -75,18 +92,21 @@ impl HandlerPool {
     /// Queues a job, whose outcome then arrives in the inbox. If the queue is full, returns the job and its outcome
     /// instead.
     pub fn run(&self, job: Job) -> Option<(Job, JobOutcome)> {
-        self.queue.push(job).err().map(|job| (job, JobOutcome::Overloaded))
+        let may_wait = is_large(&job, &self.current_state.load(), self.ordinary_threads);
+        let queue = if may_wait { &self.large_queue } else { &self.queue };
+        queue.push(job).err().map(|job| (job, JobOutcome::Overloaded))
     }
 
     /// Returns the number of queued jobs.
     pub fn queued(&self) -> usize {
-        self.queue.len()
+        self.queue.len() + self.large_queue.len()
     }
 
     /// Drops queued jobs and waits up to two seconds for running ones. Returns `false` if a handler is still running
     /// then; its thread ends with the process.
     pub fn stop(self) -> bool {
         self.queue.close();
+        self.large_queue.close();
         if self.all_ended.recv_timeout(STOP_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {
             return false;
         }
@@ -94,10 +114,16 @@ impl HandlerPool {
     }
 }
 
-fn work(jobs: &FairQueue, memory: &WorkingMemory, current_state: &ArcSwap<State>, inbox: &InboxSender) {
+fn work(jobs: &FairQueue, memory: Option<&WorkingMemory>, current_state: &ArcSwap<State>, inbox: &InboxSender) {
     while let Some(job) = jobs.pop() {
-        let bytes = estimate(&job, &current_state.load());
-        let outcome = memory.run(bytes, job.ctx.memory_bytes, || run_job(&job, &current_state.load()));
+        let run = || run_job(&job, &current_state.load());
+        let outcome = match memory {
+            Some(memory) => {
+                let bytes = estimate(&job, &current_state.load());
+                memory.run(bytes, job.ctx.memory_bytes, run)
+            }
+            None => run(),
+        };
         jobs.done(address_of(&job));
         if !inbox.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
             return;
@@ -242,6 +268,30 @@ mod tests {
         assert_eq!(receive(&messages), (100, JobOutcome::Panicked("a fault of ours".to_owned())));
         assert!(pool.run(job(101, &WAITS)).is_none());
         assert_eq!(receive(&messages), (101, answer()));
+        assert!(pool.stop());
+    }
+
+    #[test]
+    fn a_small_job_passes_the_large_ones_of_its_client() {
+        static HELD: Mutex<()> = Mutex::new(());
+        static LARGE: Method = method("Test.Large", |_, _, _| {
+            drop(HELD.lock());
+            Outcome::Reply(Reply::of(ReplyResult::Error(String::new())))
+        });
+        let poll = mio::Poll::new().unwrap();
+        let (inbox, messages) = InboxSender::new(Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap()));
+        let pool = HandlerPool::start(1, 8, &Arc::new(ArcSwap::from_pointee(State::default())), &inbox).unwrap();
+        let held = HELD.lock().unwrap();
+        for id in 0..3 {
+            let work = Work::Call { method: &LARGE, body: vec![0_u8; 1 << 20].into(), base: 0, last_run: false };
+            let mut ctx = World::new().ctx;
+            ctx.memory_bytes = 64 << 20;
+            assert!(pool.run(Job { work, ctx: Arc::new(ctx), ..job(id, &LARGE) }).is_none());
+        }
+        assert!(pool.run(job(9, &WAITS)).is_none());
+        let first = messages.recv_timeout(Duration::from_secs(60));
+        assert!(matches!(first, Ok(InboxMessage::Ran { job: CallId(9), .. })));
+        drop(held);
         assert!(pool.stop());
     }
 }

@@ -1,16 +1,16 @@
-//! Limits the memory of the jobs that run at once to an eighth of `limits.memory`, or to that of one larger job.
+//! Limits the memory of the large jobs that run at once to an eighth of `limits.memory`, or to that of one job.
 //!
 //! A job waits only for running jobs, which never block, and jobs begin in the order in which they were taken.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::api::Access;
+use crate::api::cost::listed_bytes;
 use crate::api::outcome::ReplyResult;
 use crate::edge::sys::panics::lock;
 use crate::server::io::{Job, Work};
 use crate::state::State;
 
-/// Size up to which a job runs without being counted, in bytes.
+/// Size up to which a job is never large, in bytes.
 const FREE_BYTES: usize = 1024 * 1024;
 /// Memory for decoding a request and for building a reply, as multiples of their size.
 const REQUEST_COPIES: usize = 6;
@@ -31,11 +31,11 @@ pub(super) struct WorkingMemory {
     changed: Condvar,
 }
 
-/// Returns the most memory that a job may take. A read may list the whole state.
+/// Returns the most memory that a job may take.
 pub(super) fn estimate(job: &Job, state: &State) -> usize {
     match &job.work {
         Work::Call { method, body, .. } => {
-            let listed = if method.access == Access::Write { 0 } else { state.bytes_about() };
+            let listed = listed_bytes(method, body, state);
             usize::try_from(listed * REPLY_COPIES as u64).unwrap_or(usize::MAX).max(body.len() * REQUEST_COPIES)
         }
         Work::Streaming { body, .. } => body.len() * REQUEST_COPIES,
@@ -45,12 +45,14 @@ pub(super) fn estimate(job: &Job, state: &State) -> usize {
     }
 }
 
+/// Whether a job must be counted. Other jobs fit into a sixteenth of the memory, even on all `threads` at once.
+pub(super) fn is_large(job: &Job, state: &State, threads: usize) -> bool {
+    estimate(job, state) > FREE_BYTES.max(job.ctx.memory_bytes / 16 / threads)
+}
+
 impl WorkingMemory {
     /// Runs `work`, which must not panic, once there is room for `bytes`.
     pub(super) fn run<T>(&self, bytes: usize, memory_bytes: usize, work: impl FnOnce() -> T) -> T {
-        if bytes <= FREE_BYTES {
-            return work();
-        }
         let mut running = lock(&self.running);
         let place = running.arrived;
         running.arrived += 1;

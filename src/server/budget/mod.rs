@@ -2,7 +2,7 @@
 //!
 //! The budget has a pool for each [`Part`]. Requests wait for replies and replies for answers, never the other way round,
 //! so no wait is circular. A peer that holds up waiting work loses its transfer (`transfers.rs`). Small calls claim
-//! nothing while there are few, and renewals, heartbeats, health checks and raft links never do.
+//! nothing while there are few, and raft links never do.
 //!
 //! The working memory of handlers is limited where they run, in `edge/workers/working_memory.rs`.
 
@@ -11,7 +11,7 @@ pub(super) mod replies;
 pub(super) mod state;
 mod transfers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -41,10 +41,15 @@ pub(super) enum Part {
     Answers,
     /// The small messages in the buffers of connections.
     Buffers,
+    /// The data that streaming calls have yet to pass on.
+    Streams,
+    /// A reserve for renewals, heartbeats and health checks, which may also use the parts of other calls.
+    Vital,
 }
 
 impl Part {
-    pub(super) const ALL: [Part; 5] = [Part::Requests, Part::Calls, Part::Replies, Part::Answers, Part::Buffers];
+    pub(super) const ALL: [Part; 7] =
+        [Part::Requests, Part::Calls, Part::Replies, Part::Answers, Part::Buffers, Part::Streams, Part::Vital];
 
     fn name(self) -> &'static str {
         match self {
@@ -53,12 +58,18 @@ impl Part {
             Part::Replies => "replies",
             Part::Answers => "answers",
             Part::Buffers => "buffers",
+            Part::Streams => "streams",
+            Part::Vital => "vital",
         }
     }
 
     /// Returns the number by which `limits.memory` is divided for the part.
     fn divisor(self) -> usize {
-        if matches!(self, Part::Calls | Part::Replies) { 8 } else { 16 }
+        match self {
+            Part::Calls | Part::Replies => 8,
+            Part::Requests | Part::Answers | Part::Buffers | Part::Streams => 16,
+            Part::Vital => 32,
+        }
     }
 }
 
@@ -73,10 +84,12 @@ pub(super) enum Paused {
 
 /// The budget of a server or relay.
 pub(super) struct Budget {
-    pools: [Pool<Paused>; 5],
+    pools: [Pool<Paused>; 7],
     pub(super) replies: SharedReplies,
     pub(super) state: StateMemory,
     transfers: BTreeMap<(ConnId, StreamId), Transfer>,
+    /// The clients that have lost the overdraft of replies since it was last idle, the latest first.
+    displaced: VecDeque<IpAddr>,
     buffers: BTreeMap<ConnId, Claim>,
     /// Time of the next review; `None` while there is no waiter, transfer or shared reply.
     review_at: Option<Instant>,
@@ -89,6 +102,7 @@ impl Budget {
             replies: SharedReplies::default(),
             state: StateMemory::default(),
             transfers: BTreeMap::new(),
+            displaced: VecDeque::new(),
             buffers: BTreeMap::new(),
             review_at: None,
         }

@@ -18,6 +18,8 @@ use crate::base::time::Instant;
 pub(in crate::server) const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Most waiters of a pool. A client may have as many as there are places left.
 const WAITERS_MAX: usize = 32_768;
+/// A client has little of a pool up to its size divided by this.
+const LITTLE_DIVISOR: usize = 256;
 
 #[derive(Debug, Default)]
 struct Totals {
@@ -43,12 +45,12 @@ pub(in crate::server) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::server) fn bytes(&self) -> usize {
         self.bytes as usize
     }
 
     /// Returns the size of all claims of the same client on the pool.
-    pub(super) fn client_bytes(&self) -> usize {
+    pub(in crate::server) fn client_bytes(&self) -> usize {
         self.account.bytes.load(Relaxed)
     }
 }
@@ -98,9 +100,17 @@ impl<W> Pool<W> {
         self.totals.bytes.load(Relaxed).saturating_add(self.totals.overdraft_bytes.load(Relaxed))
     }
 
+    /// Returns the size by which the claims exceed the pool.
+    pub(in crate::server) fn excess_bytes(&self) -> usize {
+        self.bytes().saturating_sub(self.limit_bytes)
+    }
+
+    fn bytes_of(&self, client: IpAddr) -> usize {
+        self.accounts.get(&client).map_or(0, |account| account.bytes.load(Relaxed))
+    }
+
     pub(super) fn fits_share(&self, client: IpAddr, bytes: usize) -> bool {
-        let own = self.accounts.get(&client).map_or(0, |account| account.bytes.load(Relaxed));
-        own.saturating_add(bytes) <= self.limit_bytes / 2
+        self.bytes_of(client).saturating_add(bytes) <= self.limit_bytes / 2
     }
 
     fn fits(&self, client: IpAddr, bytes: usize) -> bool {
@@ -110,6 +120,12 @@ impl<W> Pool<W> {
     /// Claims memory within the limits.
     pub(in crate::server) fn take(&mut self, client: IpAddr, bytes: usize) -> Option<Claim> {
         self.fits(client, bytes).then(|| self.force(client, bytes))
+    }
+
+    /// Claims memory, but keeps half of the pool for the clients that have little, so that a few cannot fill it.
+    pub(in crate::server) fn take_sparingly(&mut self, client: IpAddr, bytes: usize) -> Option<Claim> {
+        let has_little = self.bytes_of(client) <= self.limit_bytes / LITTLE_DIVISOR;
+        if has_little || self.bytes() + bytes <= self.limit_bytes / 2 { self.take(client, bytes) } else { None }
     }
 
     /// Claims memory, as the overdraft if necessary. Only work that `has_waited` gets that before the waiters.
@@ -152,6 +168,10 @@ impl<W> Pool<W> {
         self.waiting += 1;
         self.queues.entry(waiter.client).or_default().push_back(waiter);
         Ok(())
+    }
+
+    pub(super) fn waiting_clients(&self) -> impl Iterator<Item = &IpAddr> {
+        self.turns.iter()
     }
 
     /// Whether a waiter may be able to proceed.
@@ -222,5 +242,14 @@ mod tests {
             held = claim;
         }
         assert!(matches!(pool.pop(now + WAIT_MAX), Some((Waiter { work: 'b', .. }, None))));
+    }
+
+    #[test]
+    fn floods_leave_room_for_a_client_that_has_little() {
+        let (mut pool, mut claims) = (Pool::<()>::new(1 << 20), Vec::new());
+        for nth in 1..50 {
+            claims.extend(std::iter::from_fn(|| pool.take_sparingly(client(nth), 1000)));
+        }
+        assert!(claims.len() < 1000 && pool.take_sparingly(client(50), 1000).is_some());
     }
 }

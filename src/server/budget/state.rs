@@ -1,10 +1,10 @@
-//! Refuses the growth of a state that takes half of `limits.memory`. The other half is for work in flight.
+//! Refuses the growth of a state that takes half of any member's `limits.memory`. The rest is for work in flight.
 //!
 //! The size is estimated from the state. The resident size would not do: it rises with the load, and need not fall after
 //! a deletion.
 
-use crate::api::memory::state_bytes;
-use crate::api::{Ctx, ServerEntry};
+use crate::api::Ctx;
+use crate::api::memory::{smallest_limit, state_bytes};
 use crate::base::health::Condition;
 use crate::state::State;
 
@@ -13,10 +13,9 @@ const MEMORY: &str = "memory";
 const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;
 
-/// The memory that the state takes, here and at the other servers.
+/// The memory that the state takes.
 #[derive(Default)]
 pub(in crate::server) struct StateMemory {
-    is_short: bool,
     /// The reason why a leader refuses growth.
     cause: Option<String>,
     unmeasured_bytes: usize,
@@ -25,31 +24,21 @@ pub(in crate::server) struct StateMemory {
 impl StateMemory {
     /// Measures the state, and returns the health condition if memory is short.
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
-        let (bytes, most) = (state_bytes(state), ctx.memory_bytes / 2);
-        self.is_short = bytes > if self.is_short { most - most / 20 } else { most };
+        let (limit, server) = smallest_limit(ctx);
+        let (bytes, most) = (state_bytes(state), limit / 2);
+        let allowed = if self.cause.take().is_some() { most - most / 20 } else { most };
         self.unmeasured_bytes = 0;
-        let voters = || ctx.servers.iter().filter(|server| server.voter);
-        let is_short =
-            |server: &&ServerEntry| server.id != ctx.server.id && server.conditions.iter().any(|it| it.name == MEMORY);
-        let short = voters().filter(is_short).count();
-        let (name, cause) = if self.is_short {
-            (
-                MEMORY,
-                format!(
-                    "the data takes about {} MiB of memory, and {} MiB, half of limits.memory, is the most",
-                    bytes >> 20,
-                    most >> 20
-                ),
-            )
-        } else if ctx.is_leader && short > 0 && short * 2 >= voters().count() {
-            ("writes_refused", "the servers that have memory for more data are no majority".to_owned())
-        } else {
-            self.cause = None;
+        if bytes <= allowed {
             return None;
-        };
+        }
+        let cause = format!(
+            "the data takes about {} MiB of memory, and {} MiB, half of limits.memory at server {server}, is the most",
+            bytes >> 20,
+            most >> 20
+        );
         let effect = if ctx.is_leader { "; only deletions, lock renewals and heartbeats go on" } else { "" };
         let cause = format!("{}{effect}", self.cause.insert(cause));
-        Some(Condition::degraded(name, cause, "delete variables or keys, or restart the servers with more memory"))
+        Some(Condition::degraded(MEMORY, cause, "delete variables or keys, or restart the servers with more memory"))
     }
 
     /// Returns the error for a write of `bytes` that may enlarge the state, if it is refused.
@@ -59,5 +48,28 @@ impl StateMemory {
             self.check(state, ctx);
         }
         self.cause.as_ref().map(|cause| format!("writes are refused: {cause}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::api::ServerEntry;
+    use crate::api::tests::World;
+    use crate::server::tests::rig::{Rig, registration};
+
+    #[test]
+    fn the_smallest_member_limits_growth() {
+        let (mut rig, mut ctx) = (Rig::new(), World::new().ctx);
+        rig.call("Node.Register", &registration(1, "node"));
+        let (state, mut memory) = (rig.current_state.load_full(), StateMemory::default());
+        for (is_member, memory_bytes, is_refused) in [(true, 100, true), (true, 0, false), (false, 100, false)] {
+            let other = ServerEntry { name: "tiny".to_owned(), is_member, memory_bytes, ..ServerEntry::default() };
+            ctx.servers = Arc::from([other]);
+            let refusal = memory.refusal(&state, &ctx, MEASURE_AFTER_BYTES);
+            assert_eq!(refusal.map(|text| text.contains("at server tiny")), is_refused.then_some(true));
+        }
     }
 }

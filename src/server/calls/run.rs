@@ -10,6 +10,7 @@ use crate::api::{self, Ctx, Request, replay};
 use crate::base::panics::panic_text;
 use crate::state::State;
 
+use crate::api::memory::smallest_limit;
 use crate::server::conns::http_cache::render_response;
 use crate::server::io::work::{AppliedWrite, Attempt};
 use crate::server::io::{Job, JobOutcome, Work};
@@ -61,7 +62,7 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
         Work::Restore { archive } => {
             let cipher = job.ctx.sealer.as_deref().filter(|_| state.stores_digests());
-            JobOutcome::Unpacked(unpack(archive, cipher, Room::beside(state, job.ctx.memory_bytes)).map(Arc::new))
+            JobOutcome::Unpacked(unpack(archive, cipher, &Room::beside(state, smallest_limit(&job.ctx))).map(Arc::new))
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::server::outputs::Outputs;
 use super::unread::{COUNTED_BYTES_MIN, UNREAD_BYTES_MAX, UnreadVerdict};
 use super::{ConnOrigin, Connections};
 
-/// Bytes that a connection may buffer without being counted: a piece of a shared reply, also inside TLS.
+/// Most bytes that a connection may buffer without being counted: a piece of a shared reply, also inside TLS.
 const FREE_BYTES: usize = PIECE_BYTES + 1024;
 
 impl Connections {
@@ -23,8 +23,9 @@ impl Connections {
         outputs: &mut Outputs,
         id: ConnId,
     ) -> Option<(IpAddr, usize)> {
+        let free_bytes = (self.uncounted_bytes / self.table.len().max(1)).min(FREE_BYTES);
         let (conn, info) = self.table.get(id)?;
-        let bytes = conn.buffered_bytes().saturating_sub(FREE_BYTES);
+        let bytes = conn.buffered_bytes().saturating_sub(free_bytes);
         if bytes == 0 && info.stream_bytes == 0 && !info.has_unread && !info.has_buffers {
             return None;
         }

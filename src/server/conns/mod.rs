@@ -142,6 +142,8 @@ pub(super) struct Connections {
     http_over_limit: OverLimitConns,
     consul_over_limit: OverLimitConns,
     unread: Unread,
+    /// Bytes that all connections together may buffer outside the memory budget.
+    uncounted_bytes: usize,
 }
 
 impl Connections {
@@ -159,6 +161,7 @@ impl Connections {
             http_over_limit: OverLimitConns::default(),
             consul_over_limit: OverLimitConns::default(),
             unread: Unread::default(),
+            uncounted_bytes: settings.memory_bytes / 8,
         }
     }
 

@@ -8,6 +8,7 @@ use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::conn::large::UNASKED_BYTES;
 use crate::conn::report::Cause;
 use crate::conn::{Answer, Demand, Protocol, RpcCall};
 use crate::server::Server;
@@ -52,13 +53,15 @@ impl Server {
     fn claim_for_call(&mut self, now: Instant, id: CallId, bytes: usize) -> bool {
         let Some(active) = self.calls.active(id) else { return false };
         let (client, waits) = (active.query.caller.peer.ip(), active.may_wait());
-        if !waits && bytes <= SMALL_BODY_BYTES && active.query.method.row().is_vital() {
-            return true;
-        }
+        let is_vital = bytes <= UNASKED_BYTES && active.query.method.row().is_vital();
         let cost = CALL_BYTES + COPIES * bytes;
         // A call that may wait for minutes must not keep others from being received.
         let claim = match self.calls.set_claim(id, None) {
             _ if waits => self.budget.pool(Part::Calls).take(client, cost),
+            None if is_vital => {
+                let reserved = self.budget.pool(Part::Vital).take_sparingly(client, cost);
+                reserved.or_else(|| self.claim_received(client, bytes))
+            }
             None => self.claim_received(client, bytes),
             held => held,
         };
@@ -239,7 +242,7 @@ impl Server {
         }
     }
 
-    fn note_cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
+    pub(super) fn note_cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
         if let Some(caller) = self.conns.caller_of(conn) {
             let (_, text) = self.refuse_memory(part, caller.peer.ip(), 0);
             self.attribute_refusal(now, conn, &text);

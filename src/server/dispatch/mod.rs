@@ -201,6 +201,9 @@ impl Server {
 
     /// Handles notices from the consensus thread. A writer is answered before the queries that its write wakes.
     fn on_notices(&mut self, now: Instant, notices: Vec<Notice>) {
+        if self.current_state.load().restore_under_way().is_some() {
+            self.with_streams(now, |streams, cx| streams.abort_large_downloads(cx));
+        }
         for notice in notices {
             match notice {
                 Notice::Applied { index, touched, events } => {

@@ -4,6 +4,7 @@ use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::budget::Part;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
@@ -28,6 +29,7 @@ impl Server {
             outputs: &mut self.outputs,
             http: &mut self.http,
             restores: &mut self.restores,
+            budget: &mut self.budget,
         };
         (&mut self.streams, stream_cx)
     }
@@ -48,6 +50,7 @@ impl Server {
         while let Some(action) = self.streams.poll_action() {
             match action {
                 StreamAction::Route(key) => self.route_stream(now, key),
+                StreamAction::CutOff(conn) => self.note_cut_off(now, conn, Part::Streams),
                 StreamAction::Compress(key, archive) => {
                     self.run_own(Work::Compress(archive), JobPurpose::Download(key))
                 }

@@ -90,6 +90,8 @@ pub(in crate::server) struct PeerMachine {
     pub(super) check_at: Option<Instant>,
     /// This server's acceptance rules, which the others compare with their own.
     pub(in crate::server) rules: Rules,
+    /// This server's `limits.memory`.
+    pub(super) memory_bytes: u64,
     /// Status that this server sends in its heartbeats.
     pub(super) own_beat: Beat,
     /// The address of each server in the replicated state at the start, by ID.
@@ -159,6 +161,7 @@ impl PeerMachine {
             proofs: Proofs::new(settings),
             secret_versions: BTreeMap::new(),
             check_at: None,
+            memory_bytes: settings.memory_bytes as u64,
             rules: Rules {
                 acl_enabled: settings.acl_enabled,
                 variables_max_bytes: settings.variables_max_bytes as u64,

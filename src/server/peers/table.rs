@@ -52,6 +52,8 @@ pub(in crate::server) struct HelloInfo {
     pub(in crate::server) rules: Option<Rules>,
     /// Number of the newest command that the server can apply; 0 if its build does not report it.
     pub(in crate::server) newest_command: u64,
+    /// The server's `limits.memory`; 0 if its build does not report it.
+    pub(super) memory_bytes: u64,
 }
 
 /// All servers of the region that are known.
@@ -151,6 +153,7 @@ impl PeerTable {
             removed: hello.removed,
             rules: hello.rules.clone(),
             newest_command: hello.newest_command,
+            memory_bytes: hello.memory_bytes,
         });
         peer.heard = Some(now);
         // A hello comes from a running process, so the server is no longer leaving.

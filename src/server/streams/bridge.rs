@@ -20,6 +20,9 @@ use super::{ServedStream, ServedStreams, StreamAction, StreamKind};
 
 /// Time that another server gets to acknowledge a stream that cannot move.
 const ACK_LIMIT: Duration = Duration::from_secs(11);
+/// Most bytes that a caller sends without credit, and the memory of a queued piece beyond its bytes.
+const WINDOW_BYTES: usize = 256 * 1024;
+const PIECE_OVERHEAD_BYTES: usize = 64;
 
 /// The upstream half of a bridged stream. Buffering is bounded by the two streams' windows, because bytes are credited
 /// only once they have been passed on.
@@ -65,6 +68,11 @@ impl Bridge {
     /// Returns the size of the argument, until the stream is acknowledged.
     pub(super) fn argument_bytes(&self) -> usize {
         self.argument.len()
+    }
+
+    /// Returns the most memory that the caller's queued bytes may take.
+    pub(super) fn onward_bytes_max(&self) -> usize {
+        if self.onward.is_empty() { 0 } else { WINDOW_BYTES + self.onward.len() * PIECE_OVERHEAD_BYTES }
     }
 
     /// Notes the upstream's ack, and queues the argument ahead of the caller's bytes.
@@ -300,6 +308,7 @@ impl ServedStreams {
         if over {
             cx.with_conn(to.0, |now, c| c.finish(now, to.1));
         }
+        self.count_backlog(cx, key);
     }
 
     /// Handles the loss of the upstream stream: resumes it elsewhere, or sends the method's error if the caller has

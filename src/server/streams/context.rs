@@ -11,6 +11,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::Conn;
 use crate::state::State;
 
+use crate::server::budget::Budget;
 use crate::server::conns::Connections;
 use crate::server::conns::http_cache::HttpState;
 use crate::server::io::Settings;
@@ -31,6 +32,7 @@ pub(in crate::server) struct StreamContext<'a> {
     pub(in crate::server) outputs: &'a mut Outputs,
     pub(in crate::server) http: &'a mut HttpState,
     pub(in crate::server) restores: &'a mut Restores,
+    pub(in crate::server) budget: &'a mut Budget,
 }
 
 impl StreamContext<'_> {
@@ -45,7 +47,7 @@ impl StreamContext<'_> {
 
     /// Begins a restore within the memory that the state leaves.
     pub(super) fn begin_restore(&mut self, caller: Key, force: bool) -> RestoreResult<()> {
-        let room = Room::beside(&self.current_state.load(), self.settings.memory_bytes);
+        let room = Room::beside(&self.current_state.load(), (self.settings.memory_bytes, self.settings.name.as_str()));
         self.restores.begin(caller, self.is_leader, force, room)
     }
 

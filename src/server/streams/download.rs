@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use log::Level;
+
 use crate::api::memory::state_bytes;
 use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::stream_error;
@@ -65,6 +67,10 @@ impl ServedStreams {
         messages: Vec<Arc<[u8]>>,
         rest: Option<ArchiveStream>,
     ) {
+        if rest.is_some() && (cx.restores.is_under_way() || cx.current_state.load().restore_under_way().is_some()) {
+            let text = "a snapshot is being restored: try again later";
+            return self.send_last(cx, key, stream_error::response(429, text).into());
+        }
         let downloads = self.by_key.iter().filter_map(|(_, served)| served.download.as_ref());
         let others = downloads.filter(|download| download.is_exempt).count();
         let is_exempt = others < EXEMPT_MAX;
@@ -102,6 +108,16 @@ impl ServedStreams {
         if let Some(download) = self.by_key.get_mut(key).and_then(|served| served.download.as_mut()) {
             download.is_compressing = false;
             self.set_due(key, Some(now + RETRY));
+        }
+    }
+
+    /// Aborts the downloads that hold a version of the state, because a restore needs their memory.
+    pub(in crate::server) fn abort_large_downloads(&mut self, cx: &mut StreamContext<'_>) {
+        for key in self.by_key.keys() {
+            if self.by_key.get(key).and_then(|served| served.download.as_deref()).is_some_and(Download::has_more) {
+                cx.outputs.log(Level::Warn, "snapshot save aborted, a restore needs its memory".to_owned());
+                self.abort_download(cx, key);
+            }
         }
     }
 

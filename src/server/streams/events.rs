@@ -42,6 +42,8 @@ pub struct EventBuffer {
     events: usize,
     bytes: usize,
     cap_bytes: usize,
+    /// The size above which events are evicted however few they are.
+    most_bytes: usize,
 }
 
 /// The result of reading from the buffer.
@@ -70,7 +72,21 @@ const BATCHES_A_STEP: usize = 256;
 impl EventBuffer {
     /// Creates an empty buffer for a state at `index`. Earlier events count as dropped.
     pub fn new(cap_bytes: usize, index: u64) -> EventBuffer {
-        EventBuffer { batches: VecDeque::new(), first: 0, gone_up_to: index, events: 0, bytes: 0, cap_bytes }
+        let most_bytes = cap_bytes.saturating_mul(MAX_OVER_CAP);
+        EventBuffer {
+            batches: VecDeque::new(),
+            first: 0,
+            gone_up_to: index,
+            events: 0,
+            bytes: 0,
+            cap_bytes,
+            most_bytes,
+        }
+    }
+
+    /// Lowers the hard limit to `most_bytes`.
+    pub(crate) fn within(self, most_bytes: usize) -> EventBuffer {
+        EventBuffer { most_bytes: self.most_bytes.min(most_bytes), ..self }
     }
 
     /// Adds an entry's events, and returns the number of old events evicted.
@@ -113,13 +129,12 @@ impl EventBuffer {
     pub fn begin_anew(&mut self, index: u64) {
         let end = self.end();
         let gone_up_to = self.gone_up_to.max(index);
-        *self = EventBuffer { first: end, ..EventBuffer::new(self.cap_bytes, gone_up_to) };
+        *self = EventBuffer { first: end, most_bytes: self.most_bytes, ..EventBuffer::new(self.cap_bytes, gone_up_to) };
     }
 
     /// Returns whether to evict: the buffer is over the cap with more than [`MIN_EVENTS`], or over the hard limit.
     fn is_over(&self) -> bool {
-        self.bytes > self.cap_bytes
-            && (self.events > MIN_EVENTS || self.bytes > self.cap_bytes.saturating_mul(MAX_OVER_CAP))
+        self.bytes > self.most_bytes || (self.bytes > self.cap_bytes && self.events > MIN_EVENTS)
     }
 
     /// Returns the number of buffered events.
@@ -176,7 +191,12 @@ impl EventBuffer {
             if wanted == 0 {
                 continue;
             }
-            if wanted < batch.events.len() || batch.events.iter().any(|event| filter.redacted(event).is_some()) {
+            // Only the next push evicts, so a reader of old events must not cache them all.
+            let is_full = batch.whole.is_none() && self.bytes.saturating_sub(self.most_bytes) > self.most_bytes / 4;
+            if is_full
+                || wanted < batch.events.len()
+                || batch.events.iter().any(|event| filter.redacted(event).is_some())
+            {
                 let events = batch.events.iter().filter(|event| filter.matches(event));
                 let events = events.map(|event| filter.redacted(event).map_or(Cow::Borrowed(event), Cow::Owned));
                 return Next::Message(event_message(batch.index, events), after);
@@ -349,5 +369,13 @@ mod tests {
         buffer.push(9, event());
         assert!(matches!(buffer.next(1, 8, &wants(9)), Next::Message(_, 2)));
         assert!(matches!(buffer.next(0, 0, &wants(-1)), Next::Message(_, 1)));
+    }
+
+    #[test]
+    fn the_memory_limit_overrides_the_least_number_of_events() {
+        let mut buffer = EventBuffer::new(1 << 20, 0).within(50_000);
+        buffer.begin_anew(1);
+        let dropped: usize = (2..1000).map(|index| buffer.push(index, event())).sum();
+        assert!(dropped > 0 && !buffer.is_empty() && buffer.bytes() <= 50_000);
     }
 }

@@ -1,7 +1,9 @@
 //! The streaming calls being served: event streams, log monitors, uploads, and bridges to a node or another server.
 //!
 //! This module works on the connections directly, and asks the server for everything else through actions.
+//! It is long because it has every step that tells all kinds of stream apart.
 
+mod backlog;
 mod bridge;
 mod close;
 pub(super) mod context;
@@ -98,6 +100,8 @@ pub(super) struct ServedStream {
     account: Option<Arc<Account>>,
     /// The claim for the memory of the stream and its argument.
     claim: Option<Claim>,
+    /// The claim for the data that waits to be passed on.
+    backlog: Option<Claim>,
     kind: StreamKind,
 }
 
@@ -120,6 +124,7 @@ impl ServedStream {
             granted: None,
             account: None,
             claim: None,
+            backlog: None,
             kind,
         }
     }
@@ -165,6 +170,8 @@ pub(super) enum StreamAction {
     NoNode(Key, ToNode),
     /// Compress the next piece of the call's archive.
     Compress(Key, ArchiveStream),
+    /// Report that a stream of this connection was ended for lack of memory.
+    CutOff(ConnId),
     /// Avoid the server at this address, which has closed a stream or stayed silent.
     ServerFailed(Arc<str>),
 }
@@ -318,6 +325,7 @@ impl ServedStreams {
                 if let Err((code, text)) = cx.begin_restore(key, args.is_some_and(|args| args.force)) {
                     return self.send_last(cx, key, stream_error::response(code, &text).into());
                 }
+                self.abort_large_downloads(cx);
                 self.set_due(key, Some(cx.now + UPLOAD_IDLE));
                 cx.with_conn(conn, |now, c| c.http_continue(now));
                 self.take_upload(cx, key, &early);
@@ -376,7 +384,10 @@ impl ServedStreams {
         let from_node = (served.conn, served.stream) != (conn, stream);
         match &mut served.kind {
             StreamKind::Bridge(_) => self.on_bridge_bytes(cx, key, from_node, bytes),
-            StreamKind::Starting { early, .. } => early.extend(bytes),
+            StreamKind::Starting { early, .. } => {
+                early.extend(bytes);
+                self.count_backlog(cx, key);
+            }
             StreamKind::Restore(_) => self.take_upload(cx, key, &bytes),
             // Nothing is expected from the caller of the other kinds; what comes is dropped.
             _ => _ = cx.with_conn(conn, |now, c| c.consumed(now, stream, bytes.len())),
@@ -407,6 +418,7 @@ impl ServedStreams {
                 cx.conns.set_busy(to.0, to.1, None);
                 return self.remove_stream(cx, key, Some(to));
             }
+            self.count_backlog(cx, key);
             self.set_timer(key);
             let Some(served) = self.by_key.get_mut(key) else { return };
             if let Some(download) = served.download.as_mut().filter(|download| download.has_more()) {

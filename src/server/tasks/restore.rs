@@ -114,12 +114,12 @@ impl fmt::Debug for Unpacked {
 /// # Errors
 /// Returns the reason why the archive cannot be restored.
 pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
-    let (meta, state, _) = looked_through(bytes, Room::UNLIMITED)?;
+    let (meta, state, _) = looked_through(bytes, &Room::UNLIMITED)?;
     snapshot::read(&state).map_err(|error| error.to_string())?;
     Ok((meta, state))
 }
 
-fn looked_through(bytes: &[u8], room: Room) -> Result<(Meta, Vec<u8>, Summary), String> {
+fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary), String> {
     if bytes.len() > MAX_ARCHIVE_BYTES {
         return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
     }
@@ -140,7 +140,11 @@ fn looked_through(bytes: &[u8], room: Room) -> Result<(Meta, Vec<u8>, Summary), 
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored, worded for the caller.
-pub(in crate::server) fn unpack(bytes: &[u8], cipher: Option<&VariableCipher>, room: Room) -> Result<Unpacked, String> {
+pub(in crate::server) fn unpack(
+    bytes: &[u8],
+    cipher: Option<&VariableCipher>,
+    room: &Room,
+) -> Result<Unpacked, String> {
     let failed = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
     let (meta, mut state, summary) = looked_through(bytes, room).map_err(|error| failed(&error))?;
     let (mut keys, mut newest_command) = (summary.required_keys().cloned().collect(), summary.newest_command);
@@ -208,6 +212,10 @@ impl Restores {
         }
         self.current = Some(Restore { caller: Some(caller), force, phase: Phase::Receiving(Vec::new(), room) });
         Ok(())
+    }
+
+    pub(in crate::server) fn is_under_way(&self) -> bool {
+        self.current.is_some()
     }
 
     fn of(&mut self, caller: Key) -> Option<&mut Restore> {

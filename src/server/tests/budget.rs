@@ -5,12 +5,14 @@ use std::time::Duration;
 use super::large_bodies::{request, response};
 use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
 use super::rig::{Rig, node_id, query_options, registration};
-use crate::base::id::ConnId;
+use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::pool::WAIT_MAX;
+use crate::server::conns::StreamUse;
 use crate::server::io::{Input, Listener, Settings};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::rpc::RequestHead;
+use crate::wire::streaming::StreamingHeader;
 use crate::wire::yamux::{FrameType, Header, SYN};
 
 const LARGE: usize = 900_000;
@@ -199,4 +201,20 @@ fn a_state_at_half_of_the_memory_refuses_growth_until_it_shrinks() {
     assert!((0..20).all(|nth| ask(&mut rig, &format!("DELETE /v1/var/v{nth}"), "").0 < 300));
     assert_eq!(ask(&mut rig, "PUT /v1/var/a", &items).0, 200);
     assert!(!ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
+}
+
+#[test]
+fn unread_stream_data_costs_the_largest_stream() {
+    let mut rig = with_settings(Settings { memory_bytes: 32 << 20, ..roomy() });
+    let conns = [1_500_000, 3_000_000, 1_500_000].map(|bytes| {
+        let conn = rig.dial(5);
+        rig.say(conn, &StreamingHeader { method: "Event.Stream".to_owned() }.to_bytes());
+        rig.deaf = Some(conn);
+        let Some(StreamUse::Stream(key)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no stream") };
+        rig.server.with_streams(rig.now, |streams, cx| streams.send_last(cx, key, vec![0_u8; bytes].into()));
+        // Any input makes the server settle its connections.
+        rig.dial(1);
+        conn
+    });
+    assert_eq!(conns.map(|conn| is_open(&rig, conn)), [true, false, true]);
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::rig::{Rig, query_options};
+use super::rig::{Rig, query_options, write};
 use crate::api::outcome::StreamOutcome;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::rng::Rng;
@@ -41,13 +41,33 @@ fn a_large_download_survives_pauses_but_not_a_stall() {
     assert!(rig.server.conns.table.conn(conn).is_none());
 }
 
-#[test]
-fn a_streamed_archive_matches_the_checksum_that_precedes_it() {
+/// Returns a server whose archive is streamed.
+fn with_large_state() -> Rig {
     let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
     let bytes = SharedBytes((0..1 << 18).flat_map(|_| rng.next_u64().to_le_bytes()).collect());
     let sealed = Some(EncryptedItems { key_id: "key".into(), bytes });
     let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
     rig.apply_and_notify(Command::VarApply(VarApply { ops: vec![op] }));
+    rig
+}
+
+#[test]
+fn a_restore_ends_large_saves_and_refuses_new_ones() {
+    let mut rig = with_large_state();
+    let slow = rig.dial(5);
+    rig.say(slow, &StreamingHeader { method: "Operator.SnapshotSave".to_owned() }.to_bytes());
+    rig.deaf = Some(slow);
+    rig.say(slow, &query_options().to_bytes());
+    assert!(rig.server.conns.table.conn(slow).is_some());
+    rig.stream("Operator.SnapshotRestore", &write());
+    assert!(rig.server.conns.table.conn(slow).is_none());
+    let next = rig.stream("Operator.SnapshotSave", &query_options());
+    assert_eq!(SnapshotSaveResponse::from_bytes(&rig.received(next)).unwrap().error_code, 429);
+}
+
+#[test]
+fn a_streamed_archive_matches_the_checksum_that_precedes_it() {
+    let mut rig = with_large_state();
     let conn = rig.dial(5);
     rig.say(conn, &StreamingHeader { method: "Operator.SnapshotSave".to_owned() }.to_bytes());
     rig.received(conn);

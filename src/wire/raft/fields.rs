@@ -147,7 +147,7 @@ macro_rules! arrays {
 arrays! {
     Hello {
         version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
-        challenge, rules, newest_command, acknowledged, met, takes_fragments
+        challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes
     }
     MetServer { id, rpc_addr }
     Acknowledged { replica, index }

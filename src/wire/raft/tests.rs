@@ -123,6 +123,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 rules,
                 newest_command: version / 5,
                 takes_fragments: !removed,
+                memory_bytes: version / 7,
                 met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };
             RaftFrame::Hello(Box::new(hello))

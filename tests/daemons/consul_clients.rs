@@ -80,7 +80,8 @@ fn the_value_limit_can_be_raised() {
 fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     let (daemon, consul) = start("");
     let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
-    kv("put -base64 -cas -modify-index=0 /app/a aGk=").ok();
+    kv("put -base64 -cas -modify-index=0 app/a aGk=").ok();
+    kv("delete /app/a").ok();
     kv("put app/empty").ok();
     kv("put app/a").failed(2);
     kv("get").failed(2);

@@ -27,6 +27,9 @@ use self::read::{Format, resolve_key, resolve_prefix};
 /// Fails if a call fails, a condition does not hold, or the input is invalid.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -> Result<Exit, Failure> {
     let prefix_of = |typed: &Option<String>| resolve_prefix(context, typed.as_deref().unwrap_or_default());
+    // A script writes the key that it names: `/a` may be what is left of `$FOLDER/a`.
+    let target_of =
+        |typed: &str, yes: bool| if asks(context, yes) { resolve_key(context, typed) } else { Ok(typed.to_owned()) };
     match command {
         KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, key } => {
             let file = named_file(file.as_deref());
@@ -50,7 +53,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
                 (None, Some(_)) => KvVerb::Cas,
                 (None, None) => KvVerb::Set,
             };
-            let op = operation(verb, &resolve_key(context, key)?, *check_index);
+            let op = operation(verb, &target_of(key, *yes)?, *check_index);
             let op = KvOperation { flags: *flags, session: session.clone().unwrap_or_default(), ..op };
             write::put(context, out, op, value, asks(context, *yes))
         }
@@ -62,7 +65,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
         }
         KvCommand::Delete { recurse: true, yes, key, .. } => write::delete_tree(context, out, key, asks(context, *yes)),
         KvCommand::Delete { check_index, yes, key, .. } => {
-            write::delete(context, out, &resolve_key(context, key)?, *check_index, asks(context, *yes))
+            write::delete(context, out, &target_of(key, *yes)?, *check_index, asks(context, *yes))
         }
         KvCommand::Export { out: file, prefix } => {
             transfer::export(context, out, &prefix_of(prefix)?, named_file(file.as_deref()))

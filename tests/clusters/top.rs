@@ -6,13 +6,19 @@ use crate::relay::relay_to;
 use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::http::{HttpClient, request};
 use crate::rig::peer::Peer;
+use crate::rig::ports::ReservedPorts;
 use crate::rig::rpc::RpcConn;
 use crate::rig::{Daemon, Value, eventually, json};
 
 /// Starts three servers that log at debug level.
 fn start(tables: &str) -> Cluster {
     let mut cluster = Cluster::prepare(Shape { follows_manual: true, ..Shape::of(3).direct().tables(tables) });
-    cluster.servers.iter_mut().for_each(|server| server.setup = server.setup.clone().filter("debug"));
+    let ports = ReservedPorts::default();
+    for server in &mut cluster.servers {
+        // Without TLS, a forwarder is believed only if it dials from a member's address, and all dial from 127.0.0.1.
+        server.ports.rpc = ports.reserve();
+        server.setup = server.setup.clone().filter("debug");
+    }
     cluster.run_all();
     eventually("readiness", || (0..3).all(|at| cluster.daemon(at).http("GET /readyz").status == 200).then_some(()));
     cluster

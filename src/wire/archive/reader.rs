@@ -111,7 +111,7 @@ impl Files {
             }
         }
         let meta: Meta = serde_json::from_slice(&meta).map_err(|error| ArchiveError::Metadata(error.to_string()))?;
-        if ![FORMAT, FIRST_FORMAT].contains(&&*meta.format) || meta.version != VERSION {
+        if ![FORMAT, FIRST_FORMAT].contains(&&*meta.format) || VERSION != meta.version {
             let what = match meta.format.as_str() {
                 "" => format!("its version is {}, known is {FORMAT} only", meta.version),
                 other => {

@@ -299,6 +299,8 @@ fn followers_erase_their_secrets_also_if_a_snapshot_skips_the_conversion() {
     let absent = (leader + 1) % 3;
     group.write(leader, Command::OneTimeTokenTake { secret_id: "secret".to_owned() });
     group.cut = vec![group.rigs[absent].replica.id.0];
+    // The log is kept for a follower that was heard a moment ago.
+    group.run(20);
     for command in [Command::SecretsConvert, Command::Noop, Command::Noop, Command::Noop] {
         group.write(leader, command);
     }

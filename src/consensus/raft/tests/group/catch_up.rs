@@ -15,7 +15,7 @@ struct Transfer {
 impl Transfer {
     /// Returns a group whose leader has written several snapshots since it began to send one.
     fn overtaken() -> Transfer {
-        let (mut group, leader) = Group::led(&Limits { max_entry_bytes: 1 << 20, ..limits() });
+        let (mut group, leader) = Group::led(&Limits { max_entry_bytes: 1 << 20, snapshot_entries: 4, ..limits() });
         let slow = (leader + 1) % 3;
         group.cut = vec![slow as u64 + 1];
         group.run(30);

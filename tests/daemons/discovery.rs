@@ -98,6 +98,8 @@ fn registered_instances_are_checked_and_read() {
         assert!(began.elapsed() >= Duration::from_millis(200), "{path} woke");
     }
     let seen = index_of(&consul.get("health/service/main_db"));
+    let watcher = consul.clone();
+    let next_names = std::thread::spawn(move || watcher.get(&format!("catalog/services?index={seen}")).json());
     drop(listener);
     assert_eq!(consul.get(&format!("health/service/main_db?passing&index={seen}")).json(), json!([]));
     put(&consul, "check/update/sealed", json!({ "Status": "passing" }), 200);
@@ -126,7 +128,7 @@ fn registered_instances_are_checked_and_read() {
     ] {
         assert!(put(&consul, path, body, status).contains(text), "{path}");
     }
-    assert_eq!(consul.get(&format!("catalog/services?index={seen}")).json(), json!({ "main_db": [], "ssh": [] }));
+    assert_eq!(next_names.join().unwrap(), json!({ "main_db": [], "ssh": [] }));
     assert_eq!(
         ["agent/service/deregister/a", "catalog/services?peer=a"].map(|path| consul.get(path).status),
         [405, 400]

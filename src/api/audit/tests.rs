@@ -261,10 +261,12 @@ proptest! {
 #[test]
 fn every_method_and_route_that_changes_something_is_recorded() {
     const READS: &str = "Get List Read Stat Health Members Peers Leader Ping Servers Conditions Connections AgentSelf \
-        Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs Top";
+        Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs \
+        Top Catalog";
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
-        READS.split(' ').any(|word| verb.contains(word)) || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode")
+        // A server only reads for Holdfast.AgentService. The node agent records the change.
+        READS.split(' ').any(|word| verb.contains(word)) || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService")
     };
     let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
     let missing: Vec<&str> =

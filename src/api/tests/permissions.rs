@@ -70,6 +70,7 @@ pub(super) fn arguments_of(name: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("RoleID", text("planted")),
         ("RoleName", text("planted")),
         ("ACLRoleIDs", list_of(&["planted"])),
+        ("View", text("catalog/nodes")),
         ("Eligibility", text("ineligible")),
         ("Topics", map(&[("Node", list_of(&["*"]))])),
     ];

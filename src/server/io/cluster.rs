@@ -1,4 +1,4 @@
-//! Outputs of the server that concern other servers.
+//! Outputs of the server that concern other servers, and the stored cluster metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::consensus;
 use crate::state::State;
 use crate::wire::raft::{KeyFile, SecretFile};
 
-use super::{ClusterFile, Output};
+use super::Output;
 
 /// A request for cluster I/O: dialling other servers, storing cluster metadata and keys, and transferring snapshots.
 #[derive(Debug)]
@@ -83,4 +83,29 @@ impl From<ClusterOutput> for Output {
     fn from(output: ClusterOutput) -> Output {
         Output::Cluster(output)
     }
+}
+
+/// Cluster metadata that a server stores outside the Raft log, in its own file in the data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterFile {
+    /// ID of the server's cluster; empty until it belongs to one.
+    pub cluster_id: String,
+    /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
+    pub founders: Vec<String>,
+    /// IDs and addresses of servers reached before, for finding them after a restart. Includes this server, so that it
+    /// notices a change of its own address.
+    pub known: Vec<(String, String)>,
+    /// The reason why the cluster refused this server as a duplicate of another; empty if it has not.
+    pub duplicate: String,
+    /// Index up to which this server must get lost entries back before it votes; 0 if it has lost none.
+    pub lost_entries: u64,
+}
+
+/// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.
+pub fn cluster_id_of(founders: &[String]) -> String {
+    let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
+    sorted.sort_unstable();
+    let hash = ring::digest::digest(&ring::digest::SHA256, sorted.join("\n").as_bytes());
+    let digits = hex::encode(&hash.as_ref()[..16]);
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }

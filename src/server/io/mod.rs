@@ -28,7 +28,7 @@ use crate::state::State;
 use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
-pub use self::cluster::ClusterOutput;
+pub use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
 pub use self::known_servers::KnownServers;
 pub use self::node::{NodeInput, NodeOutput, NodeSetup, Registrations};
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
@@ -481,29 +481,4 @@ pub enum Output {
         /// The exit status.
         status: u8,
     },
-}
-
-/// Cluster metadata that a server stores outside the Raft log, in its own file in the data directory.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterFile {
-    /// ID of the server's cluster; empty until it belongs to one.
-    pub cluster_id: String,
-    /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
-    pub founders: Vec<String>,
-    /// IDs and addresses of servers reached before, for finding them after a restart. Includes this server, so that it
-    /// notices a change of its own address.
-    pub known: Vec<(String, String)>,
-    /// The reason why the cluster refused this server as a duplicate of another; empty if it has not.
-    pub duplicate: String,
-    /// Index up to which this server must get lost entries back before it votes; 0 if it has lost none.
-    pub lost_entries: u64,
-}
-
-/// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.
-pub fn cluster_id_of(founders: &[String]) -> String {
-    let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
-    sorted.sort_unstable();
-    let hash = ring::digest::digest(&ring::digest::SHA256, sorted.join("\n").as_bytes());
-    let digits = hex::encode(&hash.as_ref()[..16]);
-    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }

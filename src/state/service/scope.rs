@@ -25,6 +25,8 @@ impl Scope {
     }
 
     /// Returns the scope that changes when a service or one of its tags appears or disappears.
+    ///
+    /// Its key is never touched, so a query watches that of all instances in the namespace.
     pub(crate) fn names(namespace: &str) -> Scope {
         Scope(["names", namespace].join("\0"))
     }

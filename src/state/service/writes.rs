@@ -78,7 +78,7 @@ impl<'a> Change<'a> {
             (spec.is_some() || others.is_some(), own)
         });
         if before != after {
-            self.scopes.insert(Scope::names(&name.namespace));
+            self.services.changes.add(Scope::names(&name.namespace).as_str().into(), self.at.index);
         }
     }
 

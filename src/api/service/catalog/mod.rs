@@ -69,7 +69,10 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let is_of_nodes = matches!(&*args.view, view::NODES | view::NODE_HEALTH);
     let other_index = if is_of_nodes { state.nodes_index().max(granted) } else { granted };
     let has_changed = |seen| other_index > seen || catalog.scopes().iter().any(|it| state.services_changed(it, seen));
-    let keys = || catalog.scopes().iter().map(Scope::watch_key).chain(is_of_nodes.then(WatchKey::nodes)).collect();
+    let keys = || match &*args.view {
+        view::SERVICES => vec![Scope::all(namespace, "").watch_key()],
+        _ => catalog.scopes().iter().map(Scope::watch_key).chain(is_of_nodes.then(WatchKey::nodes)).collect(),
+    };
     let index = state.services_index().max(other_index);
     blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| catalog.answer(&meta))
 }

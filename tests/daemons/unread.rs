@@ -1,15 +1,16 @@
 //! Replies that clients do not read: they hold up nobody else, and their memory has a cap for each client.
 
+use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::received::{WINDOW, frame};
 use crate::rig::{self, Daemon, Peer, RpcConn, Value, default_deadline, eventually, json, nodes};
 
 const MIB: usize = 1024 * 1024;
 
-/// Registers a node of about `kib` KiB.
-fn register_large(daemon: &Daemon, kib: usize) -> Value {
+/// Registers a node that is 0.9 MiB large.
+fn register_large(daemon: &Daemon) -> Value {
     let id = nodes::id(1);
     let mut registration = nodes::registration(&id);
-    registration["Node"]["Attributes"]["ballast"] = "x".repeat(kib * 1024).into();
+    registration["Node"]["Attributes"]["ballast"] = "x".repeat(900 * 1024).into();
     rig::rpc::call_once(daemon.rpc, "Node.Register", &registration).ok();
     json!({ "Region": "global", "NodeID": id, "AuthToken": nodes::SECRET })
 }
@@ -33,7 +34,7 @@ fn unread(peer: Peer, count: usize, request: &Value) -> RpcConn {
 #[test]
 fn unread_replies_hold_up_no_other_stream() {
     let daemon = Daemon::start("");
-    let request = register_large(&daemon, 900);
+    let request = register_large(&daemon);
     for count in [20, 64] {
         let mut conn = unread(Peer::dial(daemon.rpc), count, &request);
         let other = conn.open();
@@ -57,11 +58,11 @@ fn unread_replies_hold_up_no_other_stream() {
     }
 }
 
-// R6.9
+// R1.41, R6.9
 #[test]
 fn equal_unread_replies_are_kept_once() {
     let daemon = Daemon::start("");
-    let request = register_large(&daemon, 900);
+    let request = register_large(&daemon);
     let before = daemon.resident();
     let mut sessions = [(); 4].map(|()| unread(Peer::dial(daemon.rpc), 64, &request));
     let grown = daemon.resident().saturating_sub(before);
@@ -72,21 +73,20 @@ fn equal_unread_replies_are_kept_once() {
     }
 }
 
-// R6.9
+// R1.41, R6.9
 #[test]
 fn a_client_has_a_cap_for_all_its_unread_replies() {
-    let daemon = Daemon::start("");
-    let request = register_large(&daemon, 60);
-    let mut sessions: Vec<RpcConn> = Vec::new();
+    let daemon = Daemon::start(LISTEN);
+    let consul = Consul::of(&daemon).ready();
+    assert!(consul.put("a", vec![b'x'; 60_000]));
+    // What the system holds for a socket comes on top.
+    let request = rig::http::request("GET", "/v1/kv/a?raw", &[], b"").repeat(200);
+    let mut peers: Vec<Peer> = Vec::new();
     eventually("the first is closed", || {
-        if sessions.len() < 80 {
-            let mut conn = RpcConn::dial(daemon.rpc, 6);
-            // The system's buffers take the first few MiB.
-            for _ in 0..120 {
-                let stream = conn.open();
-                conn.request(stream, "Node.GetNode", &request);
-            }
-            sessions.push(conn);
+        if peers.len() < 16 {
+            let mut peer = Peer::dial(consul.address);
+            peer.write(&request);
+            peers.push(peer);
         }
         (daemon.log.count("its client has too many unread replies") > 0).then_some(())
     });

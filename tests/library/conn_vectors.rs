@@ -156,6 +156,7 @@ impl Player<'_> {
     fn serve(&mut self, event: Event) {
         let (conn, now) = (&mut self.conn, self.now);
         match event {
+            Event::HttpHead(_) | Event::Demand(_) => panic!("the connection has no budget"),
             Event::Lost { .. } | Event::Raft(_) | Event::Ready | Event::GoesAway | Event::Settled => {}
             Event::Protocol(Protocol::Rpc(FirstByte::Streaming)) => conn.admit(now),
             Event::Protocol(_) | Event::Writable(_) => {}

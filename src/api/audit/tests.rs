@@ -266,7 +266,8 @@ fn every_method_and_route_that_changes_something_is_recorded() {
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
         // A server only reads for Holdfast.AgentService. The node agent records the change.
-        READS.split(' ').any(|word| verb.contains(word)) || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService")
+        READS.split(' ').any(|word| verb.contains(word))
+            || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService")
     };
     let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
     let missing: Vec<&str> =

@@ -2,15 +2,13 @@
 
 use crate::state::State;
 
-use super::Ctx;
 use super::answer::{HandlerError, coded};
+use super::{Ctx, shares};
 
 /// Memory that a row takes beyond its size in a snapshot, in bytes.
 pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
 /// Size up to which a list is always built, in bytes.
 const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
-/// Memory for building one list while another is being sent, as a multiple of their size.
-const LIST_COPIES: usize = 7;
 
 /// Returns the estimated memory of the state.
 pub(crate) fn state_bytes(state: &State) -> usize {
@@ -24,6 +22,15 @@ pub(crate) fn smallest_limit(ctx: &Ctx) -> (usize, &str) {
     limits.min().filter(|(bytes, _)| *bytes < ctx.memory_bytes).unwrap_or((ctx.memory_bytes, ctx.server.name.as_str()))
 }
 
+fn list_bytes_max(memory_bytes: usize, taken_bytes: usize) -> usize {
+    shares::LIST.of(memory_bytes, taken_bytes).max(2 * SMALL_LIST_BYTES)
+}
+
+/// Returns the size of the largest answer to forward: any list of a server with the same limit, with its framing.
+pub(crate) fn answer_bytes_max(memory_bytes: usize) -> usize {
+    list_bytes_max(memory_bytes, 0) / 8 * 9
+}
+
 /// The size of the largest list that there is memory for. It is computed once a list is large.
 pub(super) struct ListLimit(usize);
 
@@ -35,7 +42,7 @@ impl ListLimit {
     /// Refuses a list that has reached `bytes`, if that is too much.
     pub(super) fn check(&mut self, bytes: usize, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
         if bytes > self.0 {
-            self.0 = (ctx.memory_bytes.saturating_sub(state_bytes(state)) / LIST_COPIES).max(2 * SMALL_LIST_BYTES);
+            self.0 = list_bytes_max(ctx.memory_bytes, ctx.taken_bytes.max(state_bytes(state)));
         }
         if bytes <= self.0 {
             return Ok(());

@@ -29,6 +29,7 @@ mod search;
 mod server_info;
 pub(crate) mod service;
 pub mod session;
+pub(crate) mod shares;
 pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]
@@ -415,6 +416,8 @@ pub struct Ctx {
     pub conditions: Arc<[HealthCondition]>,
     /// The memory that this process may use, in bytes.
     pub memory_bytes: usize,
+    /// The part of it that data and connections took when they were last measured.
+    pub taken_bytes: usize,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
@@ -452,6 +455,7 @@ impl Ctx {
             connections: None,
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,
+            taken_bytes: 0,
             skipped_indexes: Arc::new([]),
         }
     }

@@ -17,7 +17,7 @@ use super::{Event, Refusal};
 
 /// Error text for a call whose reply exceeds the size limit. The other side has carried the call out.
 pub(crate) const REPLY_TOO_LARGE: &str =
-    "the reply is too large to forward: it exceeds a sixth of limits.memory, or rpc.max_message for a node";
+    "the reply is too large to forward: it exceeds a twelfth of limits.memory, or rpc.max_message for a node";
 
 /// Error text for a stream that received bytes beyond its answer.
 pub(super) const STRAY: &str = "data on a stream without a call";

@@ -129,7 +129,7 @@ impl Applier {
             clock: EntryClock::new(state.time_unix_nanos()),
             calendar: Calendar::default(),
             log_end: state.index(),
-            waiting: Proposals::new(limits.max_waiting_proposals),
+            waiting: Proposals::new(limits.max_waiting_proposals, limits.max_waiting_bytes),
             limits: limits.clone(),
             snapshots: Snapshots::from(&state),
             rank: 0,

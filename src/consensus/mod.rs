@@ -359,4 +359,6 @@ pub struct Limits {
     pub stalled_sync: std::time::Duration,
     /// Proposals that may wait to be resolved; one more is rejected.
     pub max_waiting_proposals: usize,
+    /// Encoded bytes of those proposals. More than 64 MiB never wait.
+    pub max_waiting_bytes: usize,
 }

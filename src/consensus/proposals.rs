@@ -20,6 +20,7 @@ pub(crate) struct Proposals {
     by_place: BTreeMap<(Index, Term), PendingProposal>,
     bytes: usize,
     max_waiting: usize,
+    max_bytes: usize,
     /// Time at which the remaining proposals become unknown. Set when leadership is lost.
     deadline: Option<Instant>,
 }
@@ -34,9 +35,15 @@ pub(crate) struct PendingProposal {
 }
 
 impl Proposals {
-    /// Creates an empty set that holds at most `max_waiting` proposals.
-    pub(crate) fn new(max_waiting: usize) -> Proposals {
-        Proposals { by_place: BTreeMap::new(), bytes: 0, max_waiting, deadline: None }
+    /// Creates an empty set that holds at most `max_waiting` proposals and `max_bytes`.
+    pub(crate) fn new(max_waiting: usize, max_bytes: usize) -> Proposals {
+        Proposals {
+            by_place: BTreeMap::new(),
+            bytes: 0,
+            max_waiting,
+            max_bytes: max_bytes.min(MAX_WAITING_BYTES),
+            deadline: None,
+        }
     }
 
     /// Returns the reason, if any, for rejecting a proposal of `bytes` bytes, counting `more` accepted proposals of
@@ -45,8 +52,8 @@ impl Proposals {
         if self.by_place.len() + more >= self.max_waiting {
             return Some(format!("too many writes wait to be agreed on (limit {})", self.max_waiting));
         }
-        if self.bytes + more_bytes + bytes > MAX_WAITING_BYTES {
-            return Some(format!("the writes that wait to be agreed on are over {MAX_WAITING_BYTES} bytes"));
+        if self.bytes + more_bytes + bytes > self.max_bytes {
+            return Some(format!("the writes that wait to be agreed on are over {} bytes", self.max_bytes));
         }
         None
     }
@@ -147,7 +154,7 @@ mod tests {
     }
 
     fn waiting() -> Proposals {
-        let mut proposals = Proposals::new(3);
+        let mut proposals = Proposals::new(3, usize::MAX);
         proposals.insert(Index(11), Term(2), of(1, 10));
         proposals.insert(Index(12), Term(2), of(2, 10));
         proposals
@@ -202,5 +209,6 @@ mod tests {
         assert_eq!(proposals.refuse(MAX_WAITING_BYTES - 20, 0, 0), None);
         assert!(proposals.refuse(MAX_WAITING_BYTES - 19, 0, 0).is_some());
         assert!(proposals.refuse(MAX_WAITING_BYTES - 20, 0, 1).is_some());
+        assert!(Proposals::new(3, 100).refuse(101, 0, 0).is_some());
     }
 }

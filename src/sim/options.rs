@@ -381,6 +381,7 @@ impl Options {
             heartbeat_ticks: if alone { 1 } else { 4 },
             stalled_sync: if alone { Duration::from_secs(10) } else { 2 * ELECTION_TIMEOUT },
             max_waiting_proposals: 4096,
+            max_waiting_bytes: usize::MAX,
         }
     }
 

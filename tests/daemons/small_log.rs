@@ -40,6 +40,7 @@ fn limits() -> Limits {
         heartbeat_ticks: 2,
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 1000,
+        max_waiting_bytes: usize::MAX,
     }
 }
 

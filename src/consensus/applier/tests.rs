@@ -20,6 +20,7 @@ pub(in crate::consensus) fn limits() -> Limits {
         heartbeat_ticks: 1,
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 100,
+        max_waiting_bytes: usize::MAX,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::api::shares;
 use crate::base::id::ReplicaId;
 use crate::config::{Config, PostgresConfig};
 use crate::consensus::engine::Engine;
@@ -24,9 +25,10 @@ pub(in crate::edge) fn engine(config: &Config) -> Engine {
 }
 
 /// Returns the limits of the replica.
-pub(in crate::edge) fn limits(config: &Config) -> Limits {
+pub(in crate::edge) fn limits(config: &Config, memory_bytes: usize) -> Limits {
+    let max_entry_bytes = 16 * 1024 * 1024;
     Limits {
-        max_entry_bytes: 16 * 1024 * 1024,
+        max_entry_bytes,
         warn_entry_bytes: 1024 * 1024,
         snapshot_entries: 10_000,
         snapshot_bytes: 64 * 1024 * 1024,
@@ -35,6 +37,7 @@ pub(in crate::edge) fn limits(config: &Config) -> Limits {
         heartbeat_ticks: 4,
         stalled_sync: config.stalled_sync,
         max_waiting_proposals: 65_536,
+        max_waiting_bytes: max_entry_bytes + shares::PROPOSALS.of(memory_bytes),
     }
 }
 

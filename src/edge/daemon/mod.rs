@@ -314,6 +314,7 @@ fn start_consensus(
     if config.postgres.is_none() && settings.cluster.known.is_empty() {
         super::storage::data_dir::check_only_log(folder.path())?;
     }
+    super::sys::memory_limit::watch_loading(settings.memory_bytes);
     let dir = DataDir::open(folder.path())?;
     for warning in &dir.warnings {
         warn!(target: LOG_TARGET, "{warning}");
@@ -331,7 +332,7 @@ fn start_consensus(
     let replica = engine::engine(config).start(StartParams {
         id,
         seed: settings.seed,
-        limits: engine::limits(config),
+        limits: engine::limits(config, settings.memory_bytes),
         recovered: dir.recovered,
         // Several servers bootstrap once they know each other; the server state machine decides when.
         founds_alone: config.bootstrap_expect == 1 && settings.cluster.lost_entries == 0,

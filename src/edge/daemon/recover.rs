@@ -160,6 +160,7 @@ fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result
         heartbeat_ticks: 4,
         stalled_sync: std::time::Duration::MAX,
         max_waiting_proposals: 0,
+        max_waiting_bytes: usize::MAX,
     };
     let made = RaftReplica::new(replica, 0, limits, recovered, None, Instant::ZERO)?;
     let state = State::clone(&made.root());

@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::base::crc32c::crc32c;
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::SnapshotMeta;
+use crate::edge::sys::memory_limit::check_loading;
 use crate::state::State;
 use crate::state::snapshot::{SnapshotError, StateReader};
 
@@ -68,6 +69,7 @@ impl FileReader {
                 (len as u64, bytes.get(len..).unwrap_or_default())
             }
         };
+        check_loading(rest.len());
         self.state.take(rest).map_err(|error| SnapshotFileError::State(error, head))
     }
 

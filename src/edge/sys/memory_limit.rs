@@ -1,11 +1,41 @@
 //! Finds the memory that this process may use: the least of the machine's, its cgroups' and its resource limits.
+//! Warns when a snapshot may not fit into it.
 
 use std::path::Path;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rustix::process::{Resource, getrlimit};
 
+use super::procfs::resident_bytes;
+use crate::api::shares;
+
 /// The least limit that is assumed, in bytes. The budget of a smaller one would not hold ordinary traffic.
 const LIMIT_BYTES_MIN: usize = 64 * 1024 * 1024;
+
+/// The limit that [`check_loading`] compares with; 0 outside a server, and once it has warned.
+static WATCHED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Enables [`check_loading`].
+pub(in crate::edge) fn watch_loading(memory_bytes: usize) {
+    WATCHED_BYTES.store(memory_bytes, Relaxed);
+}
+
+/// Warns once if memory is short for `more_bytes` of a snapshot. Health can report only data that has been loaded.
+pub(in crate::edge) fn check_loading(more_bytes: usize) {
+    if let Some(text) = loading_warning(&WATCHED_BYTES, || resident_bytes() + more_bytes as u64) {
+        log::warn!(target: "holdfast::edge::memory", "{text}");
+    }
+}
+
+fn loading_warning(watched: &AtomicUsize, needed_bytes: impl FnOnce() -> u64) -> Option<String> {
+    let limit = watched.load(Relaxed);
+    (limit > 0 && needed_bytes() > shares::DATA.of(limit) as u64).then(|| {
+        watched.store(0, Relaxed);
+        let mib = limit >> 20;
+        format!("loading the data takes over half of limits.memory ({mib} MiB): if this server dies, give it more")
+    })
+}
 
 /// Returns the limit in bytes, given `limits.memory`.
 pub(in crate::edge) fn effective(configured: usize) -> usize {
@@ -48,6 +78,12 @@ fn of_cgroups(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loading_warns_once_while_half_of_the_memory_is_left() {
+        let watched = AtomicUsize::new(100 << 20);
+        assert_eq!([50_u64, 51, 52].map(|mib| loading_warning(&watched, || mib << 20).is_some()), [false, true, false]);
+    }
 
     #[test]
     fn the_least_limit_of_the_cgroup_and_its_ancestors_applies() {

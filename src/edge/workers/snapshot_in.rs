@@ -15,6 +15,7 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use crate::edge::sys::memory_limit::check_loading;
 use crate::state::State;
 use crate::state::snapshot::StateReader;
 
@@ -161,6 +162,7 @@ fn read_whole(path: &Path) -> Result<State, String> {
     let mut file = File::open(path).map_err(failed)?;
     let (mut reader, mut piece) = (StateReader::new(), vec![0; PIECE_BYTES]);
     loop {
+        check_loading(PIECE_BYTES);
         match file.read(&mut piece).map_err(failed)? {
             0 => return reader.finish().map_err(|error| error.to_string()),
             len => reader.take(piece.get(..len).unwrap_or_default()).map_err(|error| error.to_string())?,

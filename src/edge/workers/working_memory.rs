@@ -1,4 +1,4 @@
-//! Limits the memory of the large jobs that run at once to an eighth of `limits.memory`, or to that of one job.
+//! Limits the memory of the large jobs that run at once to their share of `limits.memory`, or to that of one job.
 //!
 //! A job waits only for running jobs, which never block, and jobs begin in the order in which they were taken.
 
@@ -6,6 +6,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::api::cost::listed_bytes;
 use crate::api::outcome::ReplyResult;
+use crate::api::shares;
 use crate::edge::sys::panics::lock;
 use crate::server::io::{Job, Work};
 use crate::state::State;
@@ -45,18 +46,18 @@ pub(super) fn estimate(job: &Job, state: &State) -> usize {
     }
 }
 
-/// Whether a job must be counted. Other jobs fit into a sixteenth of the memory, even on all `threads` at once.
+/// Whether a job must be counted. Other jobs fit into their own share, even on all `threads` at once.
 pub(super) fn is_large(job: &Job, state: &State, threads: usize) -> bool {
-    estimate(job, state) > FREE_BYTES.max(job.ctx.memory_bytes / 16 / threads)
+    estimate(job, state) > FREE_BYTES.max(shares::SMALL_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes) / threads)
 }
 
 impl WorkingMemory {
     /// Runs `work`, which must not panic, once there is room for `bytes`.
-    pub(super) fn run<T>(&self, bytes: usize, memory_bytes: usize, work: impl FnOnce() -> T) -> T {
+    pub(super) fn run<T>(&self, bytes: usize, most_bytes: usize, work: impl FnOnce() -> T) -> T {
         let mut running = lock(&self.running);
         let place = running.arrived;
         running.arrived += 1;
-        while running.begun != place || (running.bytes > 0 && running.bytes.saturating_add(bytes) > memory_bytes / 8) {
+        while running.begun != place || (running.bytes > 0 && running.bytes.saturating_add(bytes) > most_bytes) {
             running = self.changed.wait(running).unwrap_or_else(PoisonError::into_inner);
         }
         running.begun += 1;

@@ -1,4 +1,4 @@
-//! The budget for the memory of requests and replies in flight, as fractions of `limits.memory`.
+//! The budget for the memory of requests and replies in flight, sized by the table in `api/shares.rs`.
 //!
 //! The budget has a pool for each [`Part`]. Requests wait for replies and replies for answers, never the other way round,
 //! so no wait is circular. A peer that holds up waiting work loses its transfer (`transfers.rs`). Small calls claim
@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::api::shares;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
@@ -63,12 +64,15 @@ impl Part {
         }
     }
 
-    /// Returns the number by which `limits.memory` is divided for the part.
-    fn divisor(self) -> usize {
+    fn share(self) -> shares::Share {
         match self {
-            Part::Calls | Part::Replies => 8,
-            Part::Requests | Part::Answers | Part::Buffers | Part::Streams => 16,
-            Part::Vital => 32,
+            Part::Requests => shares::REQUESTS,
+            Part::Calls => shares::CALLS,
+            Part::Replies => shares::REPLIES,
+            Part::Answers => shares::ANSWERS,
+            Part::Buffers => shares::BUFFERS,
+            Part::Streams => shares::STREAMS,
+            Part::Vital => shares::VITAL,
         }
     }
 }
@@ -98,13 +102,20 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn new(memory_bytes: usize) -> Budget {
         Budget {
-            pools: Part::ALL.map(|part| Pool::new(memory_bytes / part.divisor())),
+            pools: Part::ALL.map(|part| Pool::new(part.share().of(memory_bytes, 0))),
             replies: SharedReplies::default(),
             state: StateMemory::default(),
             transfers: BTreeMap::new(),
             displaced: VecDeque::new(),
             buffers: BTreeMap::new(),
             review_at: None,
+        }
+    }
+
+    /// Sizes the pools from what data and connections leave. Existing claims stay.
+    pub(super) fn resize(&mut self, memory_bytes: usize, taken_bytes: usize) {
+        for part in Part::ALL {
+            self.pool(part).limit_bytes = part.share().of(memory_bytes, taken_bytes);
         }
     }
 

@@ -5,6 +5,7 @@
 
 use crate::api::Ctx;
 use crate::api::memory::{smallest_limit, state_bytes};
+use crate::api::shares;
 use crate::base::health::Condition;
 use crate::state::State;
 
@@ -25,7 +26,7 @@ impl StateMemory {
     /// Measures the state, and returns the health condition if memory is short.
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
-        let (bytes, most) = (state_bytes(state), limit / 2);
+        let (bytes, most) = (state_bytes(state), shares::DATA.of(limit));
         let allowed = if self.cause.take().is_some() { most - most / 20 } else { most };
         self.unmeasured_bytes = 0;
         if bytes <= allowed {
@@ -59,6 +60,15 @@ mod tests {
     use crate::api::ServerEntry;
     use crate::api::tests::World;
     use crate::server::tests::rig::{Rig, registration};
+
+    #[test]
+    fn a_follower_reports_data_that_is_too_large_for_it() {
+        let (mut rig, mut ctx) = (Rig::new(), World::new().ctx);
+        rig.call("Node.Register", &registration(1, "node"));
+        (ctx.memory_bytes, ctx.is_leader) = (1024, false);
+        let condition = StateMemory::default().check(&rig.current_state.load_full(), &ctx);
+        assert_eq!(condition.map(|condition| condition.name), Some(MEMORY));
+    }
 
     #[test]
     fn the_smallest_member_limits_growth() {

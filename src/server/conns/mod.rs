@@ -20,6 +20,7 @@ use std::sync::Arc;
 use log::Level;
 
 use crate::api::{Caller, ProvenNode};
+use crate::api::{memory, shares};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
@@ -143,7 +144,7 @@ pub(super) struct Connections {
     consul_over_limit: OverLimitConns,
     unread: Unread,
     /// Bytes that all connections together may buffer outside the memory budget.
-    uncounted_bytes: usize,
+    pub(super) uncounted_bytes: usize,
 }
 
 impl Connections {
@@ -154,14 +155,14 @@ impl Connections {
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
-            answer_bytes_max: settings.memory_bytes / 6,
+            answer_bytes_max: memory::answer_bytes_max(settings.memory_bytes),
             rpc_counts: counts(settings.rpc_max_conns_per_client),
             http_counts: counts(settings.http_max_conns_per_client),
             consul_counts: counts(settings.consul_max_conns_per_client),
             http_over_limit: OverLimitConns::default(),
             consul_over_limit: OverLimitConns::default(),
             unread: Unread::default(),
-            uncounted_bytes: settings.memory_bytes / 8,
+            uncounted_bytes: shares::FIRST_BYTES.of(settings.memory_bytes, 0),
         }
     }
 

@@ -1,11 +1,14 @@
 //! Claims the memory of requests from the budget, resumes the work that waits for it, and refuses the rest.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
+use crate::api::memory::state_bytes;
+use crate::api::shares;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
+use crate::base::network::is_localhost;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::conn::large::UNASKED_BYTES;
@@ -28,9 +31,51 @@ const CALL_BYTES: usize = 512;
 /// Number of calls, and size of each in bytes, up to which calls claim nothing.
 const FREE_CALLS: usize = 1024;
 const FREE_BYTES: usize = 2048;
+/// The least limit of connections, and the divisor that gives the part of it for servers and operators.
+const CONNECTIONS_MIN: usize = 1024;
+const RESERVE_DIVISOR: usize = 32;
+
+/// Returns the number of connections at which clients are refused, and that at which everybody is.
+fn connection_limits(memory_bytes: usize) -> (usize, usize) {
+    let all = (shares::CONNECTIONS.of(memory_bytes) / shares::CONNECTION_BYTES).max(CONNECTIONS_MIN);
+    (all - all / RESERVE_DIVISOR, all)
+}
 
 impl Server {
-    /// Returns the status and text of a refusal for lack of memory. Every refusal passes through here. The answer of a
+    fn connection_count(&self) -> usize {
+        self.conns.table.len() + self.dns.streams.count()
+    }
+
+    /// Divides the memory that data and connections leave.
+    pub(super) fn resize_budget(&mut self) {
+        let data_bytes = state_bytes(&self.current_state.load()).saturating_mul(self.streams.large_saves().max(1));
+        let taken_bytes = data_bytes.saturating_add(self.connection_count() * shares::CONNECTION_BYTES);
+        self.ctx.taken_bytes = taken_bytes;
+        self.conns.uncounted_bytes = shares::FIRST_BYTES.of(self.settings.memory_bytes, taken_bytes);
+        self.budget.resize(self.settings.memory_bytes, taken_bytes);
+    }
+
+    /// Whether there is memory for a new connection. The reserve is for this host and the region's servers.
+    pub(super) fn has_room_for_conn(&self, listener: Listener, peer: SocketAddr) -> bool {
+        let (count, (of_clients, all)) = (self.connection_count(), connection_limits(self.settings.memory_bytes));
+        let is_server = || {
+            let mut addresses = self.ctx.servers.iter().filter_map(|it| it.rpc_addr.parse::<SocketAddr>().ok());
+            listener == Listener::Rpc && addresses.any(|it| it.ip().to_canonical() == peer.ip().to_canonical())
+        };
+        count < of_clients || (count < all && (listener == Listener::Local || is_localhost(peer.ip()) || is_server()))
+    }
+
+    /// Closes a new connection for which there is no memory.
+    pub(super) fn refuse_conn(&mut self, now: Instant, conn: ConnId, peer: SocketAddr) {
+        let (limit, _) = connection_limits(self.settings.memory_bytes);
+        let text = format!("no memory to spare: limits.memory allows {limit} connections");
+        self.outputs.metrics.count(Id::BudgetRefused);
+        self.outputs.refuse_client(now, peer, Cause::OverBudget, "", format_args!(" error={text:?}"));
+        self.conns.table.refuse(conn, None);
+        self.process_conn_events(now, conn);
+    }
+
+    /// Returns the status and text of a refusal for lack of memory. The answer of a
     /// call or stream attributes it to its client; any other needs [`Server::attribute_refusal`].
     pub(super) fn refuse_memory(&mut self, part: Part, client: IpAddr, bytes: usize) -> (u16, String) {
         self.outputs.metrics.count(Id::BudgetRefused);
@@ -247,5 +292,13 @@ impl Server {
             let (_, text) = self.refuse_memory(part, caller.peer.ip(), 0);
             self.attribute_refusal(now, conn, &text);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn ten_thousand_agents_with_two_connections_fit_into_a_gibibyte() {
+        assert!(super::connection_limits(1 << 30).0 > 21_000);
     }
 }

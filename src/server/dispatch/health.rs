@@ -38,6 +38,7 @@ impl Server {
         }
         let is_due = self.health.is_due(now);
         if is_due {
+            self.resize_budget();
             self.health.outages.probe(context!(self, now), &mut self.forwarding);
             self.process_outbound(now);
         }

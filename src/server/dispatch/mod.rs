@@ -66,6 +66,9 @@ impl Server {
         let effect = HealthEffect::of(&input);
         match input {
             Input::Datagram { peer, bytes } => self.on_dns_message(now, Client::Udp(peer), bytes),
+            Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
+                self.refuse_conn(now, conn, peer)
+            }
             Input::Accepted { conn, listener: Listener::Dns, peer } => {
                 self.dns.streams.accept(context!(self, now), conn, peer)
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::api::shares;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
@@ -39,6 +40,10 @@ pub(in crate::server) struct Streams {
 impl Streams {
     pub(in crate::server) fn has(&self, conn: ConnId) -> bool {
         self.all.contains_key(&conn)
+    }
+
+    pub(in crate::server) fn count(&self) -> usize {
+        self.all.len()
     }
 
     pub(super) fn peer_of(&self, conn: ConnId) -> Option<SocketAddr> {
@@ -89,7 +94,8 @@ impl Streams {
 
     pub(super) fn send(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, message: &[u8]) {
         let Some(stream) = self.all.get_mut(&conn) else { return };
-        let has_space = stream.unsent.len() < UNSENT_BYTES_MAX && self.unsent_bytes < ALL_UNSENT_BYTES_MAX;
+        let all_bytes_max = ALL_UNSENT_BYTES_MAX.min(shares::DNS.of(cx.settings.memory_bytes));
+        let has_space = stream.unsent.len() < UNSENT_BYTES_MAX && self.unsent_bytes < all_bytes_max;
         let Some(length) = u16::try_from(message.len()).ok().filter(|_| has_space) else { return self.close(cx, conn) };
         stream.open_questions -= 1;
         stream.unsent.extend(length.to_be_bytes().iter().chain(message));

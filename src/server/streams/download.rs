@@ -10,6 +10,7 @@ use log::Level;
 
 use crate::api::memory::state_bytes;
 use crate::api::operator::archive_stream::ArchiveStream;
+use crate::api::shares;
 use crate::api::stream_error;
 use crate::base::metric::Id;
 use crate::base::progress::extended;
@@ -59,6 +60,12 @@ impl Download {
 }
 
 impl ServedStreams {
+    /// Returns the number of downloads that hold a version of the state.
+    pub(in crate::server) fn large_saves(&self) -> usize {
+        let downloads = self.by_key.iter().filter_map(|(_, served)| served.download.as_ref());
+        downloads.filter(|download| download.rest.is_some()).count()
+    }
+
     /// Sends `messages`, and then the `rest` of their archive.
     pub(super) fn begin_download(
         &mut self,
@@ -75,7 +82,7 @@ impl ServedStreams {
         let others = downloads.filter(|download| download.is_exempt).count();
         let is_exempt = others < EXEMPT_MAX;
         // Writes can turn the version of the state that a slow download holds into a whole copy.
-        let copies = cx.settings.memory_bytes / 2 / state_bytes(&cx.current_state.load()).max(1);
+        let copies = shares::DATA.of(cx.settings.memory_bytes) / state_bytes(&cx.current_state.load()).max(1);
         if rest.is_some() && others >= copies.clamp(1, EXEMPT_MAX) {
             let text = format!("too many other snapshots are being saved ({others}): try again later");
             return self.send_last(cx, key, stream_error::response(429, &text).into());

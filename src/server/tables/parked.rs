@@ -15,7 +15,7 @@ use crate::base::id::CallId;
 use crate::base::slab::{Key, Slab};
 use crate::state::fnv;
 use crate::state::watch::{KV_NAMESPACE, Touched, WatchKey};
-use crate::wire::body::query::without_zeros;
+use crate::wire::body::query::{CALLER, HOLD_LEFT, without_zeros_and};
 
 /// A request in the form in which its handler can be run repeatedly.
 #[derive(Clone, Debug)]
@@ -32,8 +32,10 @@ pub struct Query {
 
 impl Query {
     /// Returns an equivalent query with a smaller body, since very many may be stored.
+    ///
+    /// Each call keeps its own caller and deadline. The times in the body differ once a forwarder has held or moved it.
     fn compact(self) -> Query {
-        match without_zeros(&self.body) {
+        match without_zeros_and(&self.body, [CALLER, HOLD_LEFT, "MaxQueryTime"]) {
             Some(body) if body.len() < self.body.len() => Query { body: body.into(), ..self },
             _ => self,
         }
@@ -49,7 +51,10 @@ impl Query {
     }
 
     fn hash(&self) -> u64 {
-        fnv::extend(fnv::extend(fnv::OFFSET_BASIS, self.method.name.as_bytes()), &self.body)
+        let hash = fnv::extend(fnv::extend(fnv::OFFSET_BASIS, self.method.name.as_bytes()), &self.body);
+        // Only the first group with a hash can be joined.
+        let names = self.caller.tls_names.as_deref().unwrap_or_default();
+        names.iter().fold(hash, |hash, name| fnv::extend(hash, name.as_bytes()))
     }
 }
 

@@ -6,6 +6,7 @@ use super::large_bodies::{request, response};
 use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
 use super::rig::{Rig, node_id, query_options, registration};
 use crate::base::id::{ConnId, StreamId};
+use crate::server::budget::Part;
 use crate::server::budget::pool::WAIT_MAX;
 use crate::server::conns::StreamUse;
 use crate::server::io::{Input, Listener, Settings};
@@ -205,7 +206,7 @@ fn a_state_at_half_of_the_memory_refuses_growth_until_it_shrinks() {
 
 #[test]
 fn unread_stream_data_costs_the_largest_stream() {
-    let mut rig = with_settings(Settings { memory_bytes: 32 << 20, ..roomy() });
+    let mut rig = with_settings(Settings { memory_bytes: 112 << 20, ..roomy() });
     let conns = [1_500_000, 3_000_000, 1_500_000].map(|bytes| {
         let conn = rig.dial(5);
         rig.say(conn, &StreamingHeader { method: "Event.Stream".to_owned() }.to_bytes());
@@ -217,4 +218,19 @@ fn unread_stream_data_costs_the_largest_stream() {
         conn
     });
     assert_eq!(conns.map(|conn| is_open(&rig, conn)), [true, false, true]);
+}
+
+#[test]
+fn connections_have_a_total_limit_with_a_reserve_and_shrink_the_pools() {
+    let mut rig = small();
+    let admits = |rig: &mut Rig, peer: &str| {
+        let conn = rig.accept(Listener::Http, peer);
+        is_open(rig, conn)
+    };
+    let has_room = |rig: &mut Rig| rig.server.budget.pool(Part::Calls).take([192, 0, 2, 7].into(), 100_000).is_some();
+    assert!(has_room(&mut rig));
+    assert_eq!((0..1100).filter(|_| admits(&mut rig, "192.0.2.7:4000")).count(), 992);
+    assert_eq!((0..100).filter(|_| admits(&mut rig, "127.0.0.1:4000")).count(), 32);
+    (0..3).for_each(|_| rig.wait(SECOND));
+    assert!(!has_room(&mut rig));
 }

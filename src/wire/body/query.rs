@@ -196,6 +196,11 @@ pub fn has_filter(body: &[u8]) -> bool {
 /// Returns `body` without its zero-valued fields, which Go always writes but which mean the same as missing ones. Also
 /// drops [`CALLER`], which is not part of the query. Returns `None` if `body` is not a complete map.
 pub fn without_zeros(body: &[u8]) -> Option<Vec<u8>> {
+    without_zeros_and(body, [CALLER])
+}
+
+/// Returns `body` without its zero-valued fields and those in `names`, or `None` if it is not a complete map.
+pub(crate) fn without_zeros_and<const N: usize>(body: &[u8], names: [&str; N]) -> Option<Vec<u8>> {
     let mut d = Decoder::new(body);
     if d.kind().ok()? != Kind::Map {
         return None;
@@ -206,7 +211,9 @@ pub fn without_zeros(body: &[u8]) -> Option<Vec<u8>> {
     for _ in 0..len {
         let (key, value) = (d.raw().ok()?, d.raw().ok()?);
         // nil, false, 0, and the empty string, list and map are a byte each.
-        if !matches!(value, [0xc0 | 0xc2 | 0x00 | 0xa0 | 0x90 | 0x80]) && !key.ends_with(CALLER.as_bytes()) {
+        if !matches!(value, [0xc0 | 0xc2 | 0x00 | 0xa0 | 0x90 | 0x80])
+            && !names.iter().any(|name| key.ends_with(name.as_bytes()))
+        {
             kept.raw(key);
             kept.raw(value);
             count += 1;

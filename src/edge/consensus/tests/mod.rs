@@ -27,6 +27,7 @@ pub(super) fn limits() -> Limits {
         heartbeat_ticks: 2,
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 100_000,
+        max_waiting_bytes: usize::MAX,
     }
 }
 

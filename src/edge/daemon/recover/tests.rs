@@ -20,6 +20,7 @@ fn limits() -> Limits {
         heartbeat_ticks: 4,
         stalled_sync: std::time::Duration::from_secs(10),
         max_waiting_proposals: 100,
+        max_waiting_bytes: usize::MAX,
     }
 }
 

@@ -130,6 +130,7 @@ fn limits(snapshot_entries: u64) -> Limits {
         heartbeat_ticks: 4,
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 1000,
+        max_waiting_bytes: usize::MAX,
     }
 }
 

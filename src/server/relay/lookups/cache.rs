@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::shares;
 use crate::base::time::{Instant, WallTime};
 use crate::wire::body::catalog::Endpoints;
 
@@ -16,10 +17,8 @@ use super::request::{Credentials, Key, Listing, Request};
 
 /// Time for which a result is used.
 const AGE_MAX: Duration = Duration::from_secs(3600);
-/// Maximum size of all entries, in bytes.
+/// Maximum size of all entries, in bytes, if `limits.memory` allows it. One result may take half.
 pub(super) const BYTES_MAX: usize = 16 << 20;
-/// Maximum size of one result, in bytes.
-const RESULT_BYTES_MAX: usize = BYTES_MAX / 2;
 /// Estimated size of an entry's rows in the tables, in bytes.
 const ENTRY_BYTES: usize = 512;
 
@@ -80,7 +79,9 @@ impl Cache {
         request: &Request,
         listing: &Listing,
         current_at: Option<Instant>,
+        memory_bytes: usize,
     ) -> bool {
+        let most_bytes = BYTES_MAX.min(shares::LOOKUPS.of(memory_bytes));
         let (key, index) = (request.key, listing.meta.index);
         let is_newer = |old: &Entry| old.index > index && current_at.is_none_or(|at| at <= old.stored_at);
         if self.entries.get(&key).is_some_and(is_newer) {
@@ -88,12 +89,12 @@ impl Cache {
         }
         self.remove(key);
         let can_answer = !Endpoints::is_empty_reply(&listing.body);
-        let listing = (listing.body.len() <= RESULT_BYTES_MAX).then(|| listing.clone());
+        let listing = (listing.body.len() <= most_bytes / 2).then(|| listing.clone());
         let entry = Entry { listing, index, namespace: request.options.namespace.clone(), stored_at: now, can_answer };
         self.bytes += entry.bytes();
         self.entries.insert(key, entry);
         self.by_age.insert((can_answer, now, key));
-        while self.bytes > BYTES_MAX
+        while self.bytes > most_bytes
             && let Some((_, _, oldest)) = self.by_age.pop_first()
         {
             self.remove(oldest);

@@ -26,7 +26,7 @@ impl ServerResults {
     pub(in crate::server) fn store(&mut self, cx: &ServerContext<'_>, query: &Query, body: &Arc<[u8]>) {
         let listing = Listing::parse(Arc::clone(body)).filter(|listing| !listing.is_uninformed());
         if let Some((request, listing)) = Request::of(query).zip(listing) {
-            self.0.store(cx.now, &request, &listing, None);
+            self.0.store(cx.now, &request, &listing, None, cx.settings.memory_bytes);
             self.0.set_expiry(request.key.credentials, Expiry::Never, 0);
         }
     }

@@ -188,12 +188,12 @@ impl Lookups {
     ) -> Option<Next> {
         let (now, active, listing) = (cx.now, cx.calls.active(id)?, Listing::parse(Arc::clone(body))?);
         if !active.fields.allow_stale {
-            self.reads.cache.store(now, request, &listing, Some(active.since));
+            self.reads.cache.store(now, request, &listing, Some(active.since), cx.settings.memory_bytes);
             self.replaced_at.take_if(|at| now.since(*at) >= OUTAGE_MIN);
             return None;
         }
         let is_usable = listing.meta.index >= active.fields.min_query_index && !listing.is_uninformed();
-        if is_usable && self.reads.cache.store(now, request, &listing, None) {
+        if is_usable && self.reads.cache.store(now, request, &listing, None, cx.settings.memory_bytes) {
             return None;
         }
         active.query.body = replace_fields(&active.query.body, &["AllowStale"], &[])?;

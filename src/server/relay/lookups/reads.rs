@@ -152,7 +152,8 @@ impl Reads {
         let result = match how {
             OutboundResult::Answered(Ok(body)) => {
                 let listing = Listing::parse(body.into()).filter(|listing| !listing.is_uninformed());
-                let stored = listing.filter(|listing| self.cache.store(cx.now, &request, listing, None));
+                let stored = listing
+                    .filter(|listing| self.cache.store(cx.now, &request, listing, None, cx.settings.memory_bytes));
                 self.verify(cx, forwarding, &request);
                 stored.map(StaleResult::Listed)
             }

@@ -162,3 +162,18 @@ fn no_touch_is_lost_whatever_waits() {
         assert_eq!(parked.touch(&var(namespace, &touched), 1), expected);
     }
 }
+
+#[test]
+fn queries_are_grouped_by_token_and_certificate_whatever_time_they_have_left() {
+    let mut parked = Parked::default();
+    for left in 1..=10_u8 {
+        for (token, name) in [(b'a', "one"), (b'b', "one"), (b'a', "two")] {
+            let parts: [&[u8]; 6] =
+                [b"\x83\xa9AuthToken\xa1", &[token], b"\xacMaxQueryTime", &[left], b"\xb0HoldfastHoldLeft", &[left]];
+            let mut query = query(&parts.concat());
+            Arc::make_mut(&mut query.caller).tls_names = Some(Arc::from([name.to_owned()]));
+            assert!(parked.park(CallId(parked.waiters() as u64), query, &[WatchKey::nodes()], 0).is_some());
+        }
+    }
+    assert_eq!((parked.groups(), parked.waiters()), (3, 30));
+}

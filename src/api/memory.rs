@@ -27,8 +27,8 @@ fn list_bytes_max(memory_bytes: usize, taken_bytes: usize) -> usize {
 }
 
 /// Returns the size of the largest answer to forward: any list of a server with the same limit, with its framing.
-pub(crate) fn answer_bytes_max(memory_bytes: usize) -> usize {
-    list_bytes_max(memory_bytes, 0) / 8 * 9
+pub(crate) fn answer_bytes_max(memory_bytes: usize, taken_bytes: usize) -> usize {
+    list_bytes_max(memory_bytes, taken_bytes) / 8 * 9
 }
 
 /// The size of the largest list that there is memory for. It is computed once a list is large.
@@ -46,6 +46,9 @@ impl ListLimit {
         }
         if bytes <= self.0 {
             return Ok(());
+        }
+        if bytes <= list_bytes_max(ctx.memory_bytes, state_bytes(state)) / 8 * 7 {
+            return Err(coded(503, "no memory to spare: a snapshot or many connections take it; try again later"));
         }
         let mib = self.0 >> 20;
         Err(coded(

@@ -11,8 +11,9 @@ const SHARE_UNITS: usize = 96;
 /// The units of the caps whose memory is never free.
 const RESERVED_UNITS: usize = EVENTS.0 + LOOKUPS.0 + DNS.0 + PROPOSALS.0 + PROCESS.0;
 
-/// The state with its stored results, and a copy for each save beyond the first.
-pub(crate) const DATA: Cap = Cap(64);
+/// The state with its stored results. It must fit twice: a snapshot is installed beside it, and a slow save can become a
+/// whole copy.
+pub(crate) const DATA: Cap = Cap(48);
 pub(crate) const CONNECTIONS: Cap = Cap(32);
 /// The buffer of past events.
 pub(crate) const EVENTS: Cap = Cap(4);
@@ -22,7 +23,7 @@ pub(crate) const LOOKUPS: Cap = Cap(2);
 pub(crate) const DNS: Cap = Cap(1);
 /// Writes that wait for consensus, beside the largest request.
 pub(crate) const PROPOSALS: Cap = Cap(2);
-/// The program, replication, and the rows that change during one save. Nothing enforces this cap.
+/// The program and replication. Nothing enforces this cap.
 const PROCESS: Cap = Cap(4);
 
 // The pools of `server/budget`. The bodies of queued jobs count there.
@@ -40,9 +41,11 @@ pub(crate) const SMALL_JOBS: Share = Share(2);
 pub(crate) const LARGE_JOBS: Share = Share(3 * LIST.0);
 /// The largest list, which also bounds the overdrafts of replies and answers.
 pub(crate) const LIST: Share = Share(8);
-/// The overdrafts: a list with its rendering, a list that arrives, and three copies of a request.
+/// The three copies of the largest request.
+pub(crate) const LARGEST_REQUEST: Share = Share(10);
+/// The overdrafts: a list with its rendering, a list that arrives, and a request.
 #[cfg(test)]
-const OVERDRAFTS: [Share; 3] = [Share(LIST.0 * 5 / 2), Share(2 * LIST.0), Share(10)];
+const OVERDRAFTS: [Share; 3] = [Share(LIST.0 * 5 / 2), Share(2 * LIST.0), LARGEST_REQUEST];
 
 /// A part of `limits.memory`.
 #[derive(Clone, Copy)]
@@ -62,7 +65,7 @@ impl Share {
     /// Returns the share's size while data and connections take `taken_bytes`. Data beyond its cap does not shrink it to
     /// nothing, so that deletions are still served.
     pub(crate) fn of(self, memory_bytes: usize, taken_bytes: usize) -> usize {
-        let taken_bytes = taken_bytes.min(Cap(DATA.0 + CONNECTIONS.0).of(memory_bytes));
+        let taken_bytes = taken_bytes.min(Cap(2 * DATA.0).of(memory_bytes));
         (Cap(CAP_UNITS - RESERVED_UNITS).of(memory_bytes) - taken_bytes) / SHARE_UNITS * self.0
     }
 }
@@ -75,7 +78,7 @@ mod tests {
     fn all_parts_together_stay_below_the_limit() {
         let shares = [REQUESTS, CALLS, REPLIES, ANSWERS, BUFFERS, STREAMS, VITAL, FIRST_BYTES, SMALL_JOBS, LARGE_JOBS];
         for limit in [64 << 20, 512 << 20, 2 << 30, usize::MAX] {
-            for taken in [0, DATA.of(limit), DATA.of(limit) + CONNECTIONS.of(limit)] {
+            for taken in [0, DATA.of(limit), DATA.of(limit) + CONNECTIONS.of(limit), 2 * DATA.of(limit)] {
                 let shared: usize = shares.iter().chain(&OVERDRAFTS).map(|share| share.of(limit, taken)).sum();
                 assert!(taken + Cap(RESERVED_UNITS).of(limit) + shared < limit, "{taken} of {limit}");
             }

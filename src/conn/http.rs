@@ -60,7 +60,8 @@ enum Stage {
 struct Incoming {
     request: HttpRequest,
     remaining: Remaining,
-    grant: Option<Grant>,
+    /// The grant, and the size that it allows.
+    grant: Option<(Grant, usize)>,
 }
 
 /// The part of a body that has yet to arrive.

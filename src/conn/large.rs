@@ -156,7 +156,7 @@ impl Conn {
     /// Resumes a paused message, which may grow by `bytes`.
     pub(crate) fn grant(&mut self, now: Instant, demand: Demand, bytes: usize, grant: Grant) {
         if let (mut layer_cx, Layer::Http(http)) = self.parts(now) {
-            http.grant(&mut layer_cx, grant);
+            http.grant(&mut layer_cx, bytes, grant);
             return self.settle(now);
         }
         self.act(now, demand.stream, |stream, cx| match stream {

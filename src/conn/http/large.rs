@@ -37,10 +37,10 @@ impl Http {
     }
 
     /// Begins to read the announced body.
-    pub(in crate::conn) fn grant(&mut self, layer_cx: &mut LayerContext<'_>, grant: Grant) {
+    pub(in crate::conn) fn grant(&mut self, layer_cx: &mut LayerContext<'_>, bytes: usize, grant: Grant) {
         let Some(length) = self.pending_body() else { return };
         let Stage::Announced(mut incoming) = std::mem::take(&mut self.stage) else { return };
-        incoming.grant = Some(grant);
+        incoming.grant = Some((grant, bytes));
         incoming.request.body.reserve_exact(length.unwrap_or(0));
         self.stage = Stage::Body(incoming);
         self.deadline = after(layer_cx.now, layer_cx.limits.http_body_timeout);

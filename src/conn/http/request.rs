@@ -164,8 +164,9 @@ impl Http {
 
     pub(super) fn read_body(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let Stage::Body(body) = &mut self.stage else { return Progress::Waits };
-        let Incoming { request, remaining, .. } = body.as_mut();
-        let (taken, done) = match remaining.take(&self.input, &mut request.body, layer_cx.limits.http_max_body_bytes) {
+        let Incoming { request, remaining, grant } = body.as_mut();
+        let most = grant.as_ref().map_or(usize::MAX, |(_, bytes)| *bytes).min(layer_cx.limits.http_max_body_bytes);
+        let (taken, done) = match remaining.take(&self.input, &mut request.body, most) {
             Ok(step) => step,
             Err(error) => return self.refuse_chunk(layer_cx, error),
         };

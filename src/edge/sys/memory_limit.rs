@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use rustix::process::{Resource, getrlimit};
 
 use super::procfs::resident_bytes;
-use crate::api::shares;
 
 /// The least limit that is assumed, in bytes. The budget of a smaller one would not hold ordinary traffic.
 const LIMIT_BYTES_MIN: usize = 64 * 1024 * 1024;
@@ -30,7 +29,7 @@ pub(in crate::edge) fn check_loading(more_bytes: usize) {
 
 fn loading_warning(watched: &AtomicUsize, needed_bytes: impl FnOnce() -> u64) -> Option<String> {
     let limit = watched.load(Relaxed);
-    (limit > 0 && needed_bytes() > shares::DATA.of(limit) as u64).then(|| {
+    (limit > 0 && needed_bytes() > limit as u64 / 2).then(|| {
         watched.store(0, Relaxed);
         let mib = limit >> 20;
         format!("loading the data takes over half of limits.memory ({mib} MiB): if this server dies, give it more")

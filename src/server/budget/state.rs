@@ -1,4 +1,4 @@
-//! Refuses the growth of a state that takes half of any member's `limits.memory`. The rest is for work in flight.
+//! Refuses the growth of a state that takes 3/8 of any member's `limits.memory`. The rest is for work in flight.
 //!
 //! The size is estimated from the state. The resident size would not do: it rises with the load, and need not fall after
 //! a deletion.
@@ -33,7 +33,7 @@ impl StateMemory {
             return None;
         }
         let cause = format!(
-            "the data takes about {} MiB of memory, and {} MiB, half of limits.memory at server {server}, is the most",
+            "the data takes about {} MiB of memory, and {} MiB, 3/8 of limits.memory at server {server}, is the most",
             bytes >> 20,
             most >> 20
         );

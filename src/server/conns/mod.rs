@@ -155,7 +155,7 @@ impl Connections {
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
-            answer_bytes_max: memory::answer_bytes_max(settings.memory_bytes),
+            answer_bytes_max: memory::answer_bytes_max(settings.memory_bytes, 0),
             rpc_counts: counts(settings.rpc_max_conns_per_client),
             http_counts: counts(settings.http_max_conns_per_client),
             consul_counts: counts(settings.consul_max_conns_per_client),

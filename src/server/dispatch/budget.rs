@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
-use crate::api::memory::state_bytes;
+use crate::api::memory::{answer_bytes_max, state_bytes};
 use crate::api::shares;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -31,6 +31,8 @@ const CALL_BYTES: usize = 512;
 /// Number of calls, and size of each in bytes, up to which calls claim nothing.
 const FREE_CALLS: usize = 1024;
 const FREE_BYTES: usize = 2048;
+/// Size of a request that is received however short memory is, in bytes.
+const REQUEST_BYTES_MIN: usize = 4 * 1024 * 1024;
 /// The least limit of connections, and the divisor that gives the part of it for servers and operators.
 const CONNECTIONS_MIN: usize = 1024;
 const RESERVE_DIVISOR: usize = 32;
@@ -48,7 +50,12 @@ impl Server {
 
     /// Divides the memory that data and connections leave.
     pub(super) fn resize_budget(&mut self) {
-        let data_bytes = state_bytes(&self.current_state.load()).saturating_mul(self.streams.large_saves().max(1));
+        let state = self.current_state.load_full();
+        // The size of a state that arrives is not known yet.
+        let is_replaced =
+            self.restores.is_under_way() || state.restore_under_way().is_some() || self.peers.transfers.is_receiving();
+        let arriving = if is_replaced { 2 * shares::DATA.of(self.settings.memory_bytes) } else { 0 };
+        let data_bytes = state_bytes(&state).saturating_mul(1 + self.streams.large_saves()).max(arriving);
         let taken_bytes = data_bytes.saturating_add(self.connection_count() * shares::CONNECTION_BYTES);
         self.ctx.taken_bytes = taken_bytes;
         self.conns.uncounted_bytes = shares::FIRST_BYTES.of(self.settings.memory_bytes, taken_bytes);
@@ -171,6 +178,15 @@ impl Server {
         }
     }
 
+    /// Returns the size of the largest message that may arrive as the overdraft of this part.
+    fn overdraft_bytes(&self, part: Part) -> usize {
+        let (memory_bytes, taken_bytes) = (self.settings.memory_bytes, self.ctx.taken_bytes);
+        match part {
+            Part::Answers => answer_bytes_max(memory_bytes, taken_bytes),
+            _ => (shares::LARGEST_REQUEST.of(memory_bytes, taken_bytes) / COPIES).max(REQUEST_BYTES_MIN),
+        }
+    }
+
     /// Grants memory to a paused message, or makes it wait.
     pub(super) fn on_demand(&mut self, now: Instant, conn: ConnId, demand: Demand) {
         let Some(client) = self.conns.caller_of(conn).map(|caller| caller.peer.ip()) else { return };
@@ -179,6 +195,9 @@ impl Server {
             _ => (Part::Requests, CALL_BYTES + COPIES * demand.bytes),
         };
         let waiter = Waiter { client, bytes, since: now, work: Paused::Message(conn, demand) };
+        if self.conns.table.conn(conn).and_then(|c| c.pending_body(now)?.1) > Some(self.overdraft_bytes(part)) {
+            return self.end_wait(now, part, &waiter, None);
+        }
         // Paused requests must leave room in their session for a renewal that arrives in two pieces.
         let is_crowded = part == Part::Requests && self.conns.table.conn(conn).is_some_and(|c| c.is_crowded());
         match self.budget.pool(part).take_any(client, bytes, false) {
@@ -206,7 +225,7 @@ impl Server {
                 if part != Part::Answers {
                     self.budget.watch(now, (conn, demand.stream), part, waiter.client, claim.is_overdraft);
                 }
-                let bytes = if claim.is_overdraft { usize::MAX } else { demand.bytes };
+                let bytes = if claim.is_overdraft { self.overdraft_bytes(part) } else { demand.bytes };
                 self.conns.with(now, conn, |now, c| c.grant(now, demand, bytes, Box::new(claim)));
             }
             (Paused::Read(id), claim @ Some(_)) => {

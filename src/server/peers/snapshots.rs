@@ -132,6 +132,11 @@ impl Transfers {
         sending.chain(receiving).chain(self.refused.values().filter_map(|(at, _)| *at)).min()
     }
 
+    /// Whether a snapshot is arriving.
+    pub(in crate::server) fn is_receiving(&self) -> bool {
+        self.receiving.is_some()
+    }
+
     /// Whether no snapshot is being sent.
     #[cfg(test)]
     pub(in crate::server) fn is_idle(&self) -> bool {

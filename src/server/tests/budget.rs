@@ -98,14 +98,14 @@ fn a_silent_sender_keeps_its_memory_only_while_nobody_waits() {
 #[test]
 fn a_wait_ends_with_its_cause_on_every_port() {
     let mut rig = small();
-    let steady = send(&mut rig, Listener::Http, head(TXN, "", 16_000_000));
+    let steady = send(&mut rig, Listener::Http, head(TXN, "", 4_000_000));
     let http = send(&mut rig, Listener::Http, head(TXN, "", LARGE));
     let consul = send(&mut rig, Listener::Consul, head("PUT /v1/kv/a", "", 500_000));
     let rpc = rig.dial(1);
     rig.say(rpc, &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..100_000]);
     assert!(!rig.server.conns.table.conn(rpc).unwrap().wants_read());
     for _ in 0..WAIT_MAX.as_secs() + 3 {
-        rig.say(steady, &vec![b' '; 200_000]);
+        rig.say(steady, &vec![b' '; 150_000]);
         assert_eq!(ask(&mut rig, "PUT /v1/var/a", r#"{"Items":{"k":"v"}}"#).0, 200);
         rig.wait(SECOND);
     }
@@ -192,11 +192,11 @@ fn parked_calls_and_streams_have_a_share() {
 }
 
 #[test]
-fn a_state_at_half_of_the_memory_refuses_growth_until_it_shrinks() {
+fn a_state_near_the_limit_refuses_growth_until_it_shrinks() {
     let mut rig = small();
     let items = format!(r#"{{"Items":{{"k":"{}"}}}}"#, "v".repeat(60_000));
     let written = (0..100).take_while(|nth| ask(&mut rig, &format!("PUT /v1/var/v{nth}"), &items).0 == 200).count();
-    assert!((65..80).contains(&written), "{written}");
+    assert!((48..62).contains(&written), "{written}");
     assert!(ask(&mut rig, "PUT /v1/var/a", &items).1.starts_with("writes are refused: the data takes"));
     assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
     assert!((0..20).all(|nth| ask(&mut rig, &format!("DELETE /v1/var/v{nth}"), "").0 < 300));
@@ -233,4 +233,11 @@ fn connections_have_a_total_limit_with_a_reserve_and_shrink_the_pools() {
     assert_eq!((0..100).filter(|_| admits(&mut rig, "127.0.0.1:4000")).count(), 32);
     (0..3).for_each(|_| rig.wait(SECOND));
     assert!(!has_room(&mut rig));
+}
+
+#[test]
+fn a_body_that_exceeds_the_overdraft_is_refused_at_once() {
+    let mut rig = small();
+    let conn = send(&mut rig, Listener::Http, head(TXN, "", 5_000_000));
+    assert_eq!(response(&mut rig, conn).0, 503);
 }

@@ -19,6 +19,9 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use super::reply::{coded, empty_reply, error_reply, json_reply, read_headers, text_reply, write_headers};
 use super::{ConsulRendering, RenderOptions, consul};
 
+/// Size of the largest reply that is indented, which takes several times its memory.
+const PRETTY_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// The metadata headers of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetaHeaders {
@@ -117,7 +120,7 @@ const NODES: JsonStyle =
 /// # Errors
 /// The reply does not have the method's reply type.
 pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<HttpReply> {
-    let pretty = view.pretty;
+    let pretty = view.pretty && body.len() <= PRETTY_BYTES_MAX;
     match view.kind {
         Rendering::Whole(heads) => {
             Ok(json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty).with_headers(headers(heads, body)?))

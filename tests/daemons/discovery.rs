@@ -106,6 +106,9 @@ fn registered_instances_are_checked_and_read() {
     until_dig(&agent, "main_db", Ok(vec![2]));
     put(&consul, "service/maintenance/i%2F2?enable=true", json!({}), 200);
     until_dig(&agent, "main_db", NXDOMAIN);
+    let node = consul.get("catalog/nodes").json()[0]["Node"].as_str().unwrap().to_owned();
+    let ended = server.holdfast(&["service", "maintenance", "--disable", "main_db", &node]);
+    assert!(ended.failed(1).contains("its program's maintenance"));
 
     let ssh = consul.get("catalog/service/ssh").json()[0]["ServiceID"].as_str().unwrap().to_owned();
     for (path, body, status, text) in [
@@ -249,6 +252,7 @@ fn the_token_of_the_caller_decides() {
         (with(&one).request("PUT", "agent/service/maintenance/i/1?enable=false", String::new()).status == 403)
             .then_some(())
     });
+    assert!(put(&with(&two), "service/maintenance/i/1?enable=false", json!({}), 500).contains("servers refuse"));
     server.kill();
     register(&with(&two), ("db", 2), json!({ "Tags": ["replica"] }), 200);
     assert_eq!(dig(&agent, "db"), Ok(vec![2]));

@@ -100,7 +100,7 @@ impl MaintenanceCalls {
     pub(super) fn advance(&mut self, cx: &mut ServerContext<'_>, agent: Option<&Agent>) {
         self.calls.retain_mut(|call| {
             let result = match (call.stage, agent) {
-                (Stage::Publishing, Some(agent)) if agent.is_published() => Ok(QueryMeta::default().to_bytes()),
+                (Stage::Publishing, Some(agent)) if agent.is_published() => outcome(agent, &call.request),
                 (stage, _) if call.deadline <= cx.now => Err(with_status(503, overdue(stage))),
                 (Stage::Queued, Some(agent)) if self.saving.is_none() => {
                     let services: Vec<_> = agent.instances().iter().map(|one| one.service.clone()).collect();
@@ -119,6 +119,28 @@ impl MaintenanceCalls {
             call.to.send(cx, MAINTENANCE, &result);
             false
         });
+    }
+}
+
+fn is_meant(request: &MaintenanceRequest, namespace: &str, name: &str, port: u16) -> bool {
+    namespace == request.query.namespace && name == request.service_name && [0, port].contains(&request.port)
+}
+
+/// Returns the answer to a published change. A maintenance that a program has begun outlasts the operator's.
+fn outcome(agent: &Agent, request: &MaintenanceRequest) -> Result<Vec<u8>, String> {
+    let meant = agent
+        .instances()
+        .iter()
+        .filter(|one| is_meant(request, &one.service.namespace, &one.service.name, one.service.port));
+    match meant.filter_map(|one| one.registration()).find(|stored| !request.enable && stored.maintenance.is_some()) {
+        None => Ok(QueryMeta::default().to_bytes()),
+        Some(stored) => {
+            let remedy = "end it on the node with PUT /v1/agent/service/maintenance/ID?enable=false";
+            Err(with_status(
+                409,
+                format_args!("the instance {:?} stays in its program's maintenance; {remedy}", stored.id),
+            ))
+        }
     }
 }
 
@@ -146,12 +168,9 @@ fn changed(
     if reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control) {
         return Err(with_status(400, format_args!("the reason must be one line of at most {REASON_BYTES_MAX} bytes")));
     }
-    let is_meant = |namespace: &str, name: &str, port: u16| {
-        namespace == request.query.namespace && name == request.service_name && [0, port].contains(&request.port)
-    };
     let mut orders = before.to_vec();
-    orders.retain(|one| !is_meant(&one.namespace, &one.name, one.port));
-    let meant: Vec<_> = services.iter().filter(|one| is_meant(&one.namespace, &one.name, one.port)).collect();
+    orders.retain(|one| !is_meant(request, &one.namespace, &one.name, one.port));
+    let meant: Vec<_> = services.iter().filter(|one| is_meant(request, &one.namespace, &one.name, one.port)).collect();
     if meant.is_empty() && (request.enable || orders.len() == before.len()) {
         return Err(with_status(404, "the node has no such service; check its name, namespace and port"));
     }

@@ -63,7 +63,9 @@ fn checks(agent: &Agent, instance: &Instance) -> Vec<(String, Value)> {
     };
     let id = instance.registration().and_then(|stored| Some(stored.check.as_ref()?.id.clone()));
     let id = id.or_else(|| service.check.as_ref().map(|_| format!("service:{service_id}")));
-    let own = id.map(|id| row(id, kind, instance.health == Health::Passing, output, ""));
+    let is_refused = agent.is_refused(&service_id);
+    let output = if is_refused { super::REFUSED } else { output.as_str() };
+    let own = id.map(|id| row(id, kind, instance.health == Health::Passing && !is_refused, output, ""));
     let maintenance = instance.maintenance(agent.maintenance());
     let maintenance =
         maintenance.map(|why| row(format!("_service_maintenance:{service_id}"), "maintenance", false, "", why));

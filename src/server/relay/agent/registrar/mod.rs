@@ -40,6 +40,9 @@ const SAVE_RETRY: Duration = Duration::from_secs(5);
 
 const STOPPED: &str = "the node agent is stopping or being upgraded; try again";
 const BUSY: &str = "too many requests wait at the node agent; try again";
+const ORDERED: &str = "an operator's maintenance continues; `holdfast service maintenance --disable` ends it";
+const REFUSED: &str = "the node agent has this instance, but the servers refuse it; see the agent's log, and register \
+    it again if its token has ended";
 const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
 
 /// The next step of a call, which the relay takes.
@@ -198,6 +201,27 @@ impl Call {
         Ok(if has_changed { Stage::Unsaved } else { Stage::Done })
     }
 
+    /// Returns the reason why a change that was made has not listed its instance, as the caller would believe.
+    fn obstacle(&self, agent: &Agent) -> Option<String> {
+        let AgentServiceRequest { id, is_on, .. } = &self.request;
+        let is_check = match (&*self.request.action, is_on) {
+            (action::SET_CHECK, true) => true,
+            (action::REGISTER, _) | (action::MAINTAIN, false) => false,
+            _ => return None,
+        };
+        let is_meant = |one: &Registration| {
+            if is_check { one.check.as_ref().is_some_and(|check| check.id == *id) } else { one.id == *id }
+        };
+        let mut instances = agent.instances().iter();
+        let (instance, stored) =
+            instances.find_map(|one| Some((one, one.registration().filter(|it| is_meant(it))?)))?;
+        if self.request.action == action::MAINTAIN && agent.maintenance().iter().any(|it| it.covers(&instance.service))
+        {
+            return Some(with_status(409, ORDERED));
+        }
+        (agent.is_published() && agent.is_refused(&stored.id)).then(|| REFUSED.to_owned())
+    }
+
     fn on_overdue(&mut self) {
         match self.stage {
             Stage::Publishing | Stage::Done => self.stage = Stage::Done,
@@ -345,6 +369,12 @@ impl Registrar {
                 (_, None) => call.fail(STOPPED),
                 _ if call.deadline <= step.now => call.on_overdue(),
                 _ => {}
+            }
+            if call.stage == Stage::Done
+                && call.result.is_ok()
+                && let Some(text) = agent.as_deref().and_then(|agent| call.obstacle(agent))
+            {
+                call.fail(text);
             }
         }
         let done = self.calls.extract_if(.., |call| call.stage == Stage::Done);

@@ -3,7 +3,7 @@
 use crate::state::State;
 
 use super::answer::{HandlerError, coded};
-use super::{Ctx, shares};
+use super::{Ctx, portions};
 
 /// Memory that a row takes beyond its size in a snapshot, in bytes.
 pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
@@ -23,7 +23,7 @@ pub(crate) fn smallest_limit(ctx: &Ctx) -> (usize, &str) {
 }
 
 fn list_bytes_max(memory_bytes: usize, taken_bytes: usize) -> usize {
-    shares::LIST.of(memory_bytes, taken_bytes).max(2 * SMALL_LIST_BYTES)
+    portions::LIST.of(memory_bytes, taken_bytes).max(2 * SMALL_LIST_BYTES)
 }
 
 /// Returns the size of the largest answer to forward: any list of a server with the same limit, with its framing.

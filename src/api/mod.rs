@@ -23,13 +23,13 @@ mod namespace;
 pub mod node;
 pub(crate) mod operator;
 pub mod outcome;
+pub(crate) mod portions;
 pub(crate) mod quotas;
 pub(crate) mod replay;
 mod search;
 mod server_info;
 pub(crate) mod service;
 pub mod session;
-pub(crate) mod shares;
 pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]

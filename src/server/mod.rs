@@ -55,7 +55,7 @@ use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
 use crate::api::http::{ConsulAgent, OriginPolicy};
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::id::CallId;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
@@ -155,7 +155,7 @@ impl Server {
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = root.load().events_index().0;
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index)
-            .within(shares::EVENTS.of(settings.memory_bytes));
+            .within(portions::EVENTS.of(settings.memory_bytes));
         // A raise of the index that follows the last event may hide lost writes.
         events.skip_indexes(events_index + 1..index_offset);
         let agent = ConsulAgent {

@@ -131,11 +131,11 @@ func TestConsulOptionsOfAllRequests(t *testing.T) {
 	c.refused(err, 400, "namespaces")
 	c.equal("after refusals", c.get("k"), stored)
 
-	_, _, err = c.Catalog().Services(nil)
+	_, _, err = c.Coordinate().Nodes(nil)
 	c.refused(err, 501, "not served")
-	_, _, err = c.Health().Service("db", "", true, nil)
+	_, _, err = c.PreparedQuery().List(nil)
 	c.refused(err, 501, "not served")
-	c.refused(c.Agent().ServiceRegister(&consul.AgentServiceRegistration{Name: "vault"}), 501, "not served")
+	c.refused(c.Agent().ServiceRegister(&consul.AgentServiceRegistration{Name: "vault"}), 501, "--agent")
 }
 
 // consulRead is a read that gives the index of its answer.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::id::ReplicaId;
 use crate::config::{Config, PostgresConfig};
 use crate::consensus::engine::Engine;
@@ -37,7 +37,7 @@ pub(in crate::edge) fn limits(config: &Config, memory_bytes: usize) -> Limits {
         heartbeat_ticks: 4,
         stalled_sync: config.stalled_sync,
         max_waiting_proposals: 65_536,
-        max_waiting_bytes: max_entry_bytes + shares::PROPOSALS.of(memory_bytes),
+        max_waiting_bytes: max_entry_bytes + portions::PROPOSALS.of(memory_bytes),
     }
 }
 

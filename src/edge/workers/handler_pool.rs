@@ -14,7 +14,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use crate::api::shares;
+use crate::api::portions;
 use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
@@ -121,7 +121,7 @@ fn work(jobs: &FairQueue, memory: Option<&WorkingMemory>, current_state: &ArcSwa
         let outcome = match memory {
             Some(memory) => {
                 let bytes = estimate(&job, &current_state.load());
-                memory.run(bytes, shares::LARGE_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes), run)
+                memory.run(bytes, portions::LARGE_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes), run)
             }
             None => run(),
         };

@@ -6,7 +6,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::api::cost::listed_bytes;
 use crate::api::outcome::ReplyResult;
-use crate::api::shares;
+use crate::api::portions;
 use crate::edge::sys::panics::lock;
 use crate::server::io::{Job, Work};
 use crate::state::State;
@@ -48,7 +48,7 @@ pub(super) fn estimate(job: &Job, state: &State) -> usize {
 
 /// Whether a job must be counted. Other jobs fit into their own share, even on all `threads` at once.
 pub(super) fn is_large(job: &Job, state: &State, threads: usize) -> bool {
-    estimate(job, state) > FREE_BYTES.max(shares::SMALL_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes) / threads)
+    estimate(job, state) > FREE_BYTES.max(portions::SMALL_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes) / threads)
 }
 
 impl WorkingMemory {

@@ -1,4 +1,4 @@
-//! The budget for the memory of requests and replies in flight, sized by the table in `api/shares.rs`.
+//! The budget for the memory of requests and replies in flight, sized by the table in `api/portions.rs`.
 //!
 //! The budget has a pool for each [`Part`]. Requests wait for replies and replies for answers, never the other way round,
 //! so no wait is circular. A peer that holds up waiting work loses its transfer (`transfers.rs`). Small calls claim
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
@@ -64,15 +64,15 @@ impl Part {
         }
     }
 
-    fn share(self) -> shares::Share {
+    fn share(self) -> portions::Share {
         match self {
-            Part::Requests => shares::REQUESTS,
-            Part::Calls => shares::CALLS,
-            Part::Replies => shares::REPLIES,
-            Part::Answers => shares::ANSWERS,
-            Part::Buffers => shares::BUFFERS,
-            Part::Streams => shares::STREAMS,
-            Part::Vital => shares::VITAL,
+            Part::Requests => portions::REQUESTS,
+            Part::Calls => portions::CALLS,
+            Part::Replies => portions::REPLIES,
+            Part::Answers => portions::ANSWERS,
+            Part::Buffers => portions::BUFFERS,
+            Part::Streams => portions::STREAMS,
+            Part::Vital => portions::VITAL,
         }
     }
 }

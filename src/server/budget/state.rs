@@ -5,7 +5,7 @@
 
 use crate::api::Ctx;
 use crate::api::memory::{smallest_limit, state_bytes};
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::health::Condition;
 use crate::state::State;
 
@@ -26,7 +26,7 @@ impl StateMemory {
     /// Measures the state, and returns the health condition if memory is short.
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
-        let (bytes, most) = (state_bytes(state), shares::DATA.of(limit));
+        let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
         let allowed = if self.cause.take().is_some() { most - most / 20 } else { most };
         self.unmeasured_bytes = 0;
         if bytes <= allowed {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use log::Level;
 
 use crate::api::{Caller, ProvenNode};
-use crate::api::{memory, shares};
+use crate::api::{memory, portions};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
@@ -162,7 +162,7 @@ impl Connections {
             http_over_limit: OverLimitConns::default(),
             consul_over_limit: OverLimitConns::default(),
             unread: Unread::default(),
-            uncounted_bytes: shares::FIRST_BYTES.of(settings.memory_bytes, 0),
+            uncounted_bytes: portions::FIRST_BYTES.of(settings.memory_bytes, 0),
         }
     }
 

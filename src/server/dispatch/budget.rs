@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::memory::{answer_bytes_max, state_bytes};
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::network::is_localhost;
@@ -39,7 +39,7 @@ const RESERVE_DIVISOR: usize = 32;
 
 /// Returns the number of connections at which clients are refused, and that at which everybody is.
 fn connection_limits(memory_bytes: usize) -> (usize, usize) {
-    let all = (shares::CONNECTIONS.of(memory_bytes) / shares::CONNECTION_BYTES).max(CONNECTIONS_MIN);
+    let all = (portions::CONNECTIONS.of(memory_bytes) / portions::CONNECTION_BYTES).max(CONNECTIONS_MIN);
     (all - all / RESERVE_DIVISOR, all)
 }
 
@@ -54,11 +54,11 @@ impl Server {
         // The size of a state that arrives is not known yet.
         let is_replaced =
             self.restores.is_under_way() || state.restore_under_way().is_some() || self.peers.transfers.is_receiving();
-        let arriving = if is_replaced { 2 * shares::DATA.of(self.settings.memory_bytes) } else { 0 };
+        let arriving = if is_replaced { 2 * portions::DATA.of(self.settings.memory_bytes) } else { 0 };
         let data_bytes = state_bytes(&state).saturating_mul(1 + self.streams.large_saves()).max(arriving);
-        let taken_bytes = data_bytes.saturating_add(self.connection_count() * shares::CONNECTION_BYTES);
+        let taken_bytes = data_bytes.saturating_add(self.connection_count() * portions::CONNECTION_BYTES);
         self.ctx.taken_bytes = taken_bytes;
-        self.conns.uncounted_bytes = shares::FIRST_BYTES.of(self.settings.memory_bytes, taken_bytes);
+        self.conns.uncounted_bytes = portions::FIRST_BYTES.of(self.settings.memory_bytes, taken_bytes);
         self.budget.resize(self.settings.memory_bytes, taken_bytes);
     }
 
@@ -183,7 +183,7 @@ impl Server {
         let (memory_bytes, taken_bytes) = (self.settings.memory_bytes, self.ctx.taken_bytes);
         match part {
             Part::Answers => answer_bytes_max(memory_bytes, taken_bytes),
-            _ => (shares::LARGEST_REQUEST.of(memory_bytes, taken_bytes) / COPIES).max(REQUEST_BYTES_MIN),
+            _ => (portions::LARGEST_REQUEST.of(memory_bytes, taken_bytes) / COPIES).max(REQUEST_BYTES_MIN),
         }
     }
 

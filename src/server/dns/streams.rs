@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
@@ -94,7 +94,7 @@ impl Streams {
 
     pub(super) fn send(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, message: &[u8]) {
         let Some(stream) = self.all.get_mut(&conn) else { return };
-        let all_bytes_max = ALL_UNSENT_BYTES_MAX.min(shares::DNS.of(cx.settings.memory_bytes));
+        let all_bytes_max = ALL_UNSENT_BYTES_MAX.min(portions::DNS.of(cx.settings.memory_bytes));
         let has_space = stream.unsent.len() < UNSENT_BYTES_MAX && self.unsent_bytes < all_bytes_max;
         let Some(length) = u16::try_from(message.len()).ok().filter(|_| has_space) else { return self.close(cx, conn) };
         stream.open_questions -= 1;

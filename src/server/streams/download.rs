@@ -10,7 +10,7 @@ use log::Level;
 
 use crate::api::memory::state_bytes;
 use crate::api::operator::archive_stream::ArchiveStream;
-use crate::api::shares;
+use crate::api::portions;
 use crate::api::stream_error;
 use crate::base::metric::Id;
 use crate::base::progress::extended;
@@ -82,7 +82,7 @@ impl ServedStreams {
         let others = downloads.filter(|download| download.is_exempt).count();
         let is_exempt = others < EXEMPT_MAX;
         // Writes can turn the version of the state that a slow download holds into a whole copy.
-        let copies = shares::DATA.of(cx.settings.memory_bytes) / state_bytes(&cx.current_state.load()).max(1);
+        let copies = portions::DATA.of(cx.settings.memory_bytes) / state_bytes(&cx.current_state.load()).max(1);
         if rest.is_some() && others >= copies.clamp(1, EXEMPT_MAX) {
             let text = format!("too many other snapshots are being saved ({others}): try again later");
             return self.send_last(cx, key, stream_error::response(429, &text).into());

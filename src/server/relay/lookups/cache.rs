@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::shares;
+use crate::api::portions;
 use crate::base::time::{Instant, WallTime};
 use crate::wire::body::catalog::Endpoints;
 
@@ -81,7 +81,7 @@ impl Cache {
         current_at: Option<Instant>,
         memory_bytes: usize,
     ) -> bool {
-        let most_bytes = BYTES_MAX.min(shares::LOOKUPS.of(memory_bytes));
+        let most_bytes = BYTES_MAX.min(portions::LOOKUPS.of(memory_bytes));
         let (key, index) = (request.key, listing.meta.index);
         let is_newer = |old: &Entry| old.index > index && current_at.is_none_or(|at| at <= old.stored_at);
         if self.entries.get(&key).is_some_and(is_newer) {

@@ -16,9 +16,10 @@ use crate::rig::{seeds, try_all};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The follower whose disk fills up, the time at which it rejoins its cluster, and the time at which it has space again.
+/// By then the leader no longer keeps the log for it.
 const FULL_HOST: usize = 2;
 const REJOINS_AT: Instant = Instant::from_nanos(25_000_000_000);
-const FREED_AT: Instant = Instant::from_nanos(31_000_000_000);
+const FREED_AT: Instant = Instant::from_nanos(155_000_000_000);
 
 /// Returns three servers without random faults, and with no client but the administrator.
 fn idle(usual: Options) -> Options {
@@ -50,7 +51,7 @@ fn applied_index(world: &World, host: usize) -> u64 {
 }
 
 fn with_full_follower(seed: u64) -> Options {
-    let writing = Options { sessions: 3, snapshot_entries: 8, ..idle(Options::cluster(seed)) };
+    let writing = Options { sessions: 3, snapshot_entries: 8, busy: 170 * SECOND, ..idle(Options::cluster(seed)) };
     writing.with_full_disk(FULL_HOST, Instant::ZERO + 20 * SECOND, FREED_AT)
 }
 

@@ -13,6 +13,8 @@ use crate::wire::entry::Entry;
 
 /// Encoded bytes of all waiting proposals together; one more is rejected.
 pub(crate) const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
+/// Size of the largest proposal that may exceed that limit a little.
+const SMALL_BYTES: usize = 1024;
 
 /// The waiting proposals.
 pub(crate) struct Proposals {
@@ -52,7 +54,9 @@ impl Proposals {
         if self.by_place.len() + more >= self.max_waiting {
             return Some(format!("too many writes wait to be agreed on (limit {})", self.max_waiting));
         }
-        if self.bytes + more_bytes + bytes > self.max_bytes {
+        // Large writes must leave room for renewals and heartbeats.
+        let reserve = if bytes <= SMALL_BYTES { self.max_bytes / 16 } else { 0 };
+        if self.bytes + more_bytes + bytes > self.max_bytes + reserve {
             return Some(format!("the writes that wait to be agreed on are over {} bytes", self.max_bytes));
         }
         None
@@ -209,6 +213,7 @@ mod tests {
         assert_eq!(proposals.refuse(MAX_WAITING_BYTES - 20, 0, 0), None);
         assert!(proposals.refuse(MAX_WAITING_BYTES - 19, 0, 0).is_some());
         assert!(proposals.refuse(MAX_WAITING_BYTES - 20, 0, 1).is_some());
-        assert!(Proposals::new(3, 100).refuse(101, 0, 0).is_some());
+        assert_eq!(proposals.refuse(SMALL_BYTES, 0, MAX_WAITING_BYTES), None);
+        assert!(Proposals::new(3, 100).refuse(107, 0, 0).is_some());
     }
 }

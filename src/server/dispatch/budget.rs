@@ -66,8 +66,12 @@ impl Server {
     pub(super) fn has_room_for_conn(&self, listener: Listener, peer: SocketAddr) -> bool {
         let (count, (of_clients, all)) = (self.connection_count(), connection_limits(self.settings.memory_bytes));
         let is_server = || {
-            let mut addresses = self.ctx.servers.iter().filter_map(|it| it.rpc_addr.parse::<SocketAddr>().ok());
-            listener == Listener::Rpc && addresses.any(|it| it.ip().to_canonical() == peer.ip().to_canonical())
+            let advertised = self.ctx.servers.iter().filter_map(|it| it.rpc_addr.parse::<SocketAddr>().ok());
+            // A server that advertises a host name is known by the link to it.
+            let links = self.peers.machine.links.usable().into_iter();
+            let linked = links.filter_map(|conn| self.conns.peer_of(conn).parse::<SocketAddr>().ok());
+            listener == Listener::Rpc
+                && advertised.chain(linked).any(|it| it.ip().to_canonical() == peer.ip().to_canonical())
         };
         count < of_clients || (count < all && (listener == Listener::Local || is_localhost(peer.ip()) || is_server()))
     }

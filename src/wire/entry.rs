@@ -1,6 +1,8 @@
 //! Log entries: the leader's time, the client session that wrote the entry, and the command.
 //!
 //! Entries are versioned msgpack arrays. A reader skips fields that a later version has appended.
+//!
+//! The file is long because one table has all commands, whose tags must be consecutive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -26,6 +26,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-64", 64),
     ("command-66", 66),
     ("command-67", 67),
+    ("command-73", 73),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -8,6 +8,8 @@
 //!
 //! Never record a release again with a later build. Add new commands at the end of [`entries`], so that the logs of
 //! earlier releases remain prefixes of it.
+//!
+//! The program is one long file so that it can be copied.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,6 +1,7 @@
 //! Estimates of memory, by which a server keeps its state and its largest replies within `limits.memory`.
 
 use crate::state::State;
+use crate::wire::class::{ErrorKind, with_status};
 
 use super::answer::{HandlerError, coded};
 use super::{Ctx, portions};
@@ -48,7 +49,8 @@ impl ListLimit {
             return Ok(());
         }
         if bytes <= list_bytes_max(ctx.memory_bytes, state_bytes(state)) / 8 * 7 {
-            return Err(coded(503, "no memory to spare: a snapshot or many connections take it; try again later"));
+            let text = "no memory to spare: a snapshot or many connections take it; try again later, or a shorter list";
+            return Err(HandlerError::new(ErrorKind::OverBudget, with_status(503, text)));
         }
         let mib = self.0 >> 20;
         Err(coded(
@@ -57,5 +59,18 @@ impl ListLimit {
                 "the list is too large, limits.memory allows {mib} MiB: use a longer prefix, a filter or pages"
             ),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::tests::World;
+
+    #[test]
+    fn a_list_that_only_a_snapshot_crowds_out_is_a_refusal_to_retry() {
+        let ctx = Ctx { memory_bytes: 512 << 20, taken_bytes: 384 << 20, ..World::new().ctx };
+        let refusal = ListLimit::new().check(20 << 20, &State::new(), &ctx);
+        assert!(matches!(refusal, Err(HandlerError::Text(ErrorKind::OverBudget, _))));
     }
 }

@@ -27,15 +27,17 @@ impl StateMemory {
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
-        let allowed = if self.cause.take().is_some() { most - most / 20 } else { most };
+        let resumes_at = most - most / 20;
+        let allowed = if self.cause.take().is_some() { resumes_at } else { most };
         self.unmeasured_bytes = 0;
         if bytes <= allowed {
             return None;
         }
         let cause = format!(
-            "the data takes about {} MiB of memory, and {} MiB, 3/8 of limits.memory at server {server}, is the most",
+            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory at server {server}, and \
+             must shrink to {} MiB",
             bytes >> 20,
-            most >> 20
+            resumes_at >> 20
         );
         let effect = if ctx.is_leader { "; only deletions, lock renewals and heartbeats go on" } else { "" };
         let cause = format!("{}{effect}", self.cause.insert(cause));

@@ -1,7 +1,7 @@
 //! The streaming calls being served: event streams, log monitors, uploads, and bridges to a node or another server.
 //!
 //! This module works on the connections directly, and asks the server for everything else through actions.
-//! It is long because it has every step that tells all kinds of stream apart.
+//! The file is long because it has every step that tells all kinds of stream apart.
 
 mod backlog;
 mod bridge;

@@ -31,7 +31,7 @@ const OPEN_MAX: Duration = Duration::from_secs(25);
 pub(super) enum Verdict {
     Few,
     Mass,
-    /// It depends on agents whose next heartbeat is not due yet.
+    /// The number depends on agents whose next heartbeat is not due yet.
     Open,
 }
 

@@ -54,7 +54,7 @@ pub(in crate::server) enum CallStep {
     Answer(Result<Vec<u8>, String>, Option<String>),
 }
 
-/// What is known about a caller without asking the servers.
+/// The facts about a caller that the agent has without asking the servers.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct Source {
     pub(in crate::server) is_loopback: bool,

@@ -34,7 +34,7 @@ await() {
 
 # --- a root of Debian ------------------------------------------------------------------------------------------------
 
-in_root=systemd,systemd-sysv,iproute2,procps,netcat-openbsd,ncat,curl,openssl,man-db,jq,gzip,libpq5
+in_root=systemd,systemd-sysv,iproute2,procps,netcat-openbsd,ncat,curl,openssl,man-db,jq,gzip,libpq5,bind9-dnsutils
 
 # kept_root: the path of an archive in $cache with a minimal Debian of the release that this machine has.
 kept_root() {

@@ -383,7 +383,7 @@ mod tests {
         let (mut flags, mut names) = (BTreeSet::new(), BTreeSet::new());
         for line in page.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();
-            for pair in words.windows(2).filter(|pair| pair[0] == "Fl") {
+            for pair in words.windows(2).filter(|pair| matches!(pair[0], "Fl" | ".Fl")) {
                 flags.extend(pair[1].strip_prefix('-').map(str::to_owned));
             }
             let is_command = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());

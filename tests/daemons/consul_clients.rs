@@ -1,6 +1,8 @@
 //! Configurations and habits that were made for Consul: unclean paths, the wrong port, sessions without a TTL, large
 //! values, and the command line of `consul kv`.
 
+use std::process::{Command, Stdio};
+
 use crate::rig::consul::{Consul, LISTEN, index_of};
 use crate::rig::{Daemon, HttpClient, Setup, eventually, json};
 
@@ -8,6 +10,38 @@ fn start(more: &str) -> (Daemon, Consul) {
     let daemon = Daemon::start(&format!("{LISTEN}{more}"));
     let consul = Consul::of(&daemon).ready();
     (daemon, consul)
+}
+
+/// Runs `holdfast kv` on a pseudo-terminal, and returns what that shows.
+fn typed(daemon: &Daemon, line: &str) -> String {
+    let mut script = Command::new("script");
+    script.args(["-qec", &format!("\"$hf\" --address {} kv {line}", daemon.rpc), "/dev/null"]).stdin(Stdio::null());
+    let output = script.env("hf", env!("CARGO_BIN_EXE_holdfast")).env("SHELL", "/bin/sh").output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_script_gets_no_guess_and_no_warning_from_kv() {
+    let (daemon, consul) = start("");
+    let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
+    assert!(consul.put("app/a", "hi") && consul.put(&format!("lock?acquire={}", consul.session("")), ""));
+    for key in ["/app/a", "app//a", "app"] {
+        assert_eq!(kv(&format!("get {key}")).failed(1), format!("holdfast: there is no key {key:?}\n"));
+    }
+    assert_eq!([kv("list /app").ok(), kv("export /app").ok()], ["", "[]\n"]);
+    kv("put new").failed(2);
+    assert!(consul.entry("new").is_null());
+    for (line, start) in [
+        ("put a//b -", "Wrote a//b, "),
+        ("put lock v", "Wrote lock, "),
+        ("delete lock", "Deleted lock, "),
+        ("delete none", "Deleted none, "),
+        ("delete --recurse /app", "Deleted the keys under /app, "),
+    ] {
+        assert!(kv(line).ok().starts_with(start), "{line}");
+    }
+    assert_eq!(kv("delete --json none").json().as_object().unwrap().len(), 2);
+    assert_eq!(kv("sessions --json").json()[0].get("node_id"), None);
 }
 
 #[test]
@@ -82,16 +116,18 @@ fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
     kv("put -base64 -cas -modify-index=0 app/a aGk=").ok();
     kv("delete /app/a").ok();
-    kv("put app/empty").ok();
+    assert!(typed(&daemon, "put app/a").contains("VALUE is missing"));
+    assert!(typed(&daemon, "put app/empty").starts_with("Wrote app/empty"));
     kv("put app/a").failed(2);
     kv("get").failed(2);
     assert!(!kv("put app/a @hunter2").failed(2).contains("hunter2"));
     assert_eq!(["delete -recurse /", "delete -recurse /app"].map(|line| kv(line).status), [Some(0); 2]);
-    assert!(kv("delete app").ok().contains("Nothing was deleted"));
+    assert!(typed(&daemon, "delete app").contains("Nothing was deleted"));
     assert!(kv(r#"import --dry-run [{"key":"app/a","value":""}]"#).ok().starts_with("differs  app/a\n"));
     assert_eq!(kv("get -recurse").ok(), "app/a:hi\napp/empty:\n");
     assert_eq!(kv("get -keys").ok(), "app/\n");
-    assert_eq!(kv("get /app//a").ok(), "hi");
+    assert_eq!(typed(&daemon, "get /app//a"), "hi\r\n");
+    assert_eq!(typed(&daemon, "list /app/e"), "app/empty\r\n");
     let file = daemon.setup.folder().join("keys.json").display().to_string();
     kv(&format!("export --out {file} app")).ok();
     kv(&format!("export --out {file} none")).failed(1);

@@ -67,7 +67,8 @@ pub enum KvCommand {
         /// The key
         #[arg(value_name = "KEY")]
         key: String,
-        /// The value, @FILE for the content of a file, or "-" for standard input; optional for a new key or a lock
+        /// The value, @FILE for the content of a file, or "-" for standard input; optional for a lock, and at a terminal
+        /// for a new key
         #[arg(value_name = "VALUE", default_value = NO_VALUE, hide_default_value = true, allow_negative_numbers = true)]
         value: String,
     },

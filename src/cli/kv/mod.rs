@@ -1,4 +1,7 @@
 //! `holdfast kv`: reads, writes, exports and imports Consul's keys, and lists their sessions.
+//!
+//! Only a person at a terminal gets questions, warnings and a guess at the key that was meant. A script acts on exactly
+//! the key that it names, since `/a` may be what is left of `$FOLDER/a`.
 
 pub(super) mod flags;
 mod read;
@@ -14,6 +17,7 @@ use crate::cli::args::KvCommand;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure, output};
+use crate::console::log_line;
 use crate::wire::body::kv::{KvOperation, KvSessionReadRequest, KvSessionRequest, KvSessionStub, KvSessionsResponse};
 use crate::wire::body::query::{GenericRequest, GenericResponse};
 use crate::wire::entry::kv::KvVerb;
@@ -27,7 +31,6 @@ use self::read::{Format, resolve_key, resolve_prefix};
 /// Fails if a call fails, a condition does not hold, or the input is invalid.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -> Result<Exit, Failure> {
     let prefix_of = |typed: &Option<String>| resolve_prefix(context, typed.as_deref().unwrap_or_default());
-    // A script writes the key that it names: `/a` may be what is left of `$FOLDER/a`.
     let target_of =
         |typed: &str, yes: bool| if asks(context, yes) { resolve_key(context, typed) } else { Ok(typed.to_owned()) };
     match command {
@@ -46,7 +49,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
             PrivateFile::create(file)?.write_and_keep(&bytes).map(|()| Exit::Done)
         }
         KvCommand::Put { check_index, flags, base64, acquire, session, yes, key, value, .. } => {
-            let value = write::value_of(value, *base64)?;
+            let value = write::value_of(context, value, *base64)?;
             let verb = match (session, check_index) {
                 (Some(_), _) if *acquire => KvVerb::Lock,
                 (Some(_), _) => KvVerb::Unlock,
@@ -86,9 +89,25 @@ fn operation(verb: KvVerb, key: &str, index: Option<u64>) -> KvOperation {
     KvOperation { verb, key, index: index.unwrap_or(0), ..KvOperation::default() }
 }
 
-/// Whether a person is there to be asked: none of the three standard streams is redirected.
+/// Whether a person has typed the command: none of the three standard streams is redirected.
+fn is_interactive(context: &Context) -> bool {
+    context.is_terminal && shows_hints(context) && io::stdin().is_terminal()
+}
+
+/// Whether a person is there to be asked.
 fn asks(context: &Context, yes: bool) -> bool {
-    !yes && !context.json && context.is_terminal && io::stdin().is_terminal() && io::stderr().is_terminal()
+    !yes && is_interactive(context)
+}
+
+/// Whether a person reads standard error. Cron would mail every warning.
+fn shows_hints(context: &Context) -> bool {
+    !context.json && io::stderr().is_terminal()
+}
+
+fn warn(context: &Context, text: &str) {
+    if shows_hints(context) {
+        log_line(&format!("warning: {text}"));
+    }
 }
 
 /// Asks a question on the terminal, and fails unless the answer is yes.
@@ -109,12 +128,15 @@ fn sessions(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
     let reply: KvSessionsResponse = context.client().call("Holdfast.KVSessionList", &request)?;
     let to_json = |session: &KvSessionStub| {
-        json!({
+        let mut row = json!({
             "id": &*session.id, "name": session.name, "node": session.node, "owner": &*session.owner,
             "ttl": session.ttl, "deadline": time(session.deadline), "behavior": session.behavior,
             "lock_delay": go_duration_text(session.lock_delay), "held_keys": session.held_keys,
-            "node_id": session.node_id.as_deref(),
-        })
+        });
+        if let Some(id) = session.node_id.as_deref() {
+            row["node_id"] = id.into();
+        }
+        row
     };
     let head = ["ID", "Name", "Node", "Owner", "TTL", "Expires", "Behavior", "Lock delay", "Keys"];
     context.print_list(out, &reply.sessions, to_json, head, |session| {

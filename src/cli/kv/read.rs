@@ -12,6 +12,8 @@ use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadRespons
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::ErrorKind;
 
+use super::{is_interactive, shows_hints};
+
 /// Number of keys that one call lists.
 const PAGE_KEYS: i32 = 10_000;
 
@@ -43,9 +45,10 @@ pub(super) fn has_keys(context: &Context, prefix: &str) -> Result<bool, Error> {
     Ok(!context.client().call::<_, KvReadResponse>("Holdfast.KVList", &request)?.keys.is_empty())
 }
 
-/// Removes a leading slash as `consul kv` does, unless the key is stored with it.
+/// At a terminal, removes a leading slash as `consul kv` does, unless the key is stored with it.
 pub(super) fn resolve_key(context: &Context, typed: &str) -> Result<String, Error> {
-    let Some(rest) = typed.strip_prefix('/').filter(|rest| !rest.is_empty()) else { return Ok(typed.to_owned()) };
+    let rest = typed.strip_prefix('/').filter(|rest| !rest.is_empty() && is_interactive(context));
+    let Some(rest) = rest else { return Ok(typed.to_owned()) };
     let is_stored = match read(context, typed) {
         Ok(entry) => entry.is_some(),
         // Only a stored value can lack its keyring key.
@@ -59,20 +62,25 @@ pub(super) fn resolve_key(context: &Context, typed: &str) -> Result<String, Erro
 /// Like [`resolve_key`], for a prefix. The result may be empty.
 pub(super) fn resolve_prefix(context: &Context, typed: &str) -> Result<String, Error> {
     Ok(match typed.strip_prefix('/') {
-        Some(rest) if !has_keys(context, typed)? => rest.to_owned(),
+        Some(rest) if is_interactive(context) && !has_keys(context, typed)? => rest.to_owned(),
         _ => typed.to_owned(),
     })
 }
 
-/// Returns the message for a missing key, with a hint if it is a folder.
+/// Returns the message for a missing key, with a hint if it is a folder or begins with a slash.
 pub(super) fn missing(context: &Context, key: &str) -> String {
-    let is_folder = has_keys(context, &format!("{}/", key.trim_end_matches(['/', '*']))).unwrap_or(false);
-    format!("there is no key {key:?}{}", if is_folder { "; for the keys under a prefix, use --recurse" } else { "" })
+    let is_folder = || has_keys(context, &format!("{}/", key.trim_end_matches(['/', '*']))).unwrap_or(false);
+    let hint = match shows_hints(context) {
+        true if is_folder() => "; for the keys under a prefix, use --recurse",
+        true if key.starts_with('/') => "; omit the leading slash",
+        _ => "",
+    };
+    format!("there is no key {key:?}{hint}")
 }
 
 pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: Format) -> Result<Exit, Failure> {
     let mut key = resolve_key(context, typed)?;
-    if key.contains("//") && peek(context, &key)?.is_none() {
+    if key.contains("//") && is_interactive(context) && peek(context, &key)?.is_none() {
         key = key.split_inclusive('/').filter(|part| *part != "/").collect();
     }
     let entry = read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key)))?;

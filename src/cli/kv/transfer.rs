@@ -22,7 +22,7 @@ use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
 
 use super::read::pages;
-use super::{confirm, keys, operation};
+use super::{confirm, keys, operation, warn};
 
 /// Writes one entry per line. The list is closed last, so the output of a failed export is not valid JSON.
 pub(super) fn export(
@@ -60,7 +60,7 @@ pub(super) fn export(
             file.keep()?;
             context.print(out, &json!({ "keys": count }), &format!("Exported {}", keys(count)))?;
         }
-        (None, 0) => log_line(&format!("warning: {nothing}")),
+        (None, 0) => warn(context, &nothing),
         (None, _) => {}
     }
     Ok(Exit::Done)

@@ -5,20 +5,18 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
 
 use crate::cli::args::NO_VALUE;
 use crate::cli::{Context, Exit, Failure, output, read_bytes};
-use crate::console::log_line;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
 
 use super::read::{has_keys, missing, pages, peek, resolve_prefix};
-use super::{confirm, keys, operation};
+use super::{confirm, keys, operation, shows_hints, warn};
 
 /// Returns the bytes that the argument VALUE stands for, or `None` if it was left out.
-pub(super) fn value_of(typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, Failure> {
+pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, Failure> {
     let bytes = match typed.strip_prefix('@').or((typed == "-").then_some(typed)) {
         None if typed == NO_VALUE => return Ok(None),
         None => typed.into(),
@@ -31,7 +29,7 @@ pub(super) fn value_of(typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, 
     };
     if bytes.is_empty() && !typed.is_empty() {
         // The command that should have produced the value may have failed.
-        log_line("warning: the input for the value is empty");
+        warn(context, "the input for the value is empty");
     }
     if !is_base64 {
         return Ok(Some(bytes));
@@ -56,13 +54,13 @@ fn apply(context: &Context, op: KvOperation) -> Result<u64, Failure> {
 }
 
 /// Asks or warns before a change to a key that a session holds.
-fn check_holder(stored: Option<&KvEntry>, action: &str, asks: bool) -> Result<(), Failure> {
+fn check_holder(context: &Context, stored: Option<&KvEntry>, action: &str, asks: bool) -> Result<(), Failure> {
     let Some(KvEntry { key, session: Some(id), .. }) = stored else { return Ok(()) };
     let text = format!("{key:?} is a lock that the Consul session {} holds", output::clean(id));
     if asks {
         return confirm(&format!("{text}. {action} it?"));
     }
-    log_line(&format!("warning: {text}"));
+    warn(context, &text);
     Ok(())
 }
 
@@ -74,25 +72,28 @@ pub(super) fn put(
     asks: bool,
 ) -> Result<Exit, Failure> {
     let (key, is_plain) = (op.key.clone(), op.verb == KvVerb::Set.as_word());
-    if op.session.is_empty() {
+    // The value may be missing because a shell variable is not set.
+    if value.is_none() && op.session.is_empty() && !asks {
+        return Err(Failure::Usage("VALUE is missing; for an empty value, write \"\"".to_owned()));
+    }
+    if op.session.is_empty() && shows_hints(context) {
         let stored = peek(context, &key)?;
-        // The value may be missing because a shell variable is not set.
         if value.is_none() && stored.as_ref().is_some_and(|entry| !entry.value.0.is_empty()) {
             return Err(Failure::Usage(format!("VALUE is missing; to erase the value of {key:?}, write \"\"")));
         }
-        check_holder(stored.as_ref(), "Overwrite", asks)?;
+        check_holder(context, stored.as_ref(), "Overwrite", asks)?;
         if value.is_none() && is_plain {
             (op.verb, op.index) = (KvVerb::Cas.as_word().to_owned(), stored.map_or(0, |entry| entry.modify_index));
         }
     }
     if key.contains("//") {
-        log_line(&format!("warning: {key:?} has a doubled slash, and differs from the key without it"));
+        warn(context, &format!("{key:?} has a doubled slash, and differs from the key without it"));
     }
     let index = apply(context, KvOperation { value: Bytes(value.unwrap_or_default()), ..op })?;
     context.done(out, "Wrote", &key, index)
 }
 
-/// Deletes one key, and says whether it was there.
+/// Deletes one key, and tells a person if it was not there.
 pub(super) fn delete(
     context: &Context,
     out: &mut dyn Write,
@@ -100,35 +101,27 @@ pub(super) fn delete(
     check_index: Option<u64>,
     asks: bool,
 ) -> Result<Exit, Failure> {
-    let stored = peek(context, key)?;
-    check_holder(stored.as_ref(), "Delete", asks)?;
-    let result = |index: u64, removed: bool| json!({ "name": key, "index": index, "removed": removed });
-    // A deletion at index 0 succeeds only if the key is missing, and needs no permission to read.
-    if stored.is_none()
-        && let KvWriteResponse { applied: true, meta, .. } = attempt(context, operation(KvVerb::DeleteCas, key, None))?
-    {
-        return context.print(
-            out,
-            &result(meta.index, false),
-            &format!("Nothing was deleted: {}", missing(context, key)),
-        );
+    if shows_hints(context) {
+        let stored = peek(context, key)?;
+        check_holder(context, stored.as_ref(), "Delete", asks)?;
+        // A deletion at index 0 succeeds only if the key is missing, and needs no permission to read.
+        if asks && stored.is_none() && attempt(context, operation(KvVerb::DeleteCas, key, None))?.applied {
+            writeln!(out, "Nothing was deleted: {}", missing(context, key))?;
+            return Ok(Exit::Done);
+        }
     }
     let verb = if check_index.is_some() { KvVerb::DeleteCas } else { KvVerb::Delete };
     let index = apply(context, operation(verb, key, check_index))?;
-    context.print(out, &result(index, true), &format!("Deleted {}, index {index}", output::clean(key)))
+    context.done(out, "Deleted", key, index)
 }
 
 pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, asks: bool) -> Result<Exit, Failure> {
-    let prefix = resolve_prefix(context, typed)?;
-    // In a script, `/app` may be what is left of `$FOLDER/app`, or an earlier run may have deleted the keys under it.
-    let keeps_slash = !asks && prefix != typed;
-    let prefix = if keeps_slash { typed.to_owned() } else { prefix };
+    let prefix = if asks { resolve_prefix(context, typed)? } else { typed.to_owned() };
     if asks {
         confirm(&question(context, &prefix)?)?;
-    } else if keeps_slash {
-        log_line(&format!("warning: no key that the token may list begins with {prefix:?}; omit the leading slash"));
-    } else if !has_keys(context, &prefix)? {
-        log_line(&format!("warning: no key that the token may list begins with {prefix:?}"));
+    } else if shows_hints(context) && has_keys(context, &prefix) == Ok(false) {
+        let hint = if prefix.starts_with('/') { "; omit the leading slash" } else { "" };
+        warn(context, &format!("no key that the token may list begins with {prefix:?}{hint}"));
     }
     let index = apply(context, operation(KvVerb::DeleteTree, &prefix, None))?;
     context.done(out, "Deleted the keys under", &prefix, index)

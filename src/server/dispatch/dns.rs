@@ -7,11 +7,32 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
-use crate::server::dns::Client;
+use crate::server::dns::{Client, NewToken};
+use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
 
 impl Server {
+    /// Takes the token of a reload. Only the replacement of one token by another waits for the servers' verdict.
+    pub(super) fn reload_dns_token(&mut self, now: Instant, token: Token) {
+        if token.0.is_empty() || self.settings.dns_token.0.is_empty() {
+            self.settings.dns_token = token.clone();
+        }
+        if let Some(id) = self.dns.new_token.take().and_then(|new| new.call) {
+            self.abandon(now, id);
+        }
+        self.dns.new_token = (token != self.settings.dns_token).then(|| NewToken::new(token));
+        self.check_dns_token(now);
+    }
+
+    fn check_dns_token(&mut self, now: Instant) {
+        let Some(new) = &mut self.dns.new_token else { return };
+        if let Some(id) = new.begin_check(context!(self, now)) {
+            self.route_call(now, id);
+        }
+    }
+
     pub(super) fn on_dns_message(&mut self, now: Instant, client: Client, bytes: &[u8]) {
+        self.check_dns_token(now);
         if let Some(id) = self.dns.on_message(context!(self, now), client, bytes) {
             self.watch_lookup(now, id);
             self.route_call(now, id);
@@ -27,8 +48,16 @@ impl Server {
         }
     }
 
-    /// Handles the answer to a read of the DNS port.
+    /// Handles the answer to a read of the DNS port, or to the check of its new token.
     pub(super) fn on_dns_read(&mut self, now: Instant, id: CallId, result: &ReplyResult, kind: ErrorKind) {
+        if let Some(new) = self.dns.new_token.as_mut().filter(|new| new.call == Some(id)) {
+            if !matches!(result, ReplyResult::Body(_)) {
+                return new.on_failure(now, kind.rejects_token());
+            }
+            self.settings.dns_token = new.token.clone();
+            self.dns.new_token = None;
+            return;
+        }
         // A relay has kept or dropped the result already.
         let query = self.dns.query_of(id).filter(|_| self.relay.is_none());
         let body = match result {

@@ -324,7 +324,6 @@ impl Server {
         let verify_tls_names = reload.verify_tls_names;
         let proxies = reload.proxy_protocol_from.as_slice().into();
         self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });
-        self.settings.dns_token = reload.dns_token;
         self.settings.dial_tls = reload.dial_tls;
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);
@@ -340,6 +339,7 @@ impl Server {
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);
         self.reload_keys(now);
+        self.reload_dns_token(now, reload.dns_token);
     }
 
     /// Detects whether the process was stalled since the previous input. Runs before each input is handled.

@@ -6,6 +6,7 @@
 //! instances, and the others end in SERVFAIL.
 
 mod streams;
+mod token;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,8 +24,9 @@ use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
 use crate::wire::body::query::{QueryOptions, RouteFields};
 
 use self::streams::Streams;
+pub(super) use self::token::NewToken;
 use super::context::ServerContext;
-use super::io::{Output, Settings};
+use super::io::{Output, Settings, Token};
 use super::tables::calls::Origin;
 use super::tables::parked::Query;
 use super::usage::Usage;
@@ -63,6 +65,7 @@ struct Read {
 #[derive(Default)]
 pub(super) struct Dns {
     pub(super) streams: Streams,
+    pub(super) new_token: Option<NewToken>,
     reads: BTreeMap<CallId, Read>,
     by_service: BTreeMap<String, CallId>,
     timers: Timers<CallId>,
@@ -81,15 +84,23 @@ fn zone(settings: &Settings) -> Zone<'_> {
 
 /// Returns the read of a service.
 fn query(settings: &Settings, name: String) -> Query {
-    let (region, auth_token) = (settings.region.clone(), settings.dns_token.0.clone());
-    let query = QueryOptions { region, auth_token, ..QueryOptions::default() };
+    let query = options(settings, &settings.dns_token);
     let body =
         CatalogRequest { view: view::ENDPOINTS.to_owned(), name, query, ..CatalogRequest::default() }.to_sparse();
+    own_call(settings, CATALOG, body)
+}
+
+fn options(settings: &Settings, token: &Token) -> QueryOptions {
+    QueryOptions { region: settings.region.clone(), auth_token: token.0.clone(), ..QueryOptions::default() }
+}
+
+/// Returns a call that the DNS port makes.
+fn own_call(settings: &Settings, method: &str, body: Arc<[u8]>) -> Query {
     // The process reads for itself, so `tls.verify_https_client` does not apply. The name proves no role.
     let has_tls = settings.dial_tls.is_some() || settings.certificates.requires_certificate;
     let tls_names = has_tls.then(|| Arc::from(["listen.dns".to_owned()]));
     let caller = Arc::new(Caller { tls_names, ..Caller::at(([0, 0, 0, 0], 0).into()) });
-    Query { method: api::method(CATALOG).expect("the method is in the table"), body, base: 0, caller }
+    Query { method: api::method(method).expect("the method is in the table"), body, base: 0, caller }
 }
 
 impl Dns {
@@ -263,7 +274,7 @@ impl Dns {
             let remedy = "put a token with read-job in consul.namespace into dns.token_file, and reload";
             Condition::degraded("dns_denied", "DNS may not read a service that it was asked for", remedy)
         });
-        stale.into_iter().chain(denied)
+        stale.into_iter().chain(denied).chain(self.new_token.as_ref().and_then(NewToken::fault))
     }
 }
 

@@ -14,10 +14,11 @@ import time
 
 import psutil
 import psycopg2
-from network import HOST, Proxy, reserve_port
+from network import HOST, IS_ISOLATED, Proxy, reserve_port
 from resolver import Resolver
 
 SCOPE = 'main'
+PRIMARY = f'primary.{SCOPE}.service.consul'
 POLICY = f'''namespace "default" {{
   service "{SCOPE}" {{ policy = "write" }}
   variables {{
@@ -73,8 +74,8 @@ class Machine:
         self.home, self.log = cluster.folder / name, cluster.folder / f'{name}.log'
         self.home.mkdir()
         account.own(self.home)
-        self.relay = cluster.relay(f'{name}-relay')
-        self.address, self.resolver = address, Resolver(self.relay.dns, f'primary.{SCOPE}.service.consul')
+        self.relay = cluster.relay(f'{name}-relay', address)
+        self.address, self.resolver = address, Resolver(self.relay.dns, PRIMARY)
         self.rest, self.postgres = reserve_port(self.cleanup), reserve_port(self.cleanup)
         self.config = self.home / 'patroni.yml'
         self.config.write_text(json.dumps(self.settings(cluster.token_with(name, POLICY), is_cut), indent=2))
@@ -95,7 +96,7 @@ class Machine:
             'bootstrap': {'dcs': TIMES, 'initdb': ['no-sync']},
             'postgresql': {
                 'listen': f'{HOST}:{self.postgres}',
-                'connect_address': Proxy(self.postgres, is_cut, self.address).address,
+                'connect_address': Proxy(self.postgres, is_cut, self.address, 5432 if IS_ISOLATED else 0).address,
                 'data_dir': str(self.home / 'data'),
                 'bin_dir': postgres_programs(),
                 'pgpass': str(self.home / 'pgpass'),

@@ -1,10 +1,23 @@
 """Loopback ports, proxies that can drop traffic, and waits with a deadline."""
 import contextlib
+import os
 import socket
+import subprocess
+import sys
 import threading
 import time
 
 HOST = '127.0.0.1'
+# Whether the run has a network of its own, in which each machine can have the ports of DNS and PostgreSQL.
+IS_ISOLATED = 'HOLDFAST_PATRONI_ISOLATED' in os.environ
+
+
+def isolate() -> None:
+    """Runs this program again in a network that has only loopback. Returns if the system does not allow that."""
+    user = [] if os.geteuid() == 0 else ['--map-current-user', '--keep-caps']
+    enter = ['unshare', *user, '--net', '--mount', 'sh', '-c', 'ip link set lo up && exec "$@"', 'sh']
+    if not IS_ISOLATED and subprocess.run([*enter, 'true']).returncode == 0:
+        os.execvpe(enter[0], [*enter, sys.executable, *sys.argv], os.environ | {'HOLDFAST_PATRONI_ISOLATED': '1'})
 
 
 def eventually(what, look, within=90):
@@ -38,9 +51,9 @@ class Connection:
 class Proxy:
     """Forwards connections to a port. While `is_cut(connection)` is true, neither side gets data or an error."""
 
-    def __init__(self, port, is_cut, host=HOST):
+    def __init__(self, port, is_cut, host=HOST, own_port=0):
         self.target, self.is_cut = (HOST, port), is_cut
-        self.listener = socket.create_server((host, 0))
+        self.listener = socket.create_server((host, own_port))
         self.address = f'{host}:{self.listener.getsockname()[1]}'
         threading.Thread(target=self.accept, daemon=True).start()
 

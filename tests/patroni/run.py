@@ -15,8 +15,9 @@ import tempfile
 import time
 import traceback
 
-from machines import RENEWED, SCOPE, TIMES, Account, Machine
-from network import eventually
+from machines import PRIMARY, RENEWED, SCOPE, TIMES, Account, Machine, postgres_programs
+from network import IS_ISOLATED, eventually, isolate
+from resolver import Psql
 from servers import Cluster
 
 FAULTS = int(os.environ.get('HOLDFAST_PATRONI_FAULTS', '3'))
@@ -28,7 +29,7 @@ class Scenario:
 
     def __init__(self, folder, cleanup):
         self.folder, self.cleanup = folder, cleanup
-        self.cluster = self.primary = self.replica = None
+        self.cluster = self.primary = self.replica = self.psql = None
 
     def a_primary_and_a_replica_start(self):
         self.cluster, account = Cluster(self.folder, self.cleanup), Account(self.folder)
@@ -65,6 +66,12 @@ class Scenario:
                 f'writes={len(self.primary.wrote_since(began))} refused={self.primary.refusals - refusals} '
                 f'errors_in_patroni_logs={self.errors() - errors}')
 
+    def psql_finds_the_primary_by_name(self) -> None:
+        eventually('the name of the primary', lambda: self.primary.resolver.first([self.primary.address], 0))
+        self.psql = Psql(f'{postgres_programs()}/psql', PRIMARY, self.primary.address, self.folder)
+        self.cleanup.callback(self.psql.stop.set)
+        assert eventually('psql', lambda: self.psql.reached_since(0))[0] == str(self.primary.postgres), self.psql.runs
+
     def patronictl_switches_over(self):
         began, session = time.monotonic(), self.cluster.entry(LEADER_KEY)['Session']
         self.primary.patronictl('switchover', '--force', '--candidate', self.replica.name)
@@ -77,6 +84,14 @@ class Scenario:
     def dns_follows_the_switchover(self) -> str:
         delay = max(self.until_dns_names(self.primary, machine, 0) for machine in (self.primary, self.replica))
         return f'after_registration={delay:.2f}s'
+
+    def psql_follows_the_switchover(self) -> str:
+        registered, port = self.primary.registered_as_primary(0), str(self.primary.postgres)
+        reached = eventually('a late run of psql', lambda: self.psql.reached_since(registered + 2))
+        self.psql.stop.set()
+        assert set(reached) == {port}, f'2 s after the registration of port {port}, psql reached {reached}'
+        first = next(began for began, result in self.psql.runs if began >= registered and result == port)
+        return f'after_registration={first - registered:.2f}s'
 
     def a_primary_that_is_cut_off_stops_before_its_successor_starts(self):
         old, new = self.primary, self.replica
@@ -160,8 +175,10 @@ class Scenario:
 STEPS = [
     Scenario.a_primary_and_a_replica_start,
     Scenario.faults_of_the_leader_demote_nobody,
+    *([Scenario.psql_finds_the_primary_by_name] if IS_ISOLATED else []),
     Scenario.patronictl_switches_over,
     Scenario.dns_follows_the_switchover,
+    *([Scenario.psql_follows_the_switchover] if IS_ISOLATED else []),
     Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
     Scenario.the_old_primary_registers_again_and_leaves_the_lock_alone,
     Scenario.there_were_never_two_primaries,
@@ -188,6 +205,9 @@ def run(folder, cleanup):
 
 
 def main():
+    isolate()
+    if not IS_ISOLATED:
+        print('SKIP psql by name: it needs ip(8) and namespaces')
     # A time limit ends the run with SIGTERM, and the programs must be stopped then too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit('terminated'))
     with tempfile.TemporaryDirectory(prefix='holdfast-patroni-') as folder, contextlib.ExitStack() as cleanup:

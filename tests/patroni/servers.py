@@ -6,7 +6,7 @@ import urllib.error
 import urllib.request
 
 import psutil
-from network import HOST, Proxy, eventually, reserve_port
+from network import HOST, IS_ISOLATED, Proxy, eventually, reserve_port
 
 # Proxies named in the environment must not get loopback requests.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -26,14 +26,15 @@ class Daemon:
 
     def __init__(self, name, folder, cleanup):
         self.name, self.folder, self.cleanup = name, folder, cleanup
-        self.rpc, self.http, self.consul, self.dns = (reserve_port(cleanup) for _ in range(4))
+        self.rpc, self.http, self.consul = (reserve_port(cleanup) for _ in range(3))
+        self.dns = (HOST, reserve_port(cleanup))
         self.config = folder / f'{name}.toml'
         self.process = None
 
     def configure(self, lines):
         self.config.write_text(f'name = "{self.name}"\n{lines}\n[listen]\nrpc = "{HOST}:{self.rpc}"\n'
                                f'http = "{HOST}:{self.http}"\nconsul = "{HOST}:{self.consul}"\n'
-                               f'dns = "{HOST}:{self.dns}"\n')
+                               f'dns = "{self.dns[0]}:{self.dns[1]}"\n')
 
     def start(self):
         with open(self.folder / f'{self.name}.log', 'ab') as log:
@@ -125,12 +126,14 @@ class Cluster:
         self.api('PUT', f'/v1/acl/policy/{name}', {'Name': name, 'Rules': rules})
         return self.api('PUT', '/v1/acl/token', {'Name': name, 'Type': 'client', 'Policies': [name]})['SecretID']
 
-    def relay(self, name):
+    def relay(self, name, address):
         """Starts a node agent with a token that may only look up services."""
         token = self.folder / f'{name}.token'
         token.touch(0o600)
         token.write_text(self.token_with(name, 'namespace "default" { capabilities = ["read-job"] }'))
         relay = Daemon(name, self.folder, self.cleanup)
+        if IS_ISOLATED:
+            relay.dns = (address, 53)
         relay.configure(f'role = "relay"\n[relay]\nservers = {json.dumps(list(self.servers))}\ntoken_file = "{token}"'
                         f'\n[dns]\ntoken_file = "{token}"\n[node]\nenabled = true\nstate_dir = "{self.folder / name}"')
         relay.start()

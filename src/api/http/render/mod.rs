@@ -115,6 +115,9 @@ pub(super) const DURATION_STRINGS: JsonStyle = JsonStyle { durations: &["TTL", "
 const NODES: JsonStyle =
     JsonStyle { omitted: &["Attributes", "NodeResources", "ReservedResources"], ..JsonStyle::PUBLIC };
 
+/// JSON style of Consul's keys: a value is always in base64.
+const KV_ENTRIES: JsonStyle = JsonStyle { bytes: &["Value"], ..JsonStyle::PUBLIC };
+
 /// Renders the reply of a successful call. For `warning`, see [`super::render_warned`].
 ///
 /// # Errors
@@ -257,6 +260,7 @@ fn style_of(field: &str) -> JsonStyle {
     match field {
         "Lock" | "Locks" | "Sessions" => DURATION_STRINGS,
         "Nodes" => NODES,
+        "Entries" => KV_ENTRIES,
         "Allocs" | "Allocations" => nomad::ALLOCATIONS,
         "Jobs" => nomad::JOBS,
         _ => JsonStyle::PUBLIC,

@@ -7,6 +7,7 @@
 mod acl;
 mod agent;
 mod check_and_set;
+mod consul;
 mod jobs;
 mod nearest;
 mod nodes;

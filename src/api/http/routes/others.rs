@@ -6,7 +6,7 @@ use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
 use super::{PlanResult, Route, RouteRequest};
-use super::{agent, check_and_set, nodes, services, sessions, vars};
+use super::{agent, check_and_set, consul, nodes, services, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
@@ -41,6 +41,10 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "session/:/outcome/:", plan: sessions::outcome },
     Route { pattern: "sessions", plan: |ask| ask.get("Session.List", Rendering::List("Sessions")) },
     Route { pattern: "sessions/:", plan: sessions::close_any },
+    Route { pattern: "consul/keys", plan: consul::keys },
+    Route { pattern: "consul/key", plan: consul::key },
+    Route { pattern: "consul/sessions", plan: consul::sessions },
+    Route { pattern: "consul/session/:", plan: consul::destroy_session },
 ];
 
 /// Outside `/v1`.

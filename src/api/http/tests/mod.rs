@@ -4,6 +4,7 @@ mod acl;
 mod agent;
 mod check_and_set;
 mod common;
+mod consul;
 mod guards;
 mod nodes;
 mod nomad;
@@ -177,8 +178,16 @@ pub(super) fn meta() -> crate::wire::body::query::QueryMeta {
     }
 }
 
-const ALL_CALLS: &[&[Row]] =
-    &[acl::CALLS, check_and_set::CALLS, agent::CALLS, nodes::CALLS, operator::CALLS, sessions::CALLS, vars::CALLS];
+const ALL_CALLS: &[&[Row]] = &[
+    acl::CALLS,
+    check_and_set::CALLS,
+    agent::CALLS,
+    consul::CALLS,
+    nodes::CALLS,
+    operator::CALLS,
+    sessions::CALLS,
+    vars::CALLS,
+];
 
 /// Methods without an HTTP route: those that only servers, nodes and RPC clients call, and those that are not served.
 const NOT_OVER_HTTP: &[&str] = &[
@@ -215,15 +224,11 @@ const NOT_OVER_HTTP: &[&str] = &[
     "FileSystem.Stat",
     "FileSystem.Stream",
     "Holdfast.Drain",
-    // Only the Consul listener has paths for these two and the `KV` methods.
+    // Only the Consul listener has paths for these two and these `KV` methods.
     "Holdfast.AgentService",
     "Holdfast.Catalog",
     "Holdfast.KVApply",
-    "Holdfast.KVList",
-    "Holdfast.KVRead",
     "Holdfast.KVSessionCreate",
-    "Holdfast.KVSessionDestroy",
-    "Holdfast.KVSessionList",
     "Holdfast.KVSessionNode",
     "Holdfast.KVSessionRead",
     "Holdfast.KVSessionRenew",

@@ -152,7 +152,7 @@ def stale_policy_editor(page, server):
     page.click('dialog button', 'Delete')
     page.see('Policies')
     assert 'raced' not in [one['Name'] for one in server.api('GET', '/v1/acl/policies')]
-    return [answer('/v1/holdfast/policy/raced', 409)]
+    return [answer('/v1/holdfast/policy/raced', 409), answer('/v1/acl/policy/raced', 404)]
 
 
 TESTS = [namespace_in_address, superfluous_slashes, line_endings, stale_dialogs, new_policy_replaces_none,

@@ -27,13 +27,15 @@ def eventually(what, look, within=90):
 class Server:
     """A holdfastd and its HTTP API. A `member` of a cluster of three is given as its name and the addresses to join."""
 
-    def __init__(self, acl=False, addresses=('127.0.0.1:0', '127.0.0.1:0'), member=None):
+    def __init__(self, acl=False, addresses=('127.0.0.1:0', '127.0.0.1:0'), member=None, consul=False):
         self.folder = tempfile.mkdtemp(prefix='holdfast-ui-server-')
         config = os.path.join(self.folder, 'holdfastd.toml')
         with open(config, 'w', encoding='utf-8') as file:
             file.write(f'[acl]\nenabled = {str(acl).lower()}\n')
             # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
             file.write('[heartbeat]\nmin_ttl = "10m"\n')
+            if consul:
+                file.write('[listen]\nconsul = "127.0.0.1:0"\n')
             if member:
                 file.write(f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(member[1])}\n')
                 file.write('[rpc]\nhold_timeout = "2s"\n')
@@ -44,6 +46,7 @@ class Server:
             program = os.environ.get('HOLDFASTD', 'holdfastd')
             self.process = subprocess.Popen([program, *options], stdout=log, stderr=log)
         self.rpc, self.http = self.said(r'listening: rpc=(\S+) http=(\S+)').groups()
+        self.consul_http = self.said(r'listening: .*consul=(\S+)')[1] if consul else ''
         self.token = ''
         if member:
             return
@@ -74,6 +77,13 @@ class Server:
             text = reply.read()
         return json.loads(text) if text else None
 
+    def consul(self, method: str, path: str, body: bytes | None = None) -> object:
+        """One request to the Consul port; its JSON."""
+        headers = {'X-Consul-Token': self.token}
+        request = urllib.request.Request(f'http://{self.consul_http}{path}', body, headers, method=method)
+        with urllib.request.urlopen(request, timeout=120) as reply:
+            return json.load(reply)
+
     def is_ready(self):
         """Whether it serves calls."""
         return self.api('GET', '/v1/holdfast/health')['Status'] == 'ok'
@@ -87,13 +97,13 @@ class Server:
         """Writes a variable."""
         return self.api('PUT', f'/v1/var/{path}', {'Items': items})
 
-    def open(self, page, path, token=None):
-        """Opens the page, signed in."""
+    def open(self, page, path, token=None, script=''):
+        """Opens the page, signed in. The script runs before the page's own."""
         base = os.environ.get('UI_URL') or f'http://{self.http}'
         if os.environ.get('UI_URL'):
             urllib.request.urlopen(f'{base}/-/{self.http}', timeout=120).read()
         token = self.token if token is None else token
-        page.begin(f'sessionStorage.clear(); sessionStorage.setItem("holdfast-token", {json.dumps(token)})')
+        page.begin(f'sessionStorage.clear(); sessionStorage.setItem("holdfast-token", {json.dumps(token)}); {script}')
         try:
             page.open(f'{base}{path}')
         finally:
@@ -107,12 +117,12 @@ class Server:
 
 
 @contextlib.contextmanager
-def cluster():
+def cluster(consul=False):
     """Three servers with ACLs, the leader first."""
     servers = []
     try:
         for name in ('s1', 's2', 's3'):
-            servers.append(Server(acl=True, member=(name, [one.rpc for one in servers])))
+            servers.append(Server(acl=True, member=(name, [one.rpc for one in servers]), consul=consul))
         for one in servers:
             eventually('a leader', one.is_ready)
         token = servers[0].api('PUT', '/v1/acl/bootstrap')['SecretID']

@@ -1,24 +1,32 @@
 // Tokens and policies: who may call, and what may be done.
 
-import { call, get, serverNow, watch } from './api.js';
+import { Refused, call, get, pause, serverNow } from './api.js';
 import { check } from './check.js';
-import { ask, command, copier, crumbs, exactly, facts, field, form, goTo, h, submit, table } from './dom.js';
-import { refuse, session } from './session.js';
+import { ask, command, copier, crumbs, exactly, facts, field, fill, form, goTo, h, submit, table, ticking } from './dom.js';
+import { Panel } from './panel.js';
+import { session } from './session.js';
 import { clock, span, time } from './words.js';
 
 export function access({ root, parts: [kind, ...rest], signal }) {
 	const name = rest.join('/');
-	if (session.acl && session.name) {
+	if (session.acl && session.name && !session.failure) {
 		if (kind === 'token') return token(root, name, signal);
 		if (kind === 'policy' || kind === 'new-policy') return policy(root, name, signal);
 		return lists(root, signal);
 	}
-	const body = h('div');
-	root.append(h('h1', null, 'Access'), body);
-	if (session.acl) refuse(body)(new Error('Tokens and policies are shown to those who have a token.'));
+	const panel = new Panel({ signal, isLocal: true }, h('p', null,
+		'ACLs are disabled: everyone who reaches the servers may do everything. To require tokens, set acl.enabled in holdfastd.toml ',
+		'on each server and restart them. Then create the first token: ', command('holdfast acl bootstrap')));
+	root.append(h('h1', null, 'Access'), panel.el);
+	if (session.failure) panel.failed(session.failure);
+	else if (session.acl) panel.failed({ status: 403, message: 'Tokens and policies are shown to those who have a token.' });
 	else {
-		body.append('ACLs are disabled: everyone who reaches the servers may do everything. To require tokens, set acl.enabled in holdfastd.toml ',
-			'on each server and restart them. Then create the first token: ', command('holdfast acl bootstrap'));
+		// The servers may have been restarted with ACLs, and then refuse this.
+		panel.run(async turn => {
+			if ((await get('/v1/agent/self', { signal: turn })).config.ACL.Enabled) throw new Refused(403, 'The servers require a token now.', { needsToken: true });
+			panel.loaded();
+			await pause(60000, turn);
+		});
 	}
 	return 'Access';
 }
@@ -36,18 +44,17 @@ function lists(root, signal) {
 
 	function part(title, button, path, heads, cells, order, seen) {
 		const list = table(title, heads);
-		const box = h('div', null, list.el);
-		root.append(h('section', null, h('div', { class: 'title' }, h('h2', null, title), button), box));
-		watch(path, {
-			signal,
-			rest: 500,
-			onData(items) {
-				seen?.(items);
-				list.show(items.sort(order), one => one.AccessorID ?? one.Name, cells);
-				if (!items.length) list.body.append(h('tr', null, h('td', { colspan: heads.length, class: 'quiet' }, 'None yet.')));
-			},
-			onError: refuse(box),
-		});
+		const none = h('p', { class: 'quiet' });
+		let items = [];
+		const panel = new Panel({ signal, what: title.split(' ').at(-1).toLowerCase(), only: 'that your token has', draw }, list.el, none);
+		function draw() {
+			list.show(items, one => one.AccessorID ?? one.Name, cells);
+			list.el.hidden = !items.length;
+			none.hidden = items.length > 0;
+			none.textContent = panel.none('None yet.');
+		}
+		root.append(h('section', null, h('div', { class: 'title' }, h('h2', null, title), button), panel.el));
+		panel.watch(path, data => { seen?.(data); items = data.sort(order); }, { rest: 500 });
 	}
 
 	if (session.isManager) {
@@ -58,7 +65,7 @@ function lists(root, signal) {
 				return [
 					h('a', { href: `/ui/access/token/${one.AccessorID}`}, one.Name || '(unnamed)'),
 					one.Type, grants(one), clock(time(one.CreateTime)),
-					!ends ? 'never' : ends > serverNow() ? `in ${span(ends - serverNow())}` : 'expired', one.AccessorID.slice(0, 8),
+					ends ? ticking(() => (ends > serverNow() ? `in ${span(ends - serverNow())}` : 'expired')) : 'never', one.AccessorID.slice(0, 8),
 				];
 			}, (a, b) => b.CreateIndex - a.CreateIndex);
 	} else {
@@ -102,17 +109,19 @@ async function remove(title, text, send) {
 
 function token(root, id, signal) {
 	const title = h('h1', null, 'Token');
-	const body = h('div');
-	root.append(crumbs('/ui/access', 'Access'), title, body);
-	get(`/v1/acl/token/${encodeURIComponent(id)}`, { signal }).then(one => {
+	const [summary, checks, actions] = [h('div'), h('div'), h('div')];
+	const panel = new Panel({ signal }, h('div', null, summary, checks, actions));
+	root.append(crumbs('/ui/access', 'Access'), title, panel.el);
+	// A query for one's own token does not wait.
+	panel.watch(`/v1/acl/token/${encodeURIComponent(id)}`, one => {
 		const ends = time(one.ExpirationTime);
 		title.textContent = one.Name || 'Unnamed token';
-		body.replaceChildren(
-			facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Created', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
-				['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]),
-			check(one.SecretID, signal),
-			session.isManager ? h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …') : '');
-	}).catch(refuse(body, signal));
+		fill(summary, one, () => facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Created', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
+			['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]));
+		fill(checks, one.ModifyIndex, () => check(one.SecretID, signal));
+		fill(actions, one.Name, () => session.isManager
+			&& h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …'));
+	}, { rest: 5000 });
 	return 'Token';
 }
 
@@ -133,10 +142,22 @@ async function writePolicy(method, name, index, body) {
 
 function policy(root, old, signal) {
 	const box = h('div');
-	root.append(crumbs('/ui/access', 'Access'), h('h1', null, old || 'New policy'), box);
-	if (old) get(`/v1/acl/policy/${encodeURIComponent(old)}`, { signal }).then(one => policyEditor(box, one)).catch(refuse(box, signal));
-	else policyEditor(box, { Name: '', Description: '', Rules: EXAMPLE, ModifyIndex: 0 });
-	return old || 'New policy';
+	root.append(crumbs('/ui/access', 'Access'), h('h1', null, old || 'New policy'));
+	if (!old) {
+		root.append(box);
+		policyEditor(box, { Name: '', Description: '', Rules: EXAMPLE, ModifyIndex: 0 });
+		return 'New policy';
+	}
+	const panel = new Panel({ signal }, box);
+	root.append(panel.el);
+	panel.watch(`/v1/acl/policy/${encodeURIComponent(old)}`, one => {
+		// An edit is never replaced, but it is told of the other version.
+		if (box.tell && session.isManager) box.tell(one);
+		else if (!one) return 'There is no policy of this name.';
+		else if (one.ModifyIndex !== box.shownIndex) policyEditor(box, one);
+		return '';
+	}, { accept: [404], rest: 500 });
+	return old;
 }
 
 /** `base` is the version that the edit begins with. A new policy has no name yet. */
@@ -149,7 +170,12 @@ function policyEditor(box, base) {
 	const about = h('input', { readonly });
 	const rules = h('textarea', { rows: 16, required: true, readonly });
 	const [readAbout, readRules] = [exactly(about, base.Description), exactly(rules, base.Rules)];
+	const news = h('p', { class: 'hint', role: 'status' });
 	let { ModifyIndex: index, JobACL: job } = base;
+	box.shownIndex = index;
+	box.tell = theirs => {
+		news.textContent = theirs && theirs.ModifyIndex <= index ? '' : `Somebody else has ${theirs ? 'changed' : 'deleted'} this policy meanwhile.`;
+	};
 
 	async function send() {
 		const at = name.value.trim();
@@ -162,6 +188,7 @@ function policyEditor(box, base) {
 			throw new Error('Nothing was saved.');
 		}
 		index = written;
+		news.textContent = '';
 		if (isNew) goTo('/ui/access');
 		else said.textContent = 'Saved.';
 	}
@@ -179,6 +206,7 @@ function policyEditor(box, base) {
 			h('div', { class: 'row' },
 				theirs && h('button', { onclick: () => { policyEditor(box, theirs); box.querySelector('textarea').focus(); } }, 'Discard mine and edit this'),
 				h('button', { onclick: keepMine }, theirs ? 'Replace it with mine' : 'Create it again'))));
+		news.textContent = '';
 		other.firstChild.focus();
 	}
 
@@ -189,7 +217,7 @@ function policyEditor(box, base) {
 	});
 
 	const save = submit(isNew ? 'Create' : 'Save');
-	const el = form(send, isNew && field('Name', name), field('Description', about), field('Rules', rules), said, other,
+	const el = form(send, news, isNew && field('Name', name), field('Description', about), field('Rules', rules), said, other,
 		h('div', { class: 'row' }, !readonly && [save, !isNew && h('button', { onclick: drop }, 'Delete …')]));
 	box.replaceChildren(el);
 }

@@ -28,7 +28,7 @@ async function judge([method, address, body], options) {
 		return status === 403 ? ['bad', 'denied'] : ['good', 'permitted'];
 	} catch (error) {
 		// An unknown node is a 500, as in Nomad.
-		return error.status === 500 && error.message.endsWith('node not found') ? ['good', 'permitted'] : ['warn', 'unknown', error.message];
+		return error.status === 500 && error.message.endsWith('node not found.') ? ['good', 'permitted'] : ['warn', 'unknown', error.message];
 	}
 }
 

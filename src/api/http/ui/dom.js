@@ -115,6 +115,16 @@ function byHand(text) {
 /** A word with a mark before it: good, warn or bad. The word says it all; colour and form only help. */
 export const mark = (kind, text) => h('span', { class: `mark ${kind}` }, text);
 
+/** A text that depends on the time, such as “3 s ago”. It is kept current. */
+export const ticking = text => Object.assign(h('span', { class: 'ticking' }, text()), { currentText: text });
+
+setInterval(() => {
+	for (const el of document.querySelectorAll('.ticking')) {
+		const text = el.currentText();
+		if (el.textContent !== text) el.textContent = text;
+	}
+}, 1000);
+
 /** A form that sends by `send`, and tells what went wrong before its last child. */
 export function form(send, ...kids) {
 	const fault = h('p', { class: 'fault', role: 'alert' });
@@ -148,7 +158,7 @@ export function exactly(input, text) {
 }
 
 /** Asks in a window of its own. Says what `send` gave, or undefined when the user went back. */
-export function ask({ title, text, body, action, dismiss = 'Cancel', danger, send = () => true }) {
+export function ask({ title, text, body, action, dismiss = 'Cancel', danger, send = /** @type {(form: HTMLFormElement) => unknown} */ (() => true) }) {
 	return new Promise(resolve => {
 		let result;
 		const onclose = () => {

@@ -1,8 +1,8 @@
 // Load: the heaviest clients of the last minutes, as `holdfast operator top` shows them.
 
-import { get, pause, whileShown } from './api.js';
-import { command, fill, h, mark, table } from './dom.js';
-import { refuse } from './session.js';
+import { get, pause } from './api.js';
+import { command, h, table } from './dom.js';
+import { Panel } from './panel.js';
 import { count, size } from './words.js';
 
 /**
@@ -35,9 +35,13 @@ const cells = row => [...label(row), count(row.Calls), size(row.BytesIn), size(r
  */
 function ranking([name, measure]) {
 	const list = table(`Clients by ${name}`, HEADS);
-	const none = h('p', { class: 'quiet', hidden: true }, `No ${name}.`);
-	/** @param {Row[]} clients */
-	function show(clients) {
+	const none = h('p', { class: 'quiet' });
+	/**
+	 * @param {Row[]} clients
+	 * @param {boolean} isComplete
+	 */
+	function show(clients, isComplete) {
+		none.textContent = `No ${name}${isComplete ? '' : ' at the servers that answered'}.`;
 		const rows = clients.filter(measure).sort((a, b) => measure(b) - measure(a)).slice(0, ROWS);
 		list.show(rows, (/** @type {Row} */ row) => label(row).join('\n'), cells);
 		list.el.hidden = !rows.length;
@@ -49,18 +53,18 @@ function ranking([name, measure]) {
 /** @param {{ root: HTMLElement, signal: AbortSignal }} view */
 export function load({ root, signal }) {
 	const rankings = Object.entries(MEASURES).map(ranking);
-	const missing = h('div', { role: 'status' });
-	const body = h('div', { class: 'view' }, missing, rankings.map(one => one.el));
+	const panel = new Panel({ signal, isLocal: true }, rankings.map(one => one.el));
 	const summary = h('p', { class: 'found' }, 'The heaviest clients of the last five minutes');
-	root.append(h('div', { class: 'title' }, h('h1', null, 'Load'), summary), body,
+	root.append(h('div', { class: 'title' }, h('h1', null, 'Load'), summary), panel.el,
 		h('p', { class: 'shell' }, 'From a shell: ', command('holdfast operator top')));
-	whileShown(signal, async (/** @type {AbortSignal} */ turn) => {
+	panel.run(async turn => {
 		const { Clients, Missing } = await get('/v1/holdfast/top', { signal: turn });
 		/** @param {{ Address: string, Error: string }} server */
-		const warning = server => h('p', null, mark('warn', 'Incomplete'), ` Without the server ${server.Address}: ${server.Error}`);
-		fill(missing, Missing, () => (Missing ?? []).map(warning));
-		for (const one of rankings) one.show(Clients ?? []);
+		const gap = server => `Without the server ${server.Address}: ${server.Error}`;
+		const gaps = (Missing ?? []).map(gap);
+		for (const one of rankings) one.show(Clients ?? [], !gaps.length);
+		panel.loaded({ gaps });
 		await pause(EVERY_MS, turn);
-	}, refuse(body));
+	});
 	return 'Load';
 }

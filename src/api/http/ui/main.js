@@ -1,19 +1,21 @@
 // Which view an address shows, and what all views share: navigation, the state of the connection, who is signed in.
 
 import { access } from './access.js';
-import { awaitLeaders, link } from './api.js';
+import { link, whileShown } from './api.js';
+import { consul } from './consul/view.js';
 import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
 import { events } from './events.js';
+import { watchLink } from './link.js';
 import { load } from './load.js';
 import { locks } from './locks.js';
 import { collect } from './metrics.js';
 import { node } from './node.js';
 import { nodes } from './nodes.js';
 import { overview } from './overview.js';
+import { Panel } from './panel.js';
 import { services } from './services/views.js';
-import { exchange, refuse, session, signIn, start } from './session.js';
+import { exchange, session, signIn, signOut, start } from './session.js';
 import { variables } from './variables.js';
-import { clock } from './words.js';
 
 const VIEWS = [
 	['', 'Overview', overview],
@@ -21,6 +23,7 @@ const VIEWS = [
 	['services', 'Services', services],
 	['variables', 'Variables', variables],
 	['locks', 'Locks', locks],
+	['consul', 'Consul', consul],
 	['events', 'Events', events],
 	['load', 'Load', load],
 	['access', 'Access', access],
@@ -29,7 +32,7 @@ const VIEWS = [
 const byId = id => document.getElementById(id);
 const main = byId('main');
 const nav = byId('nav');
-const notice = byId('notice');
+const who = byId('who');
 const space = byId('space');
 const choice = space.querySelector('select');
 let shown = new AbortController();
@@ -60,6 +63,8 @@ function show(isFirst) {
 	const at = Math.max(0, VIEWS.findIndex(([view]) => view === name));
 	[...nav.children].forEach((one, nth) => { one.ariaCurrent = nth === at ? 'page' : null; });
 	nav.children[at].scrollIntoView({ block: 'nearest', inline: 'nearest' });
+	// Consul's keys are in no namespace that the user could choose.
+	if (name === 'consul') space.hidden = true;
 	const root = h('div', { class: `view ${name || 'overview'}` });
 	main.replaceChildren(root);
 	const isSame = place === name;
@@ -74,10 +79,10 @@ function show(isFirst) {
 }
 
 /** In place of any view that would only be refused. */
-function signedOut({ root }) {
-	const box = h('div');
-	root.append(h('h1', null, 'holdfast'), box);
-	refuse(box)(new Error('The servers require a token.'));
+function signedOut({ root, signal }) {
+	const panel = new Panel({ signal });
+	root.append(h('h1', null, 'holdfast'), panel.el);
+	panel.failed({ status: 403, message: 'The servers require a token.' });
 	return 'Sign in';
 }
 
@@ -97,23 +102,29 @@ document.addEventListener('keydown', event => {
 	if (field) { event.preventDefault(); field.focus(); field.select(); }
 });
 
-const state = byId('link');
-function drawLink() {
-	state.className = link.fault ? 'mark bad' : 'mark good';
-	state.textContent = link.fault ? 'Not connected' : 'Live';
-	notice.replaceChildren(link.fault && h('p', null, `${link.fault} The data shown is from ${clock(link.since)}. Reconnecting automatically.`));
-}
-link.addEventListener('change', drawLink);
-drawLink();
-
+// Until the first view is shown, the page is loading.
+new Panel({ signal: shown.signal });
+await watchLink(byId('link'), byId('notice'));
 const fault = await exchange();
-await start().catch(() => {});
-const who = byId('who');
-who.hidden = !session.acl;
-who.textContent = session.name || 'Sign in';
-who.addEventListener('click', signIn);
+who.addEventListener('click', () => (session.name ? signOut() : signIn()));
 choice.addEventListener('change', () => goTo(location.href, false, choice.value));
-show(true);
 collect();
-awaitLeaders();
-if (fault) signIn(fault);
+
+// A view is shown even if the user is not known yet, since it may say what is wrong. It is shown anew once that is known.
+const starting = new AbortController();
+function enter(failure) {
+	const isFirst = place === null;
+	session.failure = failure;
+	who.hidden = !session.acl;
+	who.textContent = session.name || 'Sign in';
+	if (failure && !isFirst) return;
+	show(true);
+	if (fault) signIn(fault);
+}
+// A relay without servers holds every request for seconds.
+if (link.status === 'unavailable') enter({ message: link.fault });
+whileShown(starting.signal, async () => {
+	await start();
+	starting.abort();
+	enter(null);
+}, enter);

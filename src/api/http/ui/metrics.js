@@ -8,8 +8,8 @@ const KEEP = 200;
 const TIMEOUT_MS = 10000;
 const KEY = 'holdfast-samples';
 
-/** Fires 'sample'. `samples` are rates and levels over time, `latest` reads the newest values by name. */
-export const metrics = Object.assign(new EventTarget(), { samples: restored(), latest: null });
+/** Fires 'sample', also after a `failure`. `samples` are rates and levels over time, `latest` reads the newest values by name. */
+export const metrics = Object.assign(new EventTarget(), { samples: restored(), latest: null, failure: null });
 
 // A reload of the page keeps the plots.
 function restored() {
@@ -78,10 +78,13 @@ export function collect() {
 	whileShown(signal, async turn => {
 		const now = new Reading(await get('/v1/metrics', { signal: turn, timeout: TIMEOUT_MS }));
 		const before = metrics.latest;
-		metrics.latest = now;
+		Object.assign(metrics, { latest: now, failure: null });
 		if (before && now.t - before.t < 5 * EVERY) metrics.samples = [...metrics.samples, sample(now, before)].slice(-KEEP);
 		metrics.dispatchEvent(new Event('sample'));
 		// The first rate needs two readings: the second comes soon.
 		await pause(before ? EVERY : 1000, turn);
+	}, failure => {
+		metrics.failure = failure;
+		metrics.dispatchEvent(new Event('sample'));
 	});
 }

@@ -1,10 +1,10 @@
 // One node: its facts, services and events, and the actions that drain and remove it.
 
-import { call, get, pause, serverNow, watch, whileShown } from './api.js';
-import { ask, command, copier, crumbs, facts, field, fill, goTo, h, mark } from './dom.js';
+import { call, get, link, pause, serverNow, whileShown } from './api.js';
+import { ask, command, copier, crumbs, facts, field, fill, goTo, h, ticking } from './dom.js';
 import { stateOf } from './nodes.js';
+import { Panel, stateMark } from './panel.js';
 import { isNomad, nodeServices } from './services/instances.js';
-import { refuse } from './session.js';
 import { clock, duration, sorted, span, time } from './words.js';
 
 export function node({ root, parts: [id], signal }) {
@@ -14,9 +14,10 @@ export function node({ root, parts: [id], signal }) {
 	const fault = h('p', { class: 'fault', role: 'alert' });
 	const body = h('div');
 	const [summary, details] = [h('div'), h('div')];
-	const heard = h('span');
+	const heard = h('span', null, '…');
+	const panel = new Panel({ signal }, body);
 	root.append(crumbs('/ui/clients', 'Nodes'),
-		h('div', { class: 'title' }, title, state, actions), fault, body);
+		h('div', { class: 'title' }, title, panel.govern(state), panel.govern(actions)), fault, panel.el);
 
 	const key = encodeURIComponent(id);
 	const api = `/v1/node/${key}`;
@@ -70,21 +71,23 @@ export function node({ root, parts: [id], signal }) {
 	function show(one) {
 		if (!one) return;
 		heard.on ||= whileShown(signal, async turn => {
+			// Only the leader hears the nodes.
+			if (link.fault) heard.textContent = 'unknown';
 			const { LastHeartbeat: at } = await get(`/v1/holdfast/heartbeat/${key}`, { signal: turn });
 			heard.textContent = at ? `${span(serverNow() - at / 1e6)} ago` : '–';
 			await pause(2000, turn);
-		});
+		}, () => { heard.textContent = 'unknown'; });
 		if (!summary.parentNode) body.replaceChildren(summary, nodeServices(one.ID, signal), details);
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
 		const shown = one.Status === 'ready' && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
-		fill(state, shown, () => mark(...shown));
+		fill(state, shown, () => stateMark(...shown));
 		fill(actions, [isDrained(one), one.SchedulingEligibility], () => buttons(one));
 		fill(summary, one, () => summaryOf(one, heard));
 		fill(details, one, () => detailsOf(one));
 	}
 
-	watch(api, { signal, onData: show, onError: refuse(body) });
+	panel.watch(api, show);
 	return 'Node';
 }
 
@@ -101,7 +104,7 @@ function summaryOf(one, heard) {
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
 		['Last heartbeat', heard],
-		[up ? 'Up since' : 'Down since', since ? `${clock(since)} (${span(serverNow() - since)})` : '–'],
+		[up ? 'Up since' : 'Down since', since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
 		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
 		['Class', one.NodeClass || '–'],
 		['Pool', one.NodePool],

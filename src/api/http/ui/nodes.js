@@ -1,9 +1,9 @@
 // All nodes: found as one types, kept up to date by the event stream.
 
-import { call, follow, whileShown } from './api.js';
-import { h, inNamespace, mark } from './dom.js';
+import { follow, read } from './api.js';
+import { h, inNamespace } from './dom.js';
 import { matching, virtual } from './list.js';
-import { refuse } from './session.js';
+import { Panel, stateMark } from './panel.js';
 import { count, plural } from './words.js';
 
 const order = new Intl.Collator('en', { numeric: true });
@@ -42,11 +42,11 @@ export function nodes({ root, query, signal }) {
 		label: 'Nodes',
 		heads: [['Name', 'c-name'], ['State', 'c-state'], ['Address', 'c-addr'], ['Class', 'c-class'], ['Pool', 'c-pool'], ['Datacenter', 'c-dc'], ['ID', 'c-id']],
 		keyOf: one => one.ID,
-		cells: one => [h('a', { href: `/ui/clients/${one.ID}` }, one.Name || one.ID), mark(...stateOf(one)), ...one.shown.slice(2)],
+		cells: one => [h('a', { href: `/ui/clients/${one.ID}` }, one.Name || one.ID), stateMark(...stateOf(one)), ...one.shown.slice(2)],
 	});
-	const body = h('div', { class: 'fill' }, list.el);
-	root.append(h('h1', null, 'Nodes'),
-		h('div', { class: 'tools' }, field, h('div', { class: 'chips', role: 'group', 'aria-label': 'State' }, chips), found), body);
+	const panel = new Panel({ signal, what: 'nodes', draw },
+		h('div', { class: 'tools' }, field, h('div', { class: 'chips', role: 'group', 'aria-label': 'State' }, chips), found), h('div', { class: 'fill' }, list.el));
+	root.append(h('h1', null, 'Nodes'), panel.el);
 
 	function search() {
 		kept.text = field.value;
@@ -61,7 +61,6 @@ export function nodes({ root, query, signal }) {
 		draw();
 	}
 
-	let loaded = kept.sorted.length > 0;
 	function draw() {
 		const match = matching(kept.sorted, kept.text);
 		Object.entries(STATES).forEach(([key, [, fits]], at) => {
@@ -69,9 +68,8 @@ export function nodes({ root, query, signal }) {
 			chips[at].lastChild.textContent = ` ${count(match.filter(fits).length)}`;
 		});
 		const fitting = match.filter(STATES[state][1]);
-		found.textContent = loaded ? `${count(fitting.length)} of ${plural(kept.sorted.length, 'node')}` : 'Loading …';
-		const why = !loaded ? '' : kept.sorted.length ? 'No matching nodes.' : 'No nodes yet. A node appears here when its agent registers with a server.';
-		list.show(fitting, why);
+		found.textContent = `${count(fitting.length)} of ${plural(kept.sorted.length, 'node')}`;
+		list.show(fitting, kept.sorted.length ? 'No matching nodes.' : panel.none('No nodes yet. A node appears here when its agent registers with a server.'));
 	}
 
 	let waiting = 0;
@@ -82,17 +80,20 @@ export function nodes({ root, query, signal }) {
 	}
 
 	async function load(turn) {
-		const { data, index } = await call('GET', '/v1/nodes', { signal: turn });
-		kept.nodes = new Map(data.map(one => [one.ID, entry(one)]));
-		loaded = true;
+		const reply = await read('/v1/nodes', { signal: turn });
+		kept.nodes = new Map(reply.data.map(one => [one.ID, entry(one)]));
 		change();
-		return index;
+		panel.loaded(reply);
+		return reply.index;
 	}
 
-	draw();
-	list.el.scrollTop = kept.top;
+	if (kept.sorted.length) {
+		panel.keep();
+		draw();
+		list.el.scrollTop = kept.top;
+	}
 	signal.addEventListener('abort', () => { kept.top = list.el.scrollTop; });
-	whileShown(signal, async turn => {
+	panel.run(async turn => {
 		const index = await load(turn);
 		// A list of 10,000 nodes is long: after the first time only changes come.
 		await follow('/v1/event/stream?topic=Node', {
@@ -112,6 +113,6 @@ export function nodes({ root, query, signal }) {
 				waiting ||= setTimeout(change, 250);
 			},
 		});
-	}, refuse(body));
+	});
 	return 'Nodes';
 }

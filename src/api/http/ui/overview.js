@@ -1,11 +1,12 @@
 // How the servers are, what is wrong, and the last minutes.
 
-import { get, link, pause, serverNow, watch, whileShown } from './api.js';
+import { get, isFinal, link, pause, serverNow, watch, whileShown } from './api.js';
 import { command, facts, fill, h, mark, rows, table } from './dom.js';
 import { metrics } from './metrics.js';
+import { Panel, stateMark } from './panel.js';
 import { plot } from './plot.js';
 import { problems } from './problems.js';
-import { session } from './session.js';
+import { seesAll, session } from './session.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
@@ -26,22 +27,26 @@ export function overview({ root, signal }) {
 	const summary = h('p', { class: 'summary' });
 	const list = h('ul', { class: 'problems', 'aria-label': 'Problems' });
 	const view = table('Servers', ['Server', 'Role', 'Health', ['Lag', 'num'], ['Last contact', 'num'], ['Disk free', 'num wide'], ['Version', 'wide'], ['Stable for', 'num wide']]);
-	const note = h('p', { class: 'quiet' });
 	const own = h('div');
+	const activity = new Panel({ signal }, h('div', { class: 'plots' }, plots.map(one => one.el)));
+	const cluster = new Panel({ signal }, view.el);
+	const itself = new Panel({ signal }, own);
 	root.append(
 		h('section', null, verdict, summary, list),
-		h('section', { class: 'plots', 'aria-label': 'Recent activity' }, plots.map(one => one.el)),
-		h('section', null, h('h2', null, 'Servers'), view.el, note),
-		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), own));
+		h('section', { 'aria-label': 'Recent activity' }, activity.el),
+		h('section', null, h('h2', null, 'Servers'), cluster.el),
+		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), itself.el));
 
 	// A polled fact is undefined until the first answer, and null while it cannot be had.
-	const known = { own: undefined, reports: undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: null, isMany: false };
-	let refusal = '';
+	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, isMany: false };
+	/** Why a fact cannot be had. */
+	const failures = {};
 	let before = null;
 
 	function draw() {
 		const now = serverNow();
 		const { health } = known;
+		const isSilent = link.status === 'silent';
 		const reading = metrics.latest;
 		// What has grown is told for a minute.
 		if (!before || now - before.t > 60e3) before = reading;
@@ -49,29 +54,30 @@ export function overview({ root, signal }) {
 		const members = known.seen?.Members;
 		const servers = health?.Servers ?? members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status })) ?? [];
 		// A server that may not report on the others reports on itself.
-		const reports = known.reports?.Servers ?? (known.own && !relay ? [known.own] : []);
-		const found = problems({ ...known, own: relay && known.own, reports, members, relay, servers, reading, before, now });
+		const reports = known.reports?.Servers ?? (link.health && !relay ? [link.health] : []);
+		const found = isSilent ? [] : problems({ ...known, own: relay && link.health, reports, members, relay, servers, reading, before, now });
 		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
 			: link.fault ? ['bad', link.fault]
-				: health === undefined || known.own === undefined ? ['', 'Loading …']
-					: health?.Healthy && known.own ? ['good', 'Healthy'] : ['', 'The health of the cluster is unknown'];
+				: [health, known.reports, known.down].includes(undefined) ? ['', 'Loading …']
+					: health?.Healthy ? ['good', 'Healthy'] : ['', 'The health of the cluster is unknown'];
 		if (verdict.textContent !== said) verdict.textContent = said;
 		verdict.className = `verdict ${level}`;
-		const up = metrics.samples.at(-1)?.up;
+		const up = activity.state === 'live' ? metrics.samples.at(-1)?.up : null;
 		const number = health?.Servers.length;
 		summary.textContent = [
 			relay && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
 			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
-			health === null && known.own?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
+			health === null && link.health?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
 			h('div', null, mark(one.level, one.text), ' ', one.href && h('a', { href: one.href }, 'Show them')),
 			h('div', { class: 'mend' }, one.hint, command(one.command)),
 		]);
-		note.textContent = refusal;
-		view.el.hidden = !servers.length;
-		drawServers(servers, now);
+		if (servers.length && !isSilent) {
+			drawServers(servers, now);
+			if (health !== undefined) cluster.loaded({ gaps: failures.health ? [`The health of the servers is unknown. ${failures.health.message}`] : [] });
+		} else if (health === null && known.seen === null) cluster.failed(failures.health ?? failures.seen);
 		if (reading) drawOwn(reading);
 	}
 
@@ -97,7 +103,7 @@ export function overview({ root, signal }) {
 		view.show(items, one => one.name, one => [
 			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === `${known.seen?.ServerName}.${known.seen?.ServerRegion}` && h('span', { class: 'tag' }, 'this server'), h('small', { class: 'quiet' }, one.address)],
 			one.role === 'leader' ? h('strong', null, 'leader') : one.role,
-			mark(...one.health), one.behind, one.contact, one.disk, one.version, one.since,
+			stateMark(...one.health), one.behind, one.contact, one.disk, one.version, one.since,
 		]);
 	}
 
@@ -115,9 +121,16 @@ export function overview({ root, signal }) {
 		fill(own, items, () => facts('facts', items.map(([title, text, href]) => [title, href ? h('a', { href}, text) : text])));
 	}
 
-	const drawAll = () => { plots.forEach(one => one.draw(metrics.samples)); draw(); };
+	function drawAll() {
+		plots.forEach(one => one.draw(metrics.samples));
+		for (const panel of [activity, itself]) {
+			if (metrics.failure) panel.failed(metrics.failure);
+			else if (metrics.latest) panel.loaded();
+		}
+		draw();
+	}
 	metrics.addEventListener('sample', drawAll, { signal });
-	link.addEventListener('change', draw, { signal });
+	link.addEventListener('health', () => { plots.forEach(one => one.draw(metrics.samples)); draw(); }, { signal });
 	drawAll();
 
 	/** Keeps a fact current. Each has a loop of its own, since some wait for a leader and some are refused. */
@@ -125,40 +138,39 @@ export function overview({ root, signal }) {
 		whileShown(signal, async turn => {
 			try {
 				known[fact] = isWanted() ? await get(path, { signal: turn, accept }) : null;
+				failures[fact] = null;
 				draw();
 				await pause(every, turn);
 			} catch (error) {
 				// The last answer says nothing about the present, after a failure or once the tab was hidden.
-				known[fact] = turn.aborted ? undefined : null;
+				[known[fact], failures[fact]] = turn.aborted ? [undefined, null] : [null, error];
 				if (!signal.aborted) draw();
 				throw error;
 			}
-		}, onRefused);
+		}, error => isFinal(error) && onRefused?.());
 	}
 
-	poll('own', '/v1/holdfast/health', 2000);
+	// Only a leader answers these.
+	const mayAskLeader = () => link.status !== 'leaderless';
 	poll('seen', '/v1/agent/members', 4000);
 	if (!relay?.FrontsNomad) poll('reports', '/v1/holdfast/health/servers', 2000);
 	// 429 says that not all is well.
-	poll('health', '/v1/operator/autopilot/health', 4000, {
-		accept: [429],
-		onRefused(error) {
-			refusal = error.message;
-			poll('leader', '/v1/status/leader', 4000);
-			draw();
-		},
-	});
+	poll('health', '/v1/operator/autopilot/health', 4000, { accept: [429], isWanted: mayAskLeader, onRefused: () => poll('leader', '/v1/status/leader', 4000) });
 	// Any other token may see only some of the locks.
-	if (!relay && (!session.acl || session.isManager)) {
-		poll('waiters', `/v1/holdfast/locks?namespace=*&filter=${encodeURIComponent('Waiters != 0')}`, 4000, { isWanted: () => !metrics.latest?.value('raft.leader') });
+	if (!relay && seesAll()) {
+		poll('waiters', `/v1/holdfast/locks?namespace=*&filter=${encodeURIComponent('Waiters != 0')}`, 4000, { isWanted: () => mayAskLeader() && !metrics.latest?.value('raft.leader') });
 	}
 
-	watch(`/v1/nodes?stale&per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
+	watch(`/v1/nodes?per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
 		signal,
 		rest: 3000,
-		onData(nodes) {
+		onReply({ data: nodes }) {
 			known.down = nodes;
 			known.isMany = nodes.length === MANY;
+			draw();
+		},
+		onError() {
+			known.down = null;
 			draw();
 		},
 	});

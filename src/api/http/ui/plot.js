@@ -32,7 +32,7 @@ export function plot(title, lines) {
 		lines.forEach(([key], nth) => { values[nth].textContent = short(samples.findLast(one => one[key] != null && one.t <= at)?.[key]); });
 		const here = at < Infinity && samples.findLast(one => one.t <= at);
 		['x1', 'x2'].forEach(end => cursor.setAttribute(end, here ? x(here) : -9));
-		right.textContent = here ? `at ${clock(here.t)}` : 'now';
+		right.textContent = here ? `at ${clock(here.t)}` : Date.now() - to < 10e3 ? 'now' : `until ${clock(to)}`;
 	}
 
 	function draw(given) {

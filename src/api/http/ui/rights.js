@@ -6,6 +6,8 @@ const RIGHTS = [
 	['DELETE', '/v1/var/', 'variables:destroy'],
 	['DELETE', '/v1/holdfast/lock/', 'variables:destroy'],
 	['GET', '/v1/holdfast/lock/', 'variables:lock-read'],
+	['GET', '/v1/holdfast/consul/key?', 'variables:read for this key'],
+	['DELETE', '/v1/holdfast/consul/session/', 'variables:write for all keys of this session'],
 	['GET', '/v1/holdfast/service', 'read-job'],
 	['GET', '/v1/service', 'read-job'],
 	['GET', '/v1/event/stream?topic=Service', 'read-job'],

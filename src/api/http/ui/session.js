@@ -1,14 +1,24 @@
 // Who uses the page: the token of this tab, its name, and the namespaces it may see.
 
-import { call, get, hasToken, setToken } from './api.js';
+import { call, get, hasToken, isFinal, link, setToken } from './api.js';
 import { ask, field, h } from './dom.js';
 
-/** `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything, `relay` set at a relay. */
-export const session = { acl: false, isManager: false, isBlind: false, relay: null, name: '', namespace: 'default', namespaces: ['default'] };
+/**
+ * `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything, `relay` set at a relay.
+ * `failure` says why none of this is known yet.
+ */
+export const session = {
+	acl: false, isManager: false, isBlind: false, relay: null, name: '', namespace: 'default', namespaces: ['default'],
+	failure: { message: 'The servers have not answered yet.' },
+};
 
-/** Once, when the page opens. Any server may answer, so that the page opens without a leader too. */
+/** Whether it is certain that the servers omit no row from a list. */
+export const seesAll = () => !session.failure && (!session.acl || session.isManager);
+
+/** Finds out who uses the page. Any server may answer, so that the page opens without a leader too. */
 export async function start() {
-	session.relay = await get('/v1/holdfast/health').then(own => own.Relay ?? null, () => null);
+	session.relay = link.health?.Relay ?? null;
+	const list = path => get(path, { accept: [403] }).then(rows => rows ?? []);
 	if (hasToken()) {
 		Object.assign(session, { acl: true, name: 'Token' });
 		try {
@@ -17,13 +27,17 @@ export async function start() {
 			session.isManager = own.Type === 'management';
 		} catch (error) {
 			// 403: it has expired. 400: the servers have no ACLs.
-			if (error.status === 400 || error.status === 403) forget();
+			if (error.status !== 400 && error.status !== 403) throw error;
+			forget();
 		}
 	}
-	const names = (await get('/v1/namespaces?stale')).map(one => one.Name).sort();
+	const names = (await list('/v1/namespaces?stale')).map(one => one.Name).sort();
 	// Without ACLs everybody sees the default namespace.
-	if (!hasToken()) session.acl = !names.length || await get('/v1/agent/self').then(own => own.config.ACL.Enabled, error => error.status === 403);
-	session.isBlind = session.acl && !hasToken() && !(await get('/v1/acl/policies?stale')).length;
+	if (!hasToken()) session.acl = !names.length || await get('/v1/agent/self').then(own => own.config.ACL.Enabled, error => {
+		if (error.status !== 403) throw error;
+		return true;
+	});
+	session.isBlind = session.acl && !hasToken() && !(await list('/v1/acl/policies?stale')).length;
 	// A token with rules only for variables is shown no namespace, but its variables name theirs.
 	if (hasToken() && !session.isManager) {
 		const variables = await get('/v1/vars?stale&namespace=*&per_page=200').catch(() => []);
@@ -50,21 +64,23 @@ export async function exchange() {
 		const { data } = await call('PUT', '/v1/acl/token/onetime/exchange', { body: { OneTimeSecretID: secret }, secret: '' });
 		setToken(data.Token.SecretID);
 		return '';
-	} catch {
-		return 'The link has been used or is too old. Make a new one, or sign in with a token.';
+	} catch (error) {
+		const isDown = error.isLeaderless || (link.fault && !isFinal(error)) || !error.status;
+		return isDown ? 'The link cannot be used while the servers are unavailable. Sign in with a token.'
+			: 'The link has been used or is too old. Make a new one, or sign in with a token.';
 	}
 }
 
-/** Signs in, or out. The page begins anew, so that nothing of one token is shown to the next. */
-export async function signIn(text) {
+/** Signs in. The page begins anew, so that nothing of one token is shown to the next. */
+export async function signIn(text = 'The token is kept for this tab only. Closing the tab forgets it.') {
 	const secret = h('input', { type: 'password', required: true, autofocus: true });
-	const done = await ask(session.name ? {
-		title: 'Sign out?', text: `This tab forgets the token “${session.name}”. The token stays valid.`, action: 'Sign out', send: forget,
-	} : {
-		title: 'Sign in', text: text.type ? 'The token is kept for this tab only. Closing the tab forgets it.' : text, action: 'Sign in',
-		body: field('Secret ID of the token', secret),
+	const done = await ask({
+		title: 'Sign in', text, action: 'Sign in', body: field('Secret ID of the token', secret),
 		async send() {
-			const { status } = await call('GET', '/v1/acl/token/self', { secret: secret.value.trim(), accept: [403] });
+			// A server needs a leader only for a token that it does not know, since that may be new.
+			const { status } = await call('GET', '/v1/acl/token/self?stale', { secret: secret.value.trim(), accept: [403] }).catch(error => {
+				throw error.isLeaderless ? new Error('This token cannot be checked without a leader: it is wrong, or too new for this server.') : error;
+			});
 			if (status === 403) throw new Error('The servers do not know this token. It may have expired.');
 			setToken(secret.value.trim());
 		},
@@ -72,12 +88,10 @@ export async function signIn(text) {
 	if (done) location.reload();
 }
 
-/** Shows in a box, in place of its content, why there is none. */
-export const refuse = (box, signal) => error => {
-	if (signal?.aborted) return;
-	box.replaceChildren(h('div', { class: 'refused', role: 'alert' }, h('p', null, error.message),
-		session.acl && !session.name && h('button', { class: 'main', onclick: signIn }, 'Sign in')));
-};
+export async function signOut() {
+	const text = `This tab forgets the token “${session.name}”. The token stays valid.`;
+	if (await ask({ title: 'Sign out?', text, action: 'Sign out', send: forget })) location.reload();
+}
 
 /** A path of the API with the namespace that is shown. */
 export const spaced = path => (session.namespace === 'default' ? path : `${path}${path.includes('?') ? '&' : '?'}namespace=${encodeURIComponent(session.namespace)}`);

@@ -1,7 +1,7 @@
 // Variables as folders. The API lists paths in order; whatever lies deeper in a folder is skipped, so that a folder opens
 // at once however much is below it.
 
-import { call, pause } from './api.js';
+import { pause, read } from './api.js';
 import { h, rows } from './dom.js';
 import { session, spaced } from './session.js';
 
@@ -17,7 +17,7 @@ async function below(prefix, from, signal) {
 	let next = from;
 	for (let turn = 0; turn < TURNS; turn += 1) {
 		const query = new URLSearchParams({ prefix, per_page: PAGE, next_token: next });
-		const reply = await call('GET', spaced(`/v1/vars?${query}`), { signal });
+		const reply = await read(spaced(`/v1/vars?${query}`), { signal });
 		for (const { Path } of reply.data) {
 			const slash = Path.indexOf('/', prefix.length);
 			if (slash < 0) vars.push(Path);
@@ -50,8 +50,11 @@ const parents = path => ['', ...[...path.matchAll(/\//g)].map(found => path.slic
 // Folders stay open while one looks at other views.
 const kept = { namespace: '', open: new Set(), lists: new Map() };
 
-/** The tree; `select(path)` marks the variable that is shown, `refresh` lists the open folders, and `changed` takes an event. */
-export function tree({ signal, onError }) {
+/**
+ * The tree; `select(path)` marks the variable that is shown, `refresh` lists the open folders, and `changed` takes an event.
+ * `none` gives the sentence for an empty folder.
+ */
+export function tree({ signal, none, onError }) {
 	if (kept.namespace !== session.namespace) Object.assign(kept, { namespace: session.namespace, open: new Set(), lists: new Map() });
 	const root = h('ul', { class: 'tree', 'aria-label': 'Variables by path' });
 	let chosen = '';
@@ -122,7 +125,7 @@ export function tree({ signal, onError }) {
 			for (const prefix of new Set([...doubtful].map(parentOf))) await load(prefix);
 		} else {
 			for (const folder of doubtful) {
-				const { data, next } = await call('GET', spaced(`/v1/vars?${new URLSearchParams({ prefix: folder, per_page: 1 })}`), { signal });
+				const { data, next } = await read(spaced(`/v1/vars?${new URLSearchParams({ prefix: folder, per_page: 1 })}`), { signal });
 				if (!data.length && !next) setListed(kept.lists.get(parentOf(folder))?.folders ?? [], folder, false);
 			}
 			draw();
@@ -139,7 +142,7 @@ export function tree({ signal, onError }) {
 		if (!list) items.push('…');
 		else if (list.next) items.push('…more');
 		else if (!items.length) items.push('…none');
-		rows(ul, items, one => one, one => leaf(one, prefix), one => [one, one === chosen, kept.open.has(one)]);
+		rows(ul, items, one => one, one => leaf(one, prefix), one => [one, one === chosen, kept.open.has(one), one === '…none' && none('')]);
 		for (const li of ul.children) {
 			const inner = li.querySelector(':scope > ul');
 			if (inner) branch(inner, li.rowKey);
@@ -148,7 +151,7 @@ export function tree({ signal, onError }) {
 
 	function leaf(one, prefix) {
 		if (one === '…') return h('span', { class: 'quiet' }, 'Loading …');
-		if (one === '…none') return h('span', { class: 'quiet' }, prefix ? 'Nothing here.' : 'No variables that you may see.');
+		if (one === '…none') return h('span', { class: 'quiet' }, none(prefix ? 'Nothing here.' : 'No variables yet.'));
 		if (one === '…more') return h('button', { class: 'plain', onclick: () => inTurn(() => load(prefix, true)).catch(fail) }, 'Show more');
 		const name = one.slice(prefix.length);
 		// A variable whose path ends with a slash is listed in the folder of that name.
@@ -161,6 +164,8 @@ export function tree({ signal, onError }) {
 
 	return {
 		el: root,
+		isKept: kept.lists.has(''),
+		draw,
 		select(path) {
 			chosen = path;
 			for (const prefix of parents(path).slice(1)) kept.open.add(prefix);

@@ -1,8 +1,8 @@
 // Instances of services with their health: the table that the views of a service and of a node share.
 
-import { watch } from '../api.js';
-import { h, inNamespace, mark, table } from '../dom.js';
-import { refuse, session } from '../session.js';
+import { h, inNamespace, table } from '../dom.js';
+import { Panel, stateMark } from '../panel.js';
+import { session } from '../session.js';
 import { clock, time } from '../words.js';
 
 /**
@@ -43,7 +43,7 @@ export function instanceTable(label, heading, first) {
 	const list = table(label, [heading, ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide']]);
 	/** @param {Instance} one */
 	const cells = one => [
-		first(one), addressOf(one), one.Status ? mark(MARKS[one.Status] ?? 'bad', one.Status) : 'unknown',
+		first(one), addressOf(one), one.Status ? stateMark(MARKS[one.Status] ?? 'bad', one.Status) : 'unknown',
 		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags),
 	];
 	/** @param {Instance} one */
@@ -51,24 +51,6 @@ export function instanceTable(label, heading, first) {
 	/** @param {Instance[]} instances */
 	const show = instances => list.show(instances, keyOf, cells, undefined);
 	return { el: list.el, show };
-}
-
-/**
- * Keeps a list current by blocking queries. A refusal replaces the content of `box`; any other failure is shown in
- * `status` while the query is retried.
- * @template T
- * @param {string} path
- * @param {{ signal: AbortSignal, box: Element, status: Element }} view
- * @param {(rows: T[]) => void} onData
- */
-export function watchList(path, { signal, box, status }, onData) {
-	/** @param {Error} error */
-	const onRefused = error => { status.textContent = ''; refuse(box, signal)(error); };
-	/** @param {Error} error */
-	const onFailure = error => {
-		status.textContent = /can't find method/.test(error.message) ? 'The servers run a version without services. Upgrade them.' : error.message;
-	};
-	watch(`${path}${path.includes('?') ? '&' : '?'}stale`, { signal, rest: 500, onData, onError: onRefused, onFailure });
 }
 
 /**
@@ -80,15 +62,16 @@ export function nodeServices(id, signal) {
 	if (isNomad()) return '';
 	const list = instanceTable('Services of this node', 'Service',
 		one => [serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)]);
-	const status = h('p', { class: 'quiet' }, 'Loading …');
-	const box = h('div', { hidden: true }, list.el);
-	/** @param {Instance[]} instances */
-	function onData(instances) {
-		list.show(instances);
-		box.hidden = !instances.length;
-		status.textContent = instances.length ? '' : session.acl && !session.isManager ? 'None that you may see.' : 'None.';
+	/** @type {Instance[]} */
+	let all = [];
+	const none = h('p', { class: 'quiet' });
+	const panel = new Panel({ signal, what: 'services', only: 'in namespaces where you have the permission read-job', draw }, list.el, none);
+	function draw() {
+		list.show(all);
+		list.el.hidden = !all.length;
+		none.hidden = all.length > 0;
+		none.textContent = panel.none('None.');
 	}
-	const content = h('div', null, box);
-	watchList(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, { signal, box: content, status }, onData);
-	return h('section', { class: 'node-services' }, h('h2', null, 'Services'), status, content);
+	panel.watch(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, instances => { all = instances; }, { rest: 500 });
+	return h('section', { class: 'node-services' }, h('h2', null, 'Services'), panel.el);
 }

@@ -1,10 +1,11 @@
 // The list of services, and the instances of one service.
 
-import { command, crumbs, h, mark, table } from '../dom.js';
+import { command, crumbs, h, table } from '../dom.js';
 import { matching } from '../list.js';
+import { Panel, stateMark } from '../panel.js';
 import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
-import { addressOf, instanceTable, isNomad, serviceLink, tagList, watchList } from './instances.js';
+import { addressOf, instanceTable, isNomad, serviceLink, tagList } from './instances.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
@@ -21,46 +22,42 @@ const order = new Intl.Collator('en', { numeric: true });
 export const services = view => (view.parts[0] ? oneService(view) : allServices(view));
 
 /**
- * Adds a search field and a table to the view. Returns the arguments for `watchList`, and `show`, which takes all rows.
+ * Adds a search field and a table to the view. Returns a function that keeps them current from a path, whose answer
+ * `rowsOf` converts.
  * @template T
  * @param {View} view
  * @param {{ el: HTMLElement, show: (rows: T[]) => void }} list
  * @param {{ noun: string, placeholder: string, empty: string, textOf: (row: T) => unknown[] }} words
  */
 function searchable({ root, signal }, list, { noun, placeholder, empty, textOf }) {
-	/** @type {{ row: T, text: string }[] | null} */
-	let all = null;
+	/** @type {{ row: T, text: string }[]} */
+	let all = [];
 	const field = h('input', { type: 'search', placeholder, 'aria-label': `Search ${noun}s`, oninput: draw });
-	const status = h('p', { class: 'found', role: 'status' }, 'Loading …');
-	const none = h('p', { class: 'empty', hidden: true });
-	const box = h('div', null, list.el, none);
-	list.el.hidden = true;
-	root.append(h('div', { class: 'tools' }, field, status), box);
+	const status = h('p', { class: 'found', role: 'status' });
+	const none = h('p', { class: 'empty' });
+	const panel = new Panel({ signal, what: `${noun}s`, draw }, h('div', { class: 'tools' }, field, status), list.el, none);
+	root.append(panel.el);
 
 	function draw() {
-		if (!all) return;
 		/** @type {typeof all} */
 		const found = matching(all, field.value);
 		list.show(found.slice(0, ROWS_MAX).map(one => one.row));
 		list.el.hidden = !found.length;
 		none.hidden = found.length > 0;
-		none.textContent = all.length ? `No matching ${noun}s.` : empty;
+		none.textContent = all.length ? `No matching ${noun}s.` : panel.none(empty);
 		const text = `${count(found.length)} of ${plural(all.length, noun)}${found.length > ROWS_MAX ? `, the first ${ROWS_MAX} shown` : ''}`;
 		if (status.textContent !== text) status.textContent = text;
 	}
 
-	/** @param {T[]} rows */
-	function show(rows) {
-		all = rows.map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() }));
-		draw();
-	}
-	return { signal, box, status, show };
+	return (/** @type {string} */ path, /** @type {(data: any) => T[]} */ rowsOf) => panel.watch(spaced(path), data => {
+		all = rowsOf(data).map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() }));
+	}, { rest: 500 });
 }
 
 /** @param {Service} service */
 function health({ Listed: listed, Unlisted: unlisted }) {
 	if (listed === undefined) return 'unknown';
-	return !listed ? mark('bad', 'unavailable') : unlisted ? mark('warn', 'degraded') : mark('good', 'healthy');
+	return !listed ? stateMark('bad', 'unavailable') : unlisted ? stateMark('warn', 'degraded') : stateMark('good', 'healthy');
 }
 
 /** @param {View} view */
@@ -73,17 +70,17 @@ function allServices(view) {
 	/** @param {Service[]} rows */
 	const show = rows => list.show(rows, keyOf, cells, undefined);
 	view.root.append(h('h1', null, 'Services'));
-	const shown = searchable(view, { el: list.el, show }, {
+	const follow = searchable(view, { el: list.el, show }, {
 		noun: 'service',
 		placeholder: 'Name or tag',
 		empty: `No services in the namespace ${session.namespace}. Nodes publish them: see holdfast-services(7).`,
 		textOf: one => [one.ServiceName, one.Tags],
 	});
 	/** @param {{ Namespace: string, Services: Service[] }[]} groups */
-	const fromNomad = groups => shown.show(groups.flatMap(({ Namespace, Services }) => Services.map(one => ({ ...one, Namespace })))
-		.sort((a, b) => order.compare(a.ServiceName, b.ServiceName)));
-	if (isNomad()) watchList(spaced('/v1/services'), shown, fromNomad);
-	else watchList(spaced('/v1/holdfast/services'), shown, shown.show);
+	const fromNomad = groups => groups.flatMap(({ Namespace, Services }) => Services.map(one => ({ ...one, Namespace })))
+		.sort((a, b) => order.compare(a.ServiceName, b.ServiceName));
+	if (isNomad()) follow('/v1/services', fromNomad);
+	else follow('/v1/holdfast/services', rows => rows);
 	return 'Services';
 }
 
@@ -92,7 +89,7 @@ function oneService(view) {
 	const [name] = view.parts;
 	const list = instanceTable('Instances', 'Node', one => h('a', { href: `/ui/clients/${encodeURIComponent(one.NodeID)}` }, one.NodeName || one.NodeID.slice(0, 8)));
 	view.root.append(crumbs('/ui/services', 'Services'), h('div', { class: 'title' }, h('h1', null, name)));
-	const shown = searchable(view, list, {
+	const follow = searchable(view, list, {
 		noun: 'instance',
 		placeholder: 'Node, address, status or tag',
 		empty: `The namespace ${session.namespace} has no service of this name.`,
@@ -106,8 +103,8 @@ function oneService(view) {
 	/** @param {Instance} one */
 	const rank = one => (one.Status === 'passing' ? 1 : 0);
 	/** @param {Instance[]} rows */
-	const onData = rows => shown.show(rows.sort((a, b) => rank(a) - rank(b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port));
+	const inOrder = rows => rows.sort((a, b) => rank(a) - rank(b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
 	const key = encodeURIComponent(name);
-	watchList(spaced(isNomad() ? `/v1/service/${key}` : `/v1/holdfast/service-instances?name=${key}`), shown, onData);
+	follow(isNomad() ? `/v1/service/${key}` : `/v1/holdfast/service-instances?name=${key}`, inOrder);
 	return name;
 }

@@ -1,0 +1,125 @@
+// Consul's keys: the names under a prefix, or one key.
+
+import { command, copier, facts, fill, goTo, h, table } from '../dom.js';
+import { Panel } from '../panel.js';
+import { count, size } from '../words.js';
+
+/**
+ * `Value` is in base64. `Flags` is a string if it is too large for a number.
+ * @typedef {{ Key: string, Value: string | null, Flags: number | string, LockIndex: number, Session: string | null,
+ *   CreateIndex: number, ModifyIndex: number }} Entry
+ */
+
+const PAGE = 200;
+
+/**
+ * Returns an address of this view. A key is in the query, since a browser would remove its dots from a path.
+ * @param {Record<string, string>} query
+ */
+const address = query => `/ui/consul?${new URLSearchParams(query)}`;
+
+/**
+ * Returns links to the prefixes that lead to a name.
+ * @param {string} name
+ */
+function trail(name) {
+	const parts = name.match(/[^/]*\//g) ?? [];
+	return h('nav', { class: 'trail', 'aria-label': 'Prefixes' }, h('a', { href: '/ui/consul' }, 'All keys'),
+		parts.map((part, at) => h('a', { href: address({ prefix: parts.slice(0, at + 1).join('') }) }, part)));
+}
+
+/**
+ * Returns the section that lists one page of the names under a prefix.
+ * @param {string} prefix
+ * @param {string} from The token of the page; empty for the first.
+ * @param {AbortSignal} signal
+ */
+export function keyList(prefix, from, signal) {
+	/** @type {string[]} */
+	let names = [];
+	let next = '';
+	const list = table('Keys', ['Name', ['Kind', 'end']]);
+	const [none, more] = [h('p', { class: 'quiet' }), h('p')];
+	const field = h('input', { type: 'search', value: prefix, placeholder: 'Start of a key', 'aria-label': 'Show the keys that start with' });
+	/** @param {Event} event */
+	const onsubmit = event => { event.preventDefault(); goTo(address({ prefix: field.value })); };
+	const panel = new Panel({ signal, what: 'keys', only: 'for which you have the permission variables:list', draw }, list.el, none, more);
+
+	/** @param {string} name */
+	function cells(name) {
+		// A key may end with a slash, and is then listed under itself.
+		const isPrefix = name.endsWith('/') && name !== prefix;
+		return [h('a', { class: 'mono', href: address(isPrefix ? { prefix: name } : { key: name }) }, name), isPrefix ? 'prefix' : 'key'];
+	}
+
+	function draw() {
+		list.show(names, (/** @type {string} */ name) => name, cells);
+		list.el.hidden = !names.length;
+		none.hidden = names.length > 0;
+		none.textContent = panel.none(from ? 'No further keys.' : prefix ? 'No key starts with this.' : 'No keys. Consul’s clients write them: see holdfast-consul(7).');
+		more.hidden = !next && !from;
+		fill(more, next, () => [from && h('a', { class: 'button', href: address({ prefix }) }, 'First page'), ' ',
+			next && h('a', { class: 'button', href: address({ prefix, from: next }) }, 'Next page')]);
+	}
+
+	const query = new URLSearchParams({ prefix, separator: '/', per_page: String(PAGE), next_token: from });
+	panel.watch(`/v1/holdfast/consul/keys?${query}`, (data, token) => { [names, next] = [data, token]; }, { rest: 500 });
+	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'Keys'), prefix && trail(prefix),
+		h('form', { class: 'row', onsubmit }, field, h('button', { type: 'submit' }, 'Show'))), panel.el);
+}
+
+/**
+ * Returns a value's size in bytes, and its text unless it is binary.
+ * @param {string} base64
+ * @returns {[number, string | null]}
+ */
+function decode(base64) {
+	const bytes = Uint8Array.from(atob(base64), character => character.charCodeAt(0));
+	try {
+		const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);
+		return [bytes.length, /[^\P{Cc}\t\r\n]/u.test(text) ? null : text];
+	} catch {
+		return [bytes.length, null];
+	}
+}
+
+/**
+ * Returns the section that shows one key. Its value stays hidden until the user asks for it.
+ * @param {string} key
+ * @param {AbortSignal} signal
+ */
+export function oneKey(key, signal) {
+	/** @type {Entry} */
+	let entry;
+	let isRevealed = false;
+	const box = h('div', { class: 'view' });
+	const panel = new Panel({ signal, draw }, box);
+
+	function content() {
+		const base64 = entry.Value ?? '';
+		const [bytes, text] = decode(base64);
+		return [
+			facts('facts', [
+				['Size', size(bytes)], ['Held by the session', entry.Session?.slice(0, 8) || 'none'], ['Times acquired', count(entry.LockIndex)],
+				['Flags', entry.Flags], ['Created at index', entry.CreateIndex], ['Written at index', entry.ModifyIndex],
+			]),
+			bytes > 0 && h('div', { class: 'row' },
+				h('button', { onclick: () => { isRevealed = !isRevealed; draw(); } }, isRevealed ? 'Hide the value' : 'Show the value'),
+				copier(text ?? base64, 'Copy the value'), text === null && h('span', { class: 'quiet' }, 'The value is binary, and is given in base64.')),
+			bytes > 0 && isRevealed && h('pre', { class: 'secret' }, text ?? base64),
+			// A stranger may have chosen the key: offer only a command that is safe to paste.
+			/^\w[\w./-]*$/.test(key) && h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast kv get ${key}`)),
+		];
+	}
+
+	function draw() {
+		fill(box, [entry.ModifyIndex, entry.Session, isRevealed], content);
+	}
+
+	panel.watch(`/v1/holdfast/consul/key?${new URLSearchParams({ key })}`, (/** @type {Entry[]} */ entries) => {
+		if (!entries.length) return entry ? 'This key was removed.' : 'There is no key of this name.';
+		[entry] = entries;
+		return '';
+	}, { rest: 500 });
+	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, key), trail(key)), panel.el);
+}

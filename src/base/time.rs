@@ -200,8 +200,9 @@ pub trait Clock {
     fn wall(&self) -> WallTime;
 }
 
-/// Reads a duration as operators write it: numbers with a unit (`h`, `m`, `s`, `ms`, `us`, `ns`), one after
-/// another, the numbers with or without a fraction: `"5s"`, `"1m30s"`, `"1.5s"`. A bare `"0"` is zero.
+/// Reads a duration as operators write it: numbers with a unit (`w`, `d`, `h`, `m`, `s`, `ms`, `us`, `ns`), one after
+/// another, the numbers with or without a fraction: `"5s"`, `"1m30s"`, `"1.5s"`. A bare `"0"` is zero, and a day has 24
+/// hours.
 ///
 /// # Errors
 /// A sentence that says what is wrong with the text.
@@ -222,6 +223,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         rest = &rest[digits..];
         let unit_len = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
         let scale = match &rest[..unit_len] {
+            "w" => 6.048e14,
+            "d" => 8.64e13,
             "h" => 3.6e12,
             "m" => 6e10,
             "s" => 1e9,
@@ -229,7 +232,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             "us" | "µs" => 1e3,
             "ns" => 1.0,
             "" => return Err(wrong("a unit is missing")),
-            _ => return Err(wrong("the unit is none of h, m, s, ms, us and ns")),
+            _ => return Err(wrong("the unit is none of w, d, h, m, s, ms, us and ns")),
         };
         total_nanos += number * scale;
         rest = &rest[unit_len..];
@@ -238,6 +241,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return Err(wrong("it is too long"));
     }
     Ok(Duration::from_nanos(total_nanos.round() as u64))
+}
+
+/// Reads a duration in a request to Nomad's or Consul's API. Go's syntax has neither days nor weeks.
+#[cfg(feature = "server")]
+pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
+    parse_duration(text).ok().filter(|_| !text.contains(['w', 'd']))
 }
 
 /// The shortest text that [`parse_duration`] reads back to the same value, in Go's style (`"1m30s"`, `"1.5s"`).
@@ -301,6 +310,15 @@ mod tests {
         assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
         for bad in ["", "5", "s", "5x", "1..5s", "-1s", "5 s", "1e3s", "999999999999h"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "server")]
+    fn days_and_weeks_are_read_but_not_in_requests() {
+        for (text, hours) in [("7d", "168h"), ("1d12h", "36h"), ("0.5d", "12h"), ("2w", "336h")] {
+            assert_eq!((parse_duration(text).ok(), parse_go_duration(text)), (parse_go_duration(hours), None));
+            assert_eq!(format_duration(parse_duration(text).unwrap()), hours);
         }
     }
 

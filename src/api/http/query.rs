@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::base::ascii::{percent_decoded, split_at_byte};
 use crate::base::suggest::edit_distance;
-use crate::base::time::parse_duration;
+use crate::base::time::parse_go_duration;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::http::HttpRequest;
 
@@ -295,6 +295,6 @@ pub(super) fn go_duration(text: &str) -> Option<i64> {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let nanos = i64::try_from(parse_duration(rest).ok()?.as_nanos()).ok()?;
+    let nanos = i64::try_from(parse_go_duration(rest)?.as_nanos()).ok()?;
     Some(if negative { -nanos } else { nanos })
 }

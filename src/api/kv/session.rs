@@ -12,7 +12,7 @@ use crate::api::outcome::{Finish, Outcome};
 use crate::api::session::address_of;
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
-use crate::base::time::parse_duration;
+use crate::base::time::parse_go_duration;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::kv::{KvSession, NEVER, session_not_found};
@@ -91,7 +91,7 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 
 /// Whether the text of a TTL means that there is none.
 pub(in crate::api) fn is_no_ttl(text: &str) -> bool {
-    text.is_empty() || (text.len() <= MAX_WORD_BYTES && parse_duration(text).is_ok_and(|ttl| ttl.is_zero()))
+    text.is_empty() || (text.len() <= MAX_WORD_BYTES && parse_go_duration(text).is_some_and(|ttl| ttl.is_zero()))
 }
 
 /// Returns the nanoseconds for which a session with this TTL lasts after a renewal.
@@ -99,7 +99,7 @@ fn lifetime(text: &str, ctx: &Ctx) -> Result<i64, HandlerError> {
     if text.is_empty() {
         return Err(coded(400, "a session needs a TTL until the process with the Consul port is upgraded"));
     }
-    let ttl = parse_duration(text).ok().filter(|_| text.len() <= MAX_WORD_BYTES);
+    let ttl = parse_go_duration(text).filter(|_| text.len() <= MAX_WORD_BYTES);
     let ttl = ttl.ok_or_else(|| coded(400, "TTL is not a duration: write a number and its unit, as in 15s"))?;
     let least = MIN_TTL.min(ctx.server.locks_min_ttl);
     if !(least..=MAX_TTL).contains(&ttl) {

@@ -20,6 +20,7 @@ use rustls::crypto::ring::sign::any_supported_type;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use crate::base::secret;
+use crate::base::suggest::shell_path;
 
 use self::blocks::{Block, blocks};
 
@@ -62,7 +63,7 @@ impl PemError {
 
     /// Returns advice on fixing `file`. Never empty.
     pub fn remedy(&self, file: &Path) -> String {
-        self.remedy.replace("FILE", &secret::path(file))
+        self.remedy.replace("FILE", &shell_path(file))
     }
 
     /// Returns the full message: file name, cause and remedy.
@@ -157,7 +158,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
             return Err(PemError::new("the private key is encrypted", format!("decrypt it: {convert}")));
         }
         "OPENSSH PRIVATE KEY" => {
-            let remedy = "convert a copy of it: ssh-keygen -p -m PKCS8 -f FILE";
+            let remedy = "convert a copy of it: install -m 0600 FILE FILE.new && ssh-keygen -p -m PKCS8 -f FILE.new";
             return Err(PemError::new("the private key is in the form of OpenSSH", remedy));
         }
         "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(block.der()?.into()),
@@ -178,7 +179,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
             }
             None => PemError::new(
                 "the private key is damaged, or of a kind that TLS cannot sign with here",
-                format!("see openssl pkey -in FILE -noout -check; use a key of {KEYS_WE_USE}"),
+                format!("use a key of {KEYS_WE_USE}; see openssl pkey -in FILE -noout -check"),
             ),
         }),
     }

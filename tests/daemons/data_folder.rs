@@ -92,6 +92,16 @@ fn unreadable_file_is_reported_as_a_permission_error() {
 }
 
 #[test]
+fn a_data_directory_that_cannot_be_created_is_not_repaired_at_its_parent() {
+    let setup = Setup::new("");
+    let mut command = without_privileges(&setup).expect("SKIP: setpriv is missing or may not be used here");
+    let (closed, data) = (setup.folder().join("closed"), setup.folder().join("closed/my data"));
+    fs::create_dir(&closed).and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o555))).unwrap();
+    let line = refused(command.arg("--data-dir").arg(&data));
+    assert!(line.contains("install -d -m 0700 -o ") && line.ends_with(&format!(" '{}'", data.display())), "{line}");
+}
+
+#[test]
 fn missing_file_is_reported_and_not_recreated() {
     let setup = unpacked();
     let (data, aside) = (setup.data_dir(), setup.folder().join("aside"));

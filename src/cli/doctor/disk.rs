@@ -10,11 +10,13 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::base::suggest::shell_word;
 use crate::base::time::format_duration;
 use crate::config::Config;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::log_store;
 use crate::edge::storage::snapshots::parse_name;
+use crate::edge::sys::advice::for_directory;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::wire::raft::DiskStatus;
 
@@ -51,15 +53,15 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Finding::note(
             "sync",
             format!("this user cannot measure it: {error}"),
-            format!("run it as the user that the server runs as: {}", user_hint(meta.uid())),
+            format!("run it as the server's user, with the same options: {}", user_hint(&meta)),
         ),
         Err(error) => Finding::fail("sync", format!("{}: {error}", dir.display()), "the server could not write either"),
     });
     found
 }
 
-fn user_hint(uid: u32) -> String {
-    format!("setpriv --reuid {uid} --clear-groups holdfast doctor")
+fn user_hint(meta: &fs::Metadata) -> String {
+    format!("setpriv --reuid {} --regid {} --clear-groups holdfast doctor", meta.uid(), meta.gid())
 }
 
 /// Reports a missing data folder as a note, because the server creates it and its parents.
@@ -71,15 +73,16 @@ fn missing(dir: &Path) -> Finding {
 
 fn owner(dir: &Path, uid: u32, mode: u32) -> Finding {
     let (name, mode) = (dir.display(), mode & 0o777);
+    let hint = || for_directory(dir, |dir| format!("chmod 0700 {dir}"));
     match mode {
         _ if mode & 0o022 != 0 => {
             let detail = format!("{name}, of user {uid}, mode {mode:03o}: writable by users other than its owner");
-            Finding::fail("data_dir", detail, format!("chmod 0700 {name}"))
+            Finding::fail("data_dir", detail, hint())
         }
         // The group may list the folder: the package sets it up so, and its contents are closed to the group.
         _ if mode & 0o005 != 0 => {
             let detail = format!("{name}, of user {uid}, mode {mode:03o}: readable by all users");
-            Finding::warn("data_dir", detail, format!("chmod 0700 {name}"))
+            Finding::warn("data_dir", detail, hint())
         }
         _ => Finding::ok("data_dir", format!("{name}, of user {uid}, mode {mode:03o}")),
     }
@@ -112,7 +115,7 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
             }
         }
     }
-    let (name, dir) = (&user.name, dir.display());
+    let name = &user.name;
     let describe = |paths: &[PathBuf]| match paths {
         [one] => one.display().to_string(),
         [first, rest @ ..] => format!("{} and {} more", first.display(), rest.len()),
@@ -120,14 +123,12 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
     };
     Some(if !unusable.is_empty() {
         let detail = format!("the user {name}, who runs the server, may not read and write {}", describe(&unusable));
-        Finding::fail(
-            "files",
-            detail,
-            format!("with the server stopped: chown -R {name}: {dir} && chmod -R u+rwX {dir}"),
-        )
+        let owner = shell_word(&user.gids.first().map_or_else(|| name.clone(), |gid| format!("{name}:{gid}")));
+        let command = |dir: &str| format!("with the server stopped: chown -R {owner} {dir} && chmod -R u+rwX {dir}");
+        Finding::fail("files", detail, for_directory(dir, command))
     } else if !open.is_empty() {
         let detail = format!("users other than {name} can change {}", describe(&open));
-        Finding::fail("files", detail, format!("chmod -R go-w {dir}"))
+        Finding::fail("files", detail, for_directory(dir, |dir| format!("chmod -R go-w {dir}")))
     } else {
         Finding::ok(
             "files",
@@ -304,6 +305,11 @@ mod tests {
             set(path, mode);
         }
         assert_eq!(files(dir, &root).unwrap().verdict, Verdict::Ok);
+
+        fs::write(dir.join("thesis.tex"), "").unwrap();
+        for found in [files(dir, &user(54_321)).unwrap(), owner(dir, 0, 0o777), owner(Path::new("/"), 0, 0o755)] {
+            assert!(found.hint.contains("a directory of their own"), "{found:?}");
+        }
     }
 
     #[test]

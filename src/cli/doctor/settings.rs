@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::base::secret;
+use crate::base::suggest::shell_path;
 use crate::cli::Failure;
 use crate::config::Config;
 use crate::edge::sys::service_user::ServiceUser;
@@ -28,9 +29,9 @@ pub(super) fn read(source: &ConfigSource) -> Result<(Option<Config>, Vec<Finding
             Err(error) => return Ok((None, vec![Finding::unseen("file", &error)])),
             Ok(meta) => meta,
         };
-        if meta.mode() & 0o022 != 0 {
+        if meta.is_file() && meta.mode() & 0o022 != 0 {
             let detail = format!("mode {:03o}: writable by users other than its owner", meta.mode() & 0o777);
-            found.push(Finding::warn("file mode", detail, format!("chmod go-w {}", file.display())));
+            found.push(Finding::warn("file mode", detail, format!("chmod go-w {}", shell_path(file))));
         }
     }
     match source.read() {
@@ -66,7 +67,7 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
                     ring.display(),
                     meta.mode() & 0o777
                 ),
-                format!("chmod -R go= {}", ring.display()),
+                format!("chmod go= {}", shell_path(&ring)),
             )),
             Ok(_) => {
                 found.push(Finding::ok("key ring", format!("{} is not accessible to other users", ring.display())))
@@ -109,13 +110,13 @@ fn open_to_all(config: &Config) -> Option<Finding> {
 pub(super) fn key_finding(what: &str, file: &Path) -> Option<Finding> {
     let name = secret::path(file);
     let mode = match fs::metadata(file) {
-        Ok(meta) => meta.mode() & 0o777,
+        Ok(meta) if meta.is_file() => meta.mode() & 0o777,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Some(Finding::unseen(what, &error)),
-        Err(_) => return None,
+        _ => return None,
     };
     Some(if mode & 0o007 != 0 {
         let detail = format!("{name} has mode {mode:03o}: every user of this machine can use it");
-        Finding::fail(what, detail, format!("chmod o= {name}"))
+        Finding::fail(what, detail, format!("chmod o= {}", shell_path(file)))
     } else {
         Finding::ok(what, format!("{name} is not accessible to other users"))
     })
@@ -197,7 +198,9 @@ mod tests {
         let failures = failed(&[54_321]);
         assert_eq!(failures.len(), 3, "{failures:#?}");
         assert!(
-            failures[2].contains("tls.key_file") && failures[2].contains("keeper") && failures[2].contains("chgrp"),
+            failures[2].contains("tls.key_file")
+                && failures[2].contains("keeper")
+                && failures[2].contains("setfacl -m u:keeper:r "),
             "{failures:#?}"
         );
     }

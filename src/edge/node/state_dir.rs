@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use super::identity;
 use crate::config::node::NodeConfig;
 use crate::edge::storage::files::{free_bytes, lock_with_retries, make_private_folder, unusable};
+use crate::edge::sys::advice;
 use crate::edge::sys::service_user::ServiceUser;
 
 /// The locked state directory. The lock lasts until this is dropped.
@@ -83,10 +84,8 @@ fn check(path: &Path, user: Option<&ServiceUser>) -> Result<(), String> {
     if let Some(user) = user
         && !(user.may_read(&file) && (has_identity || user.may_use(&meta)))
     {
-        let (name, path) = (&user.name, path.display());
-        return Err(format!(
-            "the user {name}, who runs the relay, may not use it: mkdir -p {path} && chown -R {name} {path}"
-        ));
+        let (name, remedy) = (&user.name, advice::give_to(&user.name, &path));
+        return Err(format!("the user {name}, who runs the relay, may not use it; {remedy}"));
     }
     if has_identity {
         return super::registrations::read(&path).map(drop);

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::log_store::{FOLDER, LOCK_PAUSE, LOCK_TRIES};
 use super::{direct_read, format};
-use crate::edge::sys::entropy;
+use crate::edge::sys::{advice, entropy};
 
 const LOG_TARGET: &str = "holdfast::edge::files";
 
@@ -121,12 +121,11 @@ pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
         return format!("{doing} {}: {error}", path.display());
     }
     let user = rustix::process::geteuid().as_raw();
-    let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
     format!(
-        "{doing} {}: {error}. This process runs as user {user}: give that user the directory and all that is in it \
-         (chown -R {user} {}); if they are that user's, look in the system's log for a denial by AppArmor or SELinux",
+        "{doing} {}: {error}. This process runs as user {user}. If the permissions allow it, look in the system's log \
+         for a denial by AppArmor or SELinux; otherwise {}",
         path.display(),
-        folder.display()
+        advice::give_to(&user.to_string(), path)
     )
 }
 
@@ -281,7 +280,7 @@ mod tests {
         let message = |kind: ErrorKind| unusable("reading", Path::new("/data/file"), &io::Error::from(kind));
         let denied = message(ErrorKind::PermissionDenied);
         assert!(denied.starts_with("reading /data/file: permission denied. This process runs as user "), "{denied}");
-        assert!(denied.contains(" /data); if they are that user's"), "{denied}");
+        assert!(denied.contains("SELinux; otherwise ") && !denied.contains("chown"), "{denied}");
         assert_eq!(message(ErrorKind::StorageFull), "reading /data/file: no storage space");
     }
 

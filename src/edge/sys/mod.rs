@@ -1,5 +1,6 @@
 //! Operating system services: clocks, randomness, signals, the process and systemd.
 
+pub(crate) mod advice;
 #[cfg(target_env = "gnu")]
 pub(super) mod allocator;
 pub(crate) mod clock;

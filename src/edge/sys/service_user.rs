@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::secret;
+use crate::base::suggest::{shell_path, shell_word};
 use crate::config::Config;
 
 use crate::edge::tls::validate::Fault;
@@ -18,6 +19,12 @@ const RELAY_UNIT: &str = "holdfast-relay.service";
 /// Directories of systemd units, in order of precedence.
 const UNIT_FOLDERS: [&str; 4] =
     ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+
+/// The tables of users and of groups (`passwd(5)`, `group(5)`).
+pub(crate) const USERS: &str = "/etc/passwd";
+pub(crate) const GROUPS: &str = "/etc/group";
+/// The extended attribute that holds a file's ACL (`acl(5)`).
+pub(crate) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 /// Mode bits for reading, writing and searching, in the position for "others".
 const READ: u32 = 0o4;
@@ -48,11 +55,17 @@ impl ServiceUser {
     /// Whether the user may read `file` and search all directories above it. Paths that cannot be inspected count as
     /// readable.
     pub fn may_read(&self, file: &Path) -> bool {
+        self.may_at(file, READ) && self.closed_folder(file).is_none()
+    }
+
+    /// Returns a directory above `file` that the user may not search.
+    fn closed_folder(&self, file: &Path) -> Option<PathBuf> {
         let whole = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-        let may = |path: &Path, bits| fs::metadata(path).map_or(true, |meta| self.may(&meta, bits));
-        let has_acl = |path: &Path| rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
-        (may(&whole, READ) || has_acl(&whole))
-            && whole.ancestors().skip(1).all(|folder| may(folder, ENTER) || has_acl(folder))
+        whole.ancestors().skip(1).find(|folder| !self.may_at(folder, ENTER)).map(Path::to_owned)
+    }
+
+    fn may_at(&self, path: &Path, bits: u32) -> bool {
+        fs::metadata(path).map_or(true, |meta| self.may(&meta, bits)) || has_acl(path)
     }
 
     /// Whether the user may read and write a file, or read, write and search a directory.
@@ -94,12 +107,41 @@ impl ServiceUser {
     }
 
     fn refused(&self, key: &'static str, file: &Path) -> Fault {
-        let (name, path) = (&self.name, secret::path(file));
-        let group = self.gids.first().map_or_else(|| name.clone(), |gid| named("/etc/group", *gid));
-        let remedy =
-            format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the directories above it");
+        let (name, user, path) = (&self.name, shell_word(&self.name), shell_path(file));
+        let has_own_group = self.gids.first().is_some_and(|gid| named(GROUPS, *gid) == *name);
+        let remedy = match (self.closed_folder(file), fs::metadata(file)) {
+            (Some(folder), _) => format!("move it out of {}, which {name} may not enter", secret::path(&folder)),
+            (None, Ok(meta)) if !meta.is_file() => "name a regular file".to_owned(),
+            // No other group may lose or gain access.
+            (None, Ok(meta)) if has_own_group && (meta.gid() == 0 || meta.mode() & 0o070 == 0) => {
+                format!("chgrp {user} {path} && chmod g=r {path}")
+            }
+            (None, _) => format!("setfacl -m u:{user}:r {path}"),
+        };
         Fault::new(key, file, format!("the user {name}, who runs the server, may not read it"), remedy)
     }
+}
+
+/// Whether a file has an ACL.
+pub(crate) fn has_acl(path: &Path) -> bool {
+    rustix::fs::getxattr(path, ACL_ATTRIBUTE, &mut [0_u8; 0]).is_ok()
+}
+
+/// Returns the number of a name in [`USERS`] or [`GROUPS`].
+pub(crate) fn id_of(table: &str, name: &str) -> Option<u32> {
+    let text = fs::read_to_string(table).ok()?;
+    text.lines().find(|line| line.split(':').next() == Some(name))?.split(':').nth(2)?.parse().ok()
+}
+
+/// Returns the user whose private group this is: it has that user's name, and no other member.
+pub(crate) fn sole_member(gid: u32) -> Option<u32> {
+    let (users, groups, gid) = (fs::read_to_string(USERS).ok()?, fs::read_to_string(GROUPS).ok()?, gid.to_string());
+    let group = groups.lines().find(|line| line.split(':').nth(2) == Some(&gid))?;
+    let name = group.split(':').next()?;
+    let by_default = users.lines().filter(|line| line.split(':').nth(3) == Some(&gid));
+    let added = group.split(':').nth(3)?.split(',').filter(|member| !member.is_empty());
+    let mut members = by_default.filter_map(|line| line.split(':').next()).chain(added);
+    id_of(USERS, name).filter(|_| members.all(|member| member == name))
 }
 
 /// Whether a server uses this data folder now, as far as its processes can be seen.
@@ -120,21 +162,21 @@ fn running(data_dir: &Path) -> Option<ServiceUser> {
     // Real, effective, saved, of the file system.
     let uid = *numbers("Uid:").get(1)?;
     let gids = numbers("Gid:").into_iter().skip(1).take(1).chain(numbers("Groups:")).collect();
-    Some(ServiceUser { name: named("/etc/passwd", uid), uid, gids })
+    Some(ServiceUser { name: named(USERS, uid), uid, gids })
 }
 
 fn of_owner(meta: &Metadata) -> ServiceUser {
-    let name = named("/etc/passwd", meta.uid());
+    let name = named(USERS, meta.uid());
     by_name(&name).unwrap_or(ServiceUser { name, uid: meta.uid(), gids: vec![meta.gid()] })
 }
 
 /// A user of `/etc/passwd`, with its groups (`passwd(5)`, `group(5)`).
 fn by_name(name: &str) -> Option<ServiceUser> {
-    let users = fs::read_to_string("/etc/passwd").ok()?;
+    let users = fs::read_to_string(USERS).ok()?;
     let fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let user = fields.into_iter().find(|user| user.first() == Some(&name) || user.get(2) == Some(&name))?;
     let (uid, gid) = (user.get(2)?.parse().ok()?, user.get(3)?.parse().ok()?);
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let groups = fs::read_to_string(GROUPS).unwrap_or_default();
     let of_it = groups.lines().filter_map(|line| {
         let group: Vec<&str> = line.split(':').collect();
         let is_member = group.get(3)?.split(',').any(|member| Some(&member) == user.first());

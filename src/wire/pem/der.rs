@@ -90,8 +90,8 @@ pub(super) fn without_trust(block: &Block) -> Result<Vec<u8>, PemError> {
     // X509_CERT_AUX: uses that are trusted, those that are not `[0]`, then a name and the like.
     let first = element(notes).and_then(|(_, inside, _)| inside.first().copied());
     if matches!(first, Some(SEQUENCE | 0xa0)) {
-        let remedy = "write it as an ordinary one, which is good for all uses: openssl x509 -in FILE -out FILE.new \
-                      (of several in a file it takes the first)";
+        let remedy = "write it as an ordinary one, which is good for all uses (of several in a file this takes the \
+                      first): openssl x509 -in FILE -out FILE.new";
         return Err(PemError::new(
             format!("{} is limited to some uses, which is not looked at here", block.named()),
             remedy,
@@ -106,7 +106,7 @@ pub(super) fn named(bytes: &[u8], wanted: PemContents) -> Option<PemError> {
     if bytes.trim_ascii_start().starts_with(PEM_IN_BASE64) {
         return Some(PemError::new(
             "the file is a PEM file in Base64 once more",
-            "decode it: base64 -d FILE >FILE.new",
+            "decode it: (umask 077; base64 -d FILE >FILE.new)",
         ));
     }
     // `cfssl gencrl` writes this form.

@@ -15,7 +15,10 @@ use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestio
 use crate::client::{Client, Error, Scope, Services};
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
-use crate::wire::body::service::{PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary};
+use crate::wire::body::service::{
+    FAILING, PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary,
+};
+use crate::wire::class::client::says_maintenance;
 use crate::wire::class::{ErrorKind, unknown_method};
 
 const ALL_NAMESPACES: &str = "*";
@@ -252,7 +255,7 @@ fn maintenance(
     if context.json {
         output::json(out, &json!({ "node_id": node_id, "service": service_name, "maintenance": enable }))?;
     } else {
-        let state = if *enable { "in maintenance, and unlisted until --disable" } else { "out of maintenance" };
+        let state = if *enable { "in maintenance, and gets no traffic until --disable" } else { "out of maintenance" };
         writeln!(out, "Service {} on node {} is {state}", output::clean(service_name), output::clean(node))?;
     }
     Ok(Exit::Done)
@@ -272,7 +275,7 @@ const NODE: Column = ("Node", |one| match one.node_name.as_str() {
 /// The last columns of every table of instances.
 const HEALTH: [Column; 4] = [
     ("Address", |one| output::clean(&address(one))),
-    ("Status", |one| output::or_dash(&one.status)),
+    ("Status", |one| output::or_dash(if is_in_maintenance(one) { "maintenance" } else { &one.status })),
     ("Since", |one| since(one).unwrap_or_else(|| "-".to_owned())),
     ("Reason", |one| output::or_dash(&one.reason)),
 ];
@@ -297,8 +300,13 @@ pub(super) fn instance_json(one: &ServiceInstance) -> Value {
         "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
         "port": own.port, "tags": own.tags, "node_id": own.node_id, "node_name": one.node_name,
         "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
+        "maintenance": is_in_maintenance(one),
         "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,
     })
+}
+
+fn is_in_maintenance(one: &ServiceInstance) -> bool {
+    one.status == FAILING && says_maintenance(&one.reason)
 }
 
 pub(super) fn address(one: &ServiceInstance) -> String {

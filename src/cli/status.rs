@@ -12,7 +12,7 @@ use crate::cli::{Context, Exit, Failure, diagnosis};
 use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
-use crate::wire::body::node_call::NodeListResponse;
+use crate::wire::body::node_drain::{ListedNodes, SilenceRequest};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, RaftStatsResponse, ServerMembersResponse};
 use crate::wire::class::ErrorKind;
@@ -53,17 +53,18 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
 fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
     let client = context.client();
     let request = GenericRequest { query: context.query() };
+    let of_nodes = SilenceRequest { wants_silence: true, query: context.query() };
     Ok(Overview {
         leader: part(&client, "Status.Leader", &request)?,
         peers: part(&client, "Status.Peers", &request)?,
         members: part(&client, "Status.Members", &request)?,
         regions: part(&client, "Region.List", &request)?,
         raft: part(&client, "Status.RaftStats", &request)?,
-        nodes: part::<NodeListResponse>(&client, "Node.List", &request)?.map(|list| count(&list)),
+        nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
     })
 }
 
-fn part<R: Msg>(client: &Client, method: &str, request: &GenericRequest) -> Result<Part<R>, Failure> {
+fn part<R: Msg>(client: &Client, method: &str, request: &impl Msg) -> Result<Part<R>, Failure> {
     match client.call(method, request) {
         Ok(reply) => Ok(Ok(reply)),
         Err(client::Error::Answered { text, .. }) => Ok(Err(text)),
@@ -71,10 +72,10 @@ fn part<R: Msg>(client: &Client, method: &str, request: &GenericRequest) -> Resu
     }
 }
 
-fn count(list: &NodeListResponse) -> BTreeMap<String, usize> {
+fn count(list: &ListedNodes) -> BTreeMap<String, usize> {
     let mut by_status = BTreeMap::new();
     for node in &list.nodes {
-        *by_status.entry(node.status.clone()).or_insert(0) += 1;
+        *by_status.entry(node.shown_status().to_owned()).or_insert(0) += 1;
     }
     by_status
 }

@@ -285,7 +285,7 @@ pub const KEYS: &[Key] = &[
         "heartbeat.unlist_after",
         Kind::Span(secs(2), DAY),
         "\"4s\"",
-        "How long a node agent may be silent before its instances are unlisted",
+        "How long a node agent may be silent before its instances are unhealthy",
     ),
     key(
         "heartbeat.keep_for",

@@ -160,7 +160,8 @@ fn the_maintenance_of_one_service_survives_a_reload_and_a_crash() {
     agent.exit();
     let _agent = agent.setup.start();
     until_listed(&server, "", "api", 1);
-    assert!(server.holdfast(&["service", "info", "db"]).ok().contains("in maintenance: new disk"));
+    let shown = server.holdfast(&["service", "info", "db"]).ok();
+    assert!(shown.contains("in maintenance: new disk") && shown.contains("  maintenance  "), "{shown}");
     maintenance(&["--disable", "db"]).ok();
     assert_eq!(listed(), 2);
 }
@@ -176,6 +177,22 @@ fn a_stop_is_announced_although_a_client_outlasts_the_drain() {
     agent.stop();
     agent.log.until("drain timeout");
     server.log.until("node agent has stopped");
+}
+
+#[test]
+fn a_node_whose_agent_is_not_heard_is_not_shown_as_ready() {
+    let server = Daemon::start("heartbeat.unlist_after = '2s'\nheartbeat.min_ttl = '10m'");
+    let agent = start_agent(&server, DB);
+    server.until_metric("holdfast.heartbeat.agents", 1.0);
+    let shown = |line: &[&str], word: &str| server.holdfast(line).ok().contains(word).then_some(());
+    agent.signal(Signal::STOP);
+    eventually("the silence", || shown(&["node", "list"], " silent\n"));
+    shown(&["node", "status", "n1"], " silent\n").and(shown(&["status"], "1 silent")).unwrap();
+    let node = &server.holdfast(&["node", "list", "--json"]).json()[0];
+    assert_eq!([&node["status"], &node["silence"]], ["ready", "silent"]);
+    assert!(!get(&server, "", "/v1/nodes").text().contains("Silence"));
+    agent.signal(Signal::CONT);
+    eventually("the return", || shown(&["node", "list"], " ready\n"));
 }
 
 /// A process that the relay has started, which is killed when the test ends.

@@ -14,11 +14,12 @@ use crate::wire::body::node_call::{
     NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeSpecificRequest,
     SingleNodeResponse,
 };
-use crate::wire::body::node_drain::{Drained, ListedNode, ListedNodes};
+use crate::wire::body::node_drain::{Drained, ListedNode, ListedNodes, Silence, SilenceRequest};
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
-use crate::wire::msgpack::{Decoder, Raw, owned, shared};
+use crate::wire::entry::liveness::Contact;
+use crate::wire::msgpack::{Decoder, Msg, Raw, owned, shared};
 
 use crate::api::answer::{
     HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, nanos, query_meta,
@@ -95,7 +96,12 @@ fn list_some(
     blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |mut meta| {
         let (nodes, next) = page(state, query, pool, filter.as_ref())?;
         meta.next_token = next;
-        let listed = |node: &Arc<Node>| ListedNode { item: item(node, &fields), drained: drained(node, state) };
+        let shows_silence = state.agent_count(Contact::Heard) < state.agents().len()
+            && SilenceRequest::from_bytes(request.body).is_ok_and(|asked| asked.wants_silence);
+        let listed = |node: &Arc<Node>| {
+            let silence = if shows_silence { silence(node, state) } else { Silence::default() };
+            ListedNode { item: item(node, &fields), drained: drained(node, state), silence }
+        };
         Ok(body(&ListedNodes { nodes: nodes.into_iter().map(listed).collect(), meta }))
     })
 }
@@ -121,6 +127,17 @@ fn page<'a>(
 fn drained(node: &Node, state: &State) -> Drained {
     let is_open = !node.eligible && node.drain.is_none() && node.last_drain.is_some();
     Drained { is_drained: is_open.then(|| state.is_drained(node)) }
+}
+
+/// Says whether the agent of a ready node is not heard. The node is down only when its heartbeat's TTL has passed too.
+fn silence(node: &Node, state: &State) -> Silence {
+    let word =
+        state.agent(&node.id).filter(|_| node.status.as_str() == "ready").and_then(|agent| match agent.contact {
+            Contact::Heard => None,
+            Contact::Stopped => Some("stopped"),
+            Contact::Silent | Contact::MassSilent => Some("silent"),
+        });
+    Silence { word: word.map(str::to_owned) }
 }
 
 /// Builds a node's list entry.

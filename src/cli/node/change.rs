@@ -34,7 +34,7 @@ pub(super) fn drain(
     };
     let reply: GenericResponse = context.client().call("Node.UpdateDrain", &request)?;
     let (what, note) = match deadline {
-        Some(_) => ("Enabled the drain of", "The node is ineligible and its services are unlisted until --disable."),
+        Some(_) => ("Enabled the drain of", "The node is ineligible and its services get no traffic until --disable."),
         None => ("Disabled the drain of", "The node is eligible, and its healthy services are listed again."),
     };
     done(context, out, what, &target, reply.meta.index, Some(note))
@@ -67,7 +67,7 @@ fn done(
     context: &Context,
     out: &mut dyn Write,
     what: &str,
-    Target { id, name }: &Target,
+    Target { id, name, .. }: &Target,
     index: u64,
     note: Option<&str>,
 ) -> Result<Exit, Failure> {

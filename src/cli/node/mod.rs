@@ -52,7 +52,7 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[ListedNode]) -> R
             output::or_dash(&node.version),
             drain_text(node.drain, node),
             output::or_dash(&node.scheduling_eligibility),
-            output::or_dash(&node.status),
+            output::or_dash(node.shown_status()),
         ]
     })
 }
@@ -77,6 +77,6 @@ fn stub_json(node: &ListedNode) -> Value {
         "node_pool": node.node_pool, "node_class": node.node_class, "version": node.version, "drain": node.drain,
         "eligibility": node.scheduling_eligibility, "status": node.status,
         "status_description": node.status_description, "create_index": node.create_index,
-        "modify_index": node.modify_index,
+        "modify_index": node.modify_index, "silence": node.silence.word,
     })
 }

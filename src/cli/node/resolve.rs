@@ -5,8 +5,8 @@ use std::io::Write;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::node::print_list;
 use crate::cli::{Context, Failure, suggestion};
-use crate::wire::body::node_drain::{ListedNode, ListedNodes};
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::node_drain::{ListedNode, ListedNodes, SilenceRequest};
+use crate::wire::body::query::QueryOptions;
 
 /// The use that a command makes of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,14 @@ pub(crate) struct Target {
     pub(crate) id: String,
     /// Empty if the node was given by an ID that could not be looked up.
     pub(crate) name: String,
+    /// The word for an agent that is not heard, if the node is still ready.
+    pub(crate) silence: Option<String>,
+}
+
+impl Target {
+    fn of(node: &ListedNode) -> Target {
+        Target { id: node.id.clone(), name: node.name.clone(), silence: node.silence.word.clone() }
+    }
 }
 
 /// Returns the one node that `text` names.
@@ -37,7 +45,7 @@ pub(crate) fn resolve(context: &Context, out: &mut dyn Write, text: &str, purpos
     let query = if purpose != Purpose::Read { context.fresh_query() } else { context.query() };
     let may_be_id = text.chars().all(is_id_char);
     let is_whole_id = text.len() == UUID_BYTES;
-    let unlisted = || Target { id: text.to_ascii_lowercase(), name: String::new() };
+    let unlisted = || Target { id: text.to_ascii_lowercase(), name: String::new(), silence: None };
     let mut found = match may_be_id.then(|| with_prefix(context, &query, text)) {
         // A whole ID needs no permission to list nodes.
         Some(Err(Failure::Call(error))) if is_whole_id && error.refusal().is_some() => return Ok(unlisted()),
@@ -55,13 +63,13 @@ pub(crate) fn resolve(context: &Context, out: &mut dyn Write, text: &str, purpos
     found.extend(named);
     found.sort_by(|a, b| a.id.cmp(&b.id));
     match found.as_slice() {
-        [only] => Ok(Target { id: only.id.clone(), name: only.name.clone() }),
+        [only] => Ok(Target::of(only)),
         [] if is_whole_id => Ok(unlisted()),
         [] => {
             let all = list(context, query).unwrap_or_default();
             // An agent may register with an ID that is not a UUID.
             if let Some(node) = all.iter().find(|node| node.id == text) {
-                return Ok(Target { id: node.id.clone(), name: node.name.clone() });
+                return Ok(Target::of(node));
             }
             let hint = suggestion(text, all.iter().map(|node| node.name.as_str()), "holdfast node list");
             Err(Failure::Other(format!("no node has the name {text:?} or an ID that begins with it; {hint}")))
@@ -83,7 +91,7 @@ fn is_id_char(c: char) -> bool {
 }
 
 fn list(context: &Context, query: QueryOptions) -> Result<Vec<ListedNode>, Failure> {
-    Ok(context.client().call::<_, ListedNodes>("Node.List", &GenericRequest { query })?.nodes)
+    Ok(context.client().call::<_, ListedNodes>("Node.List", &SilenceRequest { wants_silence: true, query })?.nodes)
 }
 
 fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<ListedNode>, Failure> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::base::time::{self, WallTime};
 use crate::cli::node::host::{self, HostStats, HostStatsResponse};
-use crate::cli::node::resolve::{Purpose, resolve};
+use crate::cli::node::resolve::{Purpose, Target, resolve};
 use crate::cli::{Context, Exit, Failure, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
@@ -25,6 +25,8 @@ const EXTRA_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 struct Extras {
     /// Time of the last heartbeat.
     heartbeat: Option<String>,
+    /// The word for an agent that is not heard.
+    silence: Option<String>,
     /// The fields that [`Node`] lacks.
     listed: ListedNode,
     /// `None` if the servers cannot list the services of a node.
@@ -34,7 +36,7 @@ struct Extras {
 }
 
 pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<Exit, Failure> {
-    let id = resolve(context, out, text, Purpose::Read)?.id;
+    let Target { id, silence, .. } = resolve(context, out, text, Purpose::Read)?;
     let request = NodeSpecificRequest { node_id: id.clone(), secret_id: String::new(), query: context.query() };
     let reply: SingleNodeResponse = context.client().call("Node.GetNode", &request)?;
     if reply.node.is_nil() {
@@ -52,6 +54,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
     let extras = Extras {
         heartbeat: (heartbeat.last_heartbeat > 0)
             .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),
+        silence: silence.filter(|_| node.status == "ready"),
         listed: ListedNode::from_bytes(&reply.node.0).unwrap_or_default(),
         services: Some(service::of_node(context, &id)).filter(is_supported),
         stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
@@ -76,7 +79,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         ("Datacenter", output::or_dash(&node.datacenter)),
         ("Pool", output::or_dash(&node.node_pool)),
         ("Class", output::or_dash(&node.node_class)),
-        ("Status", output::or_dash(&node.status)),
+        ("Status", output::or_dash(extras.silence.as_deref().unwrap_or(&node.status))),
         ("Since", time::format_rfc3339(node.status_updated_at, 0)),
         ("Last heartbeat", extras.heartbeat.clone().unwrap_or_else(|| "-".to_owned())),
         ("Eligibility", output::or_dash(&node.scheduling_eligibility)),
@@ -126,7 +129,7 @@ fn node_json(node: &Node, extras: &Extras) -> Value {
     json!({
         "id": node.id, "name": node.name, "agent": node.http_addr, "datacenter": node.datacenter,
         "node_pool": node.node_pool, "node_class": node.node_class, "status": node.status,
-        "status_description": node.status_description,
+        "status_description": node.status_description, "silence": extras.silence,
         "status_updated_at": time::format_rfc3339(node.status_updated_at, 0), "last_heartbeat": extras.heartbeat,
         "eligibility": node.scheduling_eligibility, "drain": !node.drain.is_nil(),
         "attributes": node.attributes, "meta": node.meta,

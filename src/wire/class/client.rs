@@ -90,6 +90,16 @@ pub(crate) fn display_text(text: &str) -> &str {
     text.strip_prefix(super::LIST_OF_ONE).unwrap_or(text).trim_end()
 }
 
+/// The start of the reason that a node agent publishes for an instance in maintenance.
+#[cfg(feature = "server")]
+pub(crate) const IN_MAINTENANCE: &str = "in maintenance";
+
+/// Whether a failing instance has this reason because it is in maintenance. The servers store only the text.
+#[cfg(feature = "server")]
+pub(crate) fn says_maintenance(reason: &str) -> bool {
+    reason.strip_prefix(IN_MAINTENANCE).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

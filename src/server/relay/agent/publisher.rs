@@ -15,6 +15,7 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::node_agent::{AgentPublicationReply, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService};
+use crate::wire::class::client::IN_MAINTENANCE;
 use crate::wire::class::{Class, ErrorKind};
 
 use super::checks::{Health, Instance, describe};
@@ -104,7 +105,7 @@ impl Publisher {
     /// Returns the reason that is published for a service in maintenance.
     fn maintenance_of(&self, instance: &Instance) -> Option<String> {
         let reason = instance.maintenance(&self.maintenance)?;
-        Some(if reason.is_empty() { "in maintenance".to_owned() } else { format!("in maintenance: {reason}") })
+        Some(if reason.is_empty() { IN_MAINTENANCE.to_owned() } else { format!("{IN_MAINTENANCE}: {reason}") })
     }
 
     /// Sends the current set, if that is due.

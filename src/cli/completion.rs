@@ -131,6 +131,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         token: token(global.token_file.as_deref())?,
         region: global.region.clone(),
         json: false,
+        allows_stale: false,
         interactive: None,
         is_terminal: false,
         shows_progress: false,

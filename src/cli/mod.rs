@@ -121,6 +121,7 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         token: token(cli.global.token_file.as_deref())?,
         region: cli.global.region.clone(),
         json: cli.global.json,
+        allows_stale: cli.command.allows_stale(),
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };

@@ -1,4 +1,9 @@
 //! Writes a file that only its owner may read, and renames it into place once it is complete.
+//!
+//! A symbolic link is followed, unless another user could have made it. [`access`] keeps an existing file's permissions.
+
+pub(super) mod access;
+mod target;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -7,11 +12,15 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::Failure;
 
+use self::target::Target;
+
 /// A file that is being written. Dropped before [`PrivateFile::keep`], it leaves nothing.
 pub(crate) struct PrivateFile {
     file: File,
     /// The temporary path. `None` if the target is not a regular file, such as a pipe, and is written directly.
     part: Option<PathBuf>,
+    /// The final path, to which `name` leads.
+    path: PathBuf,
     name: PathBuf,
 }
 
@@ -33,19 +42,24 @@ impl PrivateFile {
     }
 
     fn create_for(name: &Path, mode: u32) -> Result<PrivateFile, Failure> {
-        let failed = |error: io::Error| Failure::in_file(name, error);
-        if fs::metadata(name).is_ok_and(|there| !there.is_file()) {
-            let file = OpenOptions::new().write(true).open(name).map_err(failed)?;
-            return Ok(PrivateFile { file, part: None, name: name.to_owned() });
+        PrivateFile::create_at(name, &Target::of(name).map_err(|error| Failure::in_file(name, error))?, mode)
+    }
+
+    fn create_at(name: &Path, target: &Target, mode: u32) -> Result<PrivateFile, Failure> {
+        let (failed, path) = (|error: io::Error| Failure::in_file(name, error), target.path.clone());
+        if target.is_special() {
+            // /dev/stdout may be a file that the shell has opened for appending.
+            let file = OpenOptions::new().append(true).open(&path).map_err(failed)?;
+            return Ok(PrivateFile { file, part: None, path, name: name.to_owned() });
         }
-        let mut part = name.as_os_str().to_owned();
+        let mut part = path.as_os_str().to_owned();
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
         // A killed process may have left the file, and in a container every start has the same process ID.
         let _ = fs::remove_file(&part);
         // `create_new` ensures that no other process has the file open, and follows no symbolic link.
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&part).map_err(failed)?;
-        Ok(PrivateFile { file, part: Some(part), name: name.to_owned() })
+        Ok(PrivateFile { file, part: Some(part), path, name: name.to_owned() })
     }
 
     /// Appends bytes.
@@ -62,7 +76,7 @@ impl PrivateFile {
     /// As [`PrivateFile::write_all`].
     pub(crate) fn keep(mut self) -> Result<(), Failure> {
         if let Some(part) = &self.part {
-            let kept = self.file.sync_all().and_then(|()| fs::rename(part, &self.name));
+            let kept = self.file.sync_all().and_then(|()| fs::rename(part, &self.path));
             kept.map_err(|error| self.failed(&error))?;
             self.part = None;
         }

@@ -192,6 +192,8 @@ pub(crate) struct Context {
     pub(crate) region: String,
     pub(crate) token: String,
     pub(crate) json: bool,
+    /// Whether `--stale` lets any server answer the reads that are otherwise the leader's.
+    pub(crate) allows_stale: bool,
     /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
     /// Whether to show progress, which is the case if standard error is a terminal.
@@ -218,7 +220,7 @@ impl Context {
 
     /// Returns the options for a read that the leader must answer, so that a write based on it undoes nothing newer.
     pub(crate) fn fresh_query(&self) -> QueryOptions {
-        QueryOptions { allow_stale: false, ..self.query() }
+        QueryOptions { allow_stale: self.allows_stale, ..self.query() }
     }
 
     /// Returns the options for a write.

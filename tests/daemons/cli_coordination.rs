@@ -127,12 +127,10 @@ fn several_variables_are_written_all_or_not_at_all() {
 }
 
 #[test]
-fn output_file_has_mode_0600() {
+fn a_new_output_file_has_mode_0600() {
     let daemon = fresh();
     daemon.holdfast(&["var", "put", "app/db", "password=s3cret"]).ok();
-    // Also where a file that all may read stood before.
-    let out = file(&daemon, "password", b"old and long, readable by all");
-    fs::set_permissions(&out, fs::Permissions::from_mode(0o644)).unwrap();
+    let out = daemon.setup.folder().join("password").display().to_string();
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "password", "--out", &out, "app/db"]).ok(), "");
     assert_eq!(fs::read_to_string(&out).unwrap(), "s3cret");
     assert_eq!(fs::metadata(&out).unwrap().permissions().mode() & 0o777, 0o600);

@@ -76,6 +76,31 @@ fn set_and_unset_keep_the_other_items_and_lose_no_concurrent_change() {
 }
 
 #[test]
+fn set_takes_a_file_of_items_and_warns_of_what_it_may_misread() {
+    let daemon = Daemon::start("").with_keys();
+    daemon.holdfast(&["var", "put", "app", "kept=1", "A=old"]).ok();
+    let set = |name: &str, text: &str| {
+        let file = daemon.setup.folder().join(name);
+        fs::write(&file, text).unwrap();
+        daemon.holdfast(&["var", "set", "app", &format!("@{}", file.display()), "B=typed"])
+    };
+    set("a.json", r#"{"A": "json", "B": "file"}"#).ok();
+    assert_eq!(items(&daemon, "default", "app"), json!({"kept": "1", "A": "json", "B": "typed"}));
+    for (name, text, status, part) in [
+        ("a.env", "A=$s3cret/x\n", 0, "the value of A is stored as written"),
+        ("a.env", "export A=1 C=s3cret\n", 2, "line 1"),
+        ("a.properties", "A=s3cret\\:x\n", 0, "not decoded"),
+        ("a.properties", "A=s3cret #1\n", 0, "read as a .env file"),
+    ] {
+        let message = set(name, text).failed(status);
+        assert!(message.contains(part) && !message.contains("s3cret"), "{message}");
+    }
+    daemon.holdfast_reads(br#"{"Path": "app", "Items": {"A": "spec"}}"#, &["var", "set", "-"]).ok();
+    assert_eq!(items(&daemon, "default", "app"), json!({"kept": "1", "A": "spec", "B": "typed"}));
+    daemon.holdfast(&["var", "set", "app"]).failed(2);
+}
+
+#[test]
 fn an_env_file_is_read_as_editors_save_it() {
     let daemon = Daemon::start("").with_keys();
     let text = "# web\nDB_USER=J\u{fc}rgen\nexport CERT=\"one\ntwo\"\nDB_PORT=5432\n";
@@ -98,7 +123,11 @@ fn a_shell_reads_the_env_output_and_runs_none_of_it() {
     let pairs: Vec<String> = values.iter().enumerate().map(|(nth, value)| format!("V{nth}={value}")).collect();
     Ran::of(daemon.cli().args(["var", "put", "app/env"]).args(&pairs).output().unwrap()).ok();
     let file = folder.join("app.env");
-    daemon.holdfast(&["var", "get", "--env", "--out", file.to_str().unwrap(), "app/env"]).ok();
+    let ran = daemon.holdfast(&["var", "get", "--env", "--out", file.to_str().unwrap(), "app/env"]);
+    assert!(
+        ran.status == Some(0) && ran.err.contains("V6 of app/env has quotes") && !ran.err.contains("V0"),
+        "{ran:?}"
+    );
     for shell in ["sh", "bash"] {
         let script = r#". ./app.env && printf '%s|' "$V0" "$V1" "$V2" "$V3" "$V4" "$V5" "$V6" "$V7" "$V8""#;
         let printed = Ran::of(Command::new(shell).args(["-c", script]).current_dir(folder).output().unwrap()).ok();

@@ -234,6 +234,49 @@ fn a_broken_lock_ends_the_command() {
     daemon.holdfast(&["var", "lock", "break", "missing"]).failed(1);
 }
 
+// R8.2
+#[test]
+fn leftovers_get_their_time_under_the_lock_and_no_longer() {
+    let daemon = fresh();
+    let done = daemon.setup.folder().join("done");
+    let worker = format!(
+        "sh -c 'trap \"echo asked\" TERM; echo $$; until [ -e {} ]; do sleep 0.02; done; echo clean'",
+        done.display()
+    );
+    let start = |path, kill_after| {
+        let holder = lock(&daemon, &["--delay", "5m", "--kill-after", kill_after], path, &format!("{worker}; true"));
+        let pid = first_number(&holder);
+        holder.signal(Signal::TERM);
+        holder.out.until("asked");
+        (holder, pid)
+    };
+    let (mut hurried, pid) = start("hurried", "1s");
+    assert!(hurried.status() == Some(143) && !runs(pid));
+    let (killed, pid) = start("killed", "4m");
+    killed.signal(Signal::KILL);
+    until_gone(pid);
+
+    let (mut patient, pid) = start("patient", "4m");
+    assert!(held(&daemon, "patient") && runs(pid));
+    fs::write(&done, "").unwrap();
+    patient.out.until("clean");
+    assert!(patient.status() == Some(143) && !held(&daemon, "patient"));
+    assert_eq!(patient.out.count("asked"), 1);
+}
+
+// R8.2
+#[test]
+fn leftovers_are_asked_to_end_and_do_not_outlive_a_stopped_holders_lock() {
+    let daemon = fresh();
+    let worker = "trap 'echo asked' TERM; : >\"$BEATS\"; while :; do sleep 0.02; done";
+    let script = format!("({worker}) & echo $!; until [ -e \"$BEATS\" ]; do sleep 0.02; done");
+    let holder = lock(&daemon, &["--ttl", "2s", "--delay", "2s", "--kill-after", "2s"], "p", &script);
+    let pid = first_number(&holder);
+    holder.out.until("asked");
+    holder.signal(Signal::STOP);
+    until_gone(pid);
+}
+
 // R8.2: kill -9 of the holder takes everything with it; the lock passes on by itself.
 #[test]
 fn killing_the_holder_kills_its_command() {

@@ -49,7 +49,7 @@ pub enum TokenCommand {
     #[command(after_help = "Example: holdfast acl token create --name web --policy app-read --ttl 8h")]
     Create {
         /// Descriptive name of the token
-        #[arg(long, value_name = "TEXT", default_value = "")]
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         name: String,
         /// Policy to attach; can be given more than once
         #[arg(long, value_name = "NAME")]
@@ -160,7 +160,7 @@ pub enum RoleCommand {
         #[arg(long, value_name = "NAME")]
         name: String,
         /// Description of the role
-        #[arg(long, value_name = "TEXT", default_value = "")]
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         description: String,
         /// Policy to include; can be given more than once
         #[arg(long, value_name = "NAME", required = true)]

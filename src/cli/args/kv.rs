@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use crate::cli::args::AccessArgs;
+
 /// Stands for a value that is not given. No argument can contain this character.
 pub(crate) const NO_VALUE: &str = "\0";
 
@@ -21,7 +23,7 @@ pub enum KvCommand {
         #[arg(long)]
         base64: bool,
         /// Print all keys that begin with KEY, each as KEY:VALUE
-        #[arg(long, alias = "recursive")]
+        #[arg(long = "recursive", alias = "recurse")]
         recurse: bool,
         /// Print only the names that begin with KEY, cut at the separator
         #[arg(long)]
@@ -29,9 +31,15 @@ pub enum KvCommand {
         /// The separator for --keys
         #[arg(long, value_name = "TEXT", default_value = "/")]
         separator: String,
-        /// Write to this file instead of standard output; only the owner can read it
+        /// Write to this file instead of standard output; only the owner can read a new one
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// The access to that file.
+        #[command(flatten)]
+        access: AccessArgs,
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// The key, or the prefix
         #[arg(value_name = "KEY", default_value = "", hide_default_value = true)]
         #[arg(required_unless_present_any = ["recurse", "keys"])]
@@ -85,13 +93,13 @@ pub enum KvCommand {
     },
     /// Delete a key, or all keys under a prefix
     #[command(visible_aliases = ["rm", "purge"])]
-    #[command(after_help = "Example: holdfast kv delete --recurse service/old/")]
+    #[command(after_help = "Example: holdfast kv delete --recursive service/old/")]
     Delete {
         /// Delete only if the key's ModifyIndex is N
         #[arg(long, value_name = "N", alias = "modify-index", conflicts_with = "recurse")]
         check_index: Option<u64>,
         /// Delete all keys that begin with KEY
-        #[arg(long, alias = "recursive")]
+        #[arg(long = "recursive", alias = "recurse")]
         recurse: bool,
         /// Demand --check-index, as "consul kv" does
         #[arg(long, requires = "check_index")]

@@ -10,6 +10,7 @@ use clap_complete::Shell;
 
 use crate::base::time;
 
+mod access;
 mod acl;
 mod doctor;
 mod kv;
@@ -26,6 +27,7 @@ pub use crate::bench::args::{
     BenchCommand, CheckLoad, CheckMode, Common, Open, Query, Shape, Span, Variables, Waiting, Workers,
 };
 
+pub use self::access::AccessArgs;
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::doctor::DoctorArgs;
 pub use self::kv::KvCommand;
@@ -34,7 +36,7 @@ pub use self::node::{NodeCommand, ServiceCommand};
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
-pub use self::run::{ExecArgs, WatchArgs};
+pub use self::run::{ExecArgs, FollowArgs, WatchArgs};
 pub use self::server::ServerCommand;
 pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
@@ -204,6 +206,19 @@ Example: sudo holdfast doctor || echo unhealthy")]
     Bench(BenchCommand),
 }
 
+impl Command {
+    /// Whether the command has `--stale`.
+    pub(crate) fn allows_stale(&self) -> bool {
+        match self {
+            Command::Var(VarCommand::Get { stale, .. } | VarCommand::List { stale, .. })
+            | Command::Kv(KvCommand::Get { stale, .. }) => *stale,
+            Command::Var(VarCommand::Exec(args)) => args.follow.stale,
+            Command::Var(VarCommand::Watch(args)) => args.follow.stale,
+            _ => false,
+        }
+    }
+}
+
 /// The subcommands of `holdfast namespace`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum NamespaceCommand {
@@ -212,7 +227,7 @@ pub enum NamespaceCommand {
     #[command(visible_alias = "ls")]
     List {
         /// List only namespaces whose name begins with this text
-        #[arg(long, value_name = "TEXT", default_value = "")]
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         prefix: String,
     },
     /// Show one namespace
@@ -271,10 +286,10 @@ pub struct MonitorArgs {
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error"])]
     pub level: String,
     /// Print the log of this node's agent instead of a server's log; takes a name, an ID or a prefix of the ID
-    #[arg(long, value_name = "NODE", default_value = "")]
+    #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
     pub node: String,
     /// Print the log of this server, given by name, by ID or as "leader" [default: the server that is called]
-    #[arg(long, value_name = "NAME", default_value = "", conflicts_with = "node")]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, conflicts_with = "node")]
     pub server: String,
 }
 

@@ -14,7 +14,7 @@ pub enum NodeCommand {
     #[command(visible_alias = "ls")]
     List {
         /// List only nodes whose ID begins with these digits
-        #[arg(long, value_name = "HEX", default_value = "")]
+        #[arg(long, value_name = "HEX", default_value = "", hide_default_value = true)]
         prefix: String,
     },
     /// Show one node, with its services and host statistics

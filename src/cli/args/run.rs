@@ -7,6 +7,19 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::base::time;
+use crate::cli::args::{AccessArgs, NO_VALUE};
+
+/// Arguments that `holdfast var exec` and `holdfast var watch` share.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct FollowArgs {
+    /// At the start, accept the answer of any server, even without a leader; it may be out of date
+    #[arg(long)]
+    pub stale: bool,
+    /// Wait for a random time up to this before acting on a change, so that a fleet does not act at once
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub splay: Option<Duration>,
+}
 
 /// Arguments of `holdfast var exec`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -27,7 +40,10 @@ pub struct ExecArgs {
     /// Restart the command when an item changes; it keeps running while the servers are unreachable
     #[arg(long)]
     pub watch: bool,
-    /// Time between TERM and KILL at a restart
+    /// The way in which the variables are followed.
+    #[command(flatten)]
+    pub follow: FollowArgs,
+    /// Time between TERM and KILL, at a restart and for processes that the command leaves behind
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time::parse_duration)]
     pub kill_after: Duration,
     /// Put this text before the name of each item
@@ -48,10 +64,12 @@ pub struct ExecArgs {
 /// Arguments of `holdfast var watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(after_help = "\
-The file is replaced atomically, and only its owner can read it. The command
-runs at the start and after each change, and is repeated until it succeeds.
+The file contains one item, or all of them with --env or --json. It is replaced
+atomically, and keeps its owner and mode. The command runs at the start and
+after each change, and is repeated until it succeeds.
 
-Example:
+Examples:
+  holdfast var watch --env --out /etc/web.env --group web app/web
   holdfast var watch --item pem --out /etc/nginx/site.pem web/tls -- \\
     systemctl reload nginx")]
 #[non_exhaustive]
@@ -60,11 +78,20 @@ pub struct WatchArgs {
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
     /// Item whose value the file is to contain
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", default_value = NO_VALUE, hide_default_value = true)]
     pub item: String,
+    /// Write all items as a .env file
+    #[arg(long, conflicts_with = "item")]
+    pub env: bool,
     /// File to keep current
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
+    /// The access to that file.
+    #[command(flatten)]
+    pub access: AccessArgs,
+    /// The way in which the variable is followed.
+    #[command(flatten)]
+    pub follow: FollowArgs,
     /// Time limit for one run of the command
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = time::parse_duration)]
     pub command_timeout: Duration,

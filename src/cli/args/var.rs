@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::time;
-use crate::cli::args::{EditArgs, ExecArgs, ExportArgs, ImportArgs, WatchArgs};
+use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, ImportArgs, WatchArgs};
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -23,13 +23,20 @@ Examples:
     holdfast var put --check-index 42 app/db user=web password=-")]
     Put(PutArgs),
     /// Change or add items of a variable, and keep the others
-    #[command(after_help = "Example: holdfast var set app/db password=@/run/secrets/db")]
+    #[command(after_help = "\
+Examples:
+  holdfast var set app/db password=@/run/secrets/db
+  holdfast var set app/web @changes.env")]
     Set {
         /// The variable, and the conditions of the write.
         #[command(flatten)]
         target: EditArgs,
-        /// Items to write; a value "@FILE" is read from that file, "-" from standard input
-        #[arg(value_name = "KEY=VALUE", required = true)]
+        /// Read the file as a .env file, whatever its name and content
+        #[arg(long)]
+        env: bool,
+        /// Items to write; a value "@FILE" is read from that file, "-" from standard input; "@FILE" or "-" before the
+        /// items contains more of them, as for "var put"
+        #[arg(value_name = "KEY=VALUE")]
         items: Vec<String>,
     },
     /// Remove items of a variable, and keep the others
@@ -54,9 +61,15 @@ Examples:
         /// Print the items as a .env file, quoted so that a shell can read it
         #[arg(long, conflicts_with = "item")]
         env: bool,
-        /// Write to this file instead of standard output; only the owner can read it
+        /// Write to this file instead of standard output; only the owner can read a new one
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// The access to that file.
+        #[command(flatten)]
+        access: AccessArgs,
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// Path of the variable
         #[arg(value_name = "PATH")]
         path: String,
@@ -68,11 +81,14 @@ Examples:
         /// Namespace of the variables, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
-        /// List only variables that match this go-bexpr expression, for example: Path contains "db"
-        #[arg(long, value_name = "EXPRESSION", default_value = "")]
+        /// List only variables that match, for example: Path contains "db"; see holdfast-filter(7)
+        #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
         filter: String,
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// List only variables whose path begins with this prefix
-        #[arg(value_name = "PREFIX", default_value = "")]
+        #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         prefix: String,
     },
     /// Remove a variable, or a tree of variables
@@ -86,7 +102,7 @@ Examples:
         #[arg(long, value_name = "N")]
         check_index: Option<u64>,
         /// Remove all variables below the path too, after confirmation; "/" is the whole namespace
-        #[arg(long, conflicts_with = "check_index")]
+        #[arg(long, alias = "recurse", conflicts_with = "check_index")]
         recursive: bool,
         /// Do not ask for confirmation
         #[arg(long, requires = "recursive")]
@@ -126,7 +142,7 @@ Example: holdfast var txn transfer.json")]
     Lock(LockArgs),
     /// Run a command with the items of variables in its environment
     Exec(ExecArgs),
-    /// Keep a file equal to an item, and run a command after each change
+    /// Keep a file equal to an item or a variable, and run a command after each change
     Watch(WatchArgs),
 }
 
@@ -182,6 +198,7 @@ client holds the lock, 76 if the lock was lost.
 
 Examples:
   holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly
+  holdfast var lock --once-per 7d --aligned jobs/weekly -- ./report
   holdfast var lock --wait 10m db/schema -- ./migrate
   holdfast var lock ls jobs/"
 )]
@@ -204,10 +221,14 @@ pub struct LockArgs {
     /// Skip the command if a successful run began less than 90 % of this period ago, by the servers' time
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub once_per: Option<Duration>,
+    /// Run once in each period of the calendar instead; days begin at midnight UTC and weeks on Monday, or OFFSET later
+    #[arg(long, value_name = "OFFSET", requires = "once_per", value_parser = time::parse_duration)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "0s")]
+    pub aligned: Option<Duration>,
     /// Name shown as the lock's holder, USER@HOST by default
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
-    /// Time between TERM and KILL
+    /// Time between TERM and KILL, also for processes that the command leaves behind
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = time::parse_duration)]
     pub kill_after: Duration,
     /// Path of the variable
@@ -228,7 +249,7 @@ pub enum LockCommand {
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
         /// List only locks of variables whose path begins with this prefix
-        #[arg(value_name = "PREFIX", default_value = "")]
+        #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         prefix: String,
     },
     /// Show the lock of a variable

@@ -8,8 +8,8 @@ use clap::Args;
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[non_exhaustive]
 pub struct EditArgs {
-    /// Namespace of the variable
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    /// Namespace of the variable [default: the one in a file of items, or "default"]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
     /// Change the variable only if this is its ModifyIndex
     #[arg(long, value_name = "N")]

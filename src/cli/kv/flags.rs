@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 
 /// Consul's flags without a value, and those with one.
-const SWITCHES: [&str; 7] = ["acquire", "base64", "cas", "detailed", "keys", "recurse", "release"];
+const SWITCHES: [&str; 8] = ["acquire", "base64", "cas", "detailed", "keys", "recurse", "release", "stale"];
 const VALUED: [&str; 7] = ["ca-file", "flags", "modify-index", "separator", "session", "tls-server-name", "token-file"];
 /// Consul's flags that cannot be taken, with their replacements.
 const REPLACED: [(&str, &str); 5] = [
@@ -16,13 +16,12 @@ const REPLACED: [(&str, &str); 5] = [
     ("client-key", "--key-file"),
 ];
 
-/// Returns the position of the word `kv` if it is the command. Of the flags before it, only `--json` has no value.
-fn position_of_kv(line: &[OsString]) -> Option<usize> {
-    let mut at = 1;
+/// Returns the first word from position `at` on that is no global flag, with its position. Of those flags, only `--json`
+/// has no value.
+fn word_of_command(line: &[OsString], mut at: usize) -> Option<(usize, &str)> {
     loop {
         at += match line.get(at)?.to_str()? {
-            "kv" => return Some(at),
-            word if !word.starts_with("--") => return None,
+            word if !word.starts_with("--") => return Some((at, word)),
             word if word == "--json" || word.contains('=') => 1,
             _ => 2,
         };
@@ -32,7 +31,8 @@ fn position_of_kv(line: &[OsString]) -> Option<usize> {
 /// Returns the command line with holdfast's flags in place of Consul's. Other commands than `kv` stay as they are.
 pub(in crate::cli) fn translate(line: &[OsString]) -> Result<Vec<OsString>, clap::Error> {
     let end = line.iter().position(|word| word == "--").unwrap_or(line.len());
-    let flags = position_of_kv(line).unwrap_or(end)..end;
+    let flags = word_of_command(line, 1).filter(|(_, word)| *word == "kv").map_or(end, |(at, _)| at)..end;
+    let is_get = word_of_command(line, flags.start + 1).is_some_and(|(_, word)| word == "get");
     let mut translated = Vec::new();
     for (at, word) in line.iter().enumerate() {
         let flag = word.to_str().and_then(|word| word.strip_prefix('-')).filter(|_| flags.contains(&at));
@@ -42,8 +42,9 @@ pub(in crate::cli) fn translate(line: &[OsString]) -> Result<Vec<OsString>, clap
             return Err(clap::Error::raw(ErrorKind::UnknownArgument, format!("-{name} is Consul's: use {instead}\n")));
         }
         match (name, SWITCHES.contains(&name), value) {
-            // A consistent read is a valid answer to a stale one.
-            ("stale", ..) | (_, true, "false") => {}
+            // Consul accepts the flag for writes too. A consistent read is a valid answer to a stale one.
+            ("stale", ..) if !is_get => {}
+            (_, true, "false") => {}
             (_, true, "true") => translated.push(format!("--{name}").into()),
             _ if VALUED.contains(&name) => translated.push(format!("--{flag}").into()),
             _ => translated.push(word.clone()),
@@ -62,6 +63,7 @@ mod tests {
         for (typed, meant) in [
             ("h --address kv kv put -cas -modify-index=3 k -", "h --address kv kv put --cas --modify-index=3 k -"),
             ("h --json kv delete -recurse=false -stale k", "h --json kv delete k"),
+            ("h kv get -stale k", "h kv get --stale k"),
             ("h kv put -base64=true k -- -cas", "h kv put --base64 k -- -cas"),
             ("h var lock kv get -recurse", "h var lock kv get -recurse"),
         ] {

@@ -14,7 +14,7 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::cli::args::KvCommand;
-use crate::cli::private_file::PrivateFile;
+use crate::cli::private_file::access;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
@@ -34,7 +34,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
     let target_of =
         |typed: &str, yes: bool| if asks(context, yes) { resolve_key(context, typed) } else { Ok(typed.to_owned()) };
     match command {
-        KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, key } => {
+        KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, access, key, .. } => {
             let file = named_file(file.as_deref());
             let format =
                 Format { detailed: *detailed, base64: *base64, escapes: context.is_terminal && file.is_none() };
@@ -46,7 +46,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
             let Some(file) = file else { return get(out) };
             let mut bytes = Vec::new();
             get(&mut bytes)?;
-            PrivateFile::create(file)?.write_and_keep(&bytes).map(|()| Exit::Done)
+            access::write(file, access, &bytes)?.iter().for_each(|warning| log_line(warning));
+            Ok(Exit::Done)
         }
         KvCommand::Put { check_index, flags, base64, acquire, session, yes, key, value, .. } => {
             let value = write::value_of(context, value, *base64)?;

@@ -71,7 +71,7 @@ pub(super) fn resolve_prefix(context: &Context, typed: &str) -> Result<String, E
 pub(super) fn missing(context: &Context, key: &str) -> String {
     let is_folder = || has_keys(context, &format!("{}/", key.trim_end_matches(['/', '*']))).unwrap_or(false);
     let hint = match shows_hints(context) {
-        true if is_folder() => "; for the keys under a prefix, use --recurse",
+        true if is_folder() => "; for the keys under a prefix, use --recursive",
         true if key.starts_with('/') => "; omit the leading slash",
         _ => "",
     };

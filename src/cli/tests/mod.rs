@@ -275,6 +275,39 @@ fn region_and_token_travel_with_every_call() {
 }
 
 #[test]
+fn stale_lets_a_server_without_a_leader_answer() {
+    let address = serve(None, |_, body| match GenericRequest::from_bytes(body).unwrap().query.allow_stale {
+        true => reply(&QueryMeta::default()),
+        false => FakeAction::Refuse("No cluster leader"),
+    });
+    for line in ["var get a", "var list", "var exec a -- true", "var watch --env --out none a", "kv get a"] {
+        let lacks_leader = |stale: &[&str]| {
+            let words: Vec<&str> = line.split(' ').collect();
+            let line = [&["--address", &address, "--region", "global"], &words[..2], stale, &words[2..]].concat();
+            holdfast(&line).2.contains("No cluster leader")
+        };
+        assert_eq!((lacks_leader(&[]), lacks_leader(&["--stale"])), (true, false), "{line}");
+    }
+}
+
+#[test]
+fn help_has_no_jargon_and_one_spelling() {
+    fn walk(command: &mut clap::Command) {
+        let help = command.render_long_help().to_string();
+        for word in ["[default: \"\"]", "[default: ]", "bexpr", "autopilot", "--recurse", "unlisted", "\0"] {
+            assert!(!help.contains(word), "{word}: {help}");
+        }
+        command.get_subcommands_mut().for_each(walk);
+    }
+    walk(&mut <crate::cli::args::Cli as clap::CommandFactory>::command());
+    for line in ["holdfast var purge", "holdfast kv delete", "holdfast kv get"] {
+        let parse =
+            |flag| crate::cli::parse(&line.split(' ').chain([flag, "a"]).map(Into::into).collect::<Vec<_>>()).unwrap();
+        assert_eq!(parse("--recurse"), parse("--recursive"));
+    }
+}
+
+#[test]
 fn a_closed_pipe_is_no_failure() {
     struct Closed;
     impl std::io::Write for Closed {

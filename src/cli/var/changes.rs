@@ -4,13 +4,16 @@
 //! These commands repair a file after every reply, warn of an outage at once, and take up renewed credentials.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::thread;
 use std::time::Duration;
 
 use crate::base::backoff::Delays;
-use crate::cli::Failure;
+use crate::base::rng::Rng;
+use crate::base::time::format_duration;
 use crate::cli::var::child::{Mailbox, say};
 use crate::cli::var::connection::Connection;
+use crate::cli::{Context, Failure};
 use crate::client::pauses::Pauses;
 use crate::wire::class::without_hops;
 
@@ -26,13 +29,22 @@ pub(super) type Items = BTreeMap<String, String>;
 /// The position of a path on the command line, and the result of reading it.
 pub(super) type Reading = (usize, Result<Items, Failure>);
 
-/// Reads the items of a variable.
+/// Reads the items of a variable at the start, when `--stale` applies.
 ///
 /// # Errors
 /// Fails if the call fails or the variable does not exist.
-pub(super) fn read(connection: &Connection, path: &str) -> Result<Items, Failure> {
-    let var = connection.read(path, 0, Duration::ZERO)?.data.ok_or_else(|| missing(path))?;
+pub(super) fn read(context: &Context, namespace: &str, path: &str) -> Result<Items, Failure> {
+    let var = super::read(context, &context.client(), namespace, path)?.ok_or_else(|| missing(path))?;
     Ok(var.items.unwrap_or_default())
+}
+
+/// Draws the time for which `--splay` delays a change, and announces it.
+pub(super) fn splay(max: Option<Duration>) -> Duration {
+    let Some(max) = max.filter(|max| !max.is_zero()) else { return Duration::ZERO };
+    let delay = Rng::from_seed(RandomState::new().hash_one(0)).jitter(max);
+    let shown = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
+    say(&format!("an item has changed: waiting {} for --splay", format_duration(shown)));
+    delay
 }
 
 /// Returns the error for a variable that does not exist.

@@ -1,11 +1,13 @@
 //! Reads and writes `.env` files: one `NAME=VALUE` per line.
 //!
 //! The format has no specification. The reader accepts the forms that shells and dotenv libraries have in common, and
-//! never expands anything. The writer's output has the same meaning for the reader and for a POSIX shell.
+//! never expands anything. The writer's output has the same meaning for the reader and for a POSIX shell. Both warn of
+//! a value that other programs read differently.
 
 use std::collections::BTreeMap;
 
-use crate::cli::var::environment::is_name;
+use crate::cli::Failure;
+use crate::cli::var::environment::{is_name, is_reserved};
 use crate::cli::var::spec::EMPTY;
 
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -17,12 +19,17 @@ const ARITHMETIC_NAMES: [&str; 8] =
 const EXPANDED_NAMES: [&str; 10] =
     ["BASH_ENV", "ENV", "MAILPATH", "PROMPT", "PS0", "PS1", "PS2", "PS3", "PS4", "RPROMPT"];
 
+/// Further names that bash does not let a file set.
+const READ_ONLY_NAMES: [&str; 6] = ["_", "EUID", "GROUPS", "PPID", "UID", "FUNCNAME"];
+
 /// The content of a `.env` file.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
     pub(super) items: BTreeMap<String, String>,
-    /// Names of the items with a `${...}` that other readers would expand.
-    pub(super) unexpanded: Vec<String>,
+    /// The items that other readers would read differently, each with the difference.
+    pub(super) doubts: BTreeMap<String, &'static str>,
+    /// Whether a value has lost quotes or a comment.
+    pub(super) has_cuts: bool,
 }
 
 /// Splits `[export ]NAME=` from the start of `text`, and returns the name and the text after the `=`.
@@ -60,18 +67,45 @@ pub(super) fn read(text: &str) -> Result<Parsed, String> {
         }
         let (name, written) = assignment(rest).ok_or_else(|| at(rest, "expected NAME=VALUE"))?;
         let start = written.trim_start_matches(BLANKS);
-        let read = if start.starts_with(['\'', '"']) { quoted(start) } else { bare(written) };
+        let is_exported =
+            rest.strip_prefix("export").is_some_and(|after| after.starts_with(BLANKS)) && name != "export";
+        let mut doubt = None;
+        let read = match start.starts_with(['\'', '"']) {
+            true => quoted(start, &mut doubt),
+            false => bare(written, is_exported, &mut doubt),
+        };
         let (value, after) = read.map_err(|why| at(rest, why))?;
-        if value.contains("${") && !start.starts_with('\'') {
-            parsed.unexpanded.push(name.to_owned());
-        }
+        parsed.has_cuts |= start.split(['\n', '\r']).next().is_some_and(|line| line.trim_end_matches(BLANKS) != value);
+        parsed.doubts.remove(name);
+        parsed.doubts.extend(doubt.map(|doubt| (name.to_owned(), doubt)));
         parsed.items.insert(name.to_owned(), value);
         rest = after;
     }
 }
 
+/// The way in which other readers differ about a value, if they do.
+type Doubt = Option<&'static str>;
+
+const NOT_EXPANDED: &str = "$NAME, ${...} and commands are not expanded; single quotes avoid this warning";
+const NOT_AN_ESCAPE: &str = "its backslash is not decoded as an escape; single quotes avoid this warning";
+
+/// Whether a shell expands the start of `text`, outside of single quotes.
+fn is_expansion(text: &str) -> bool {
+    let names_something = |c: char| c.is_ascii_alphanumeric() || "_{($@*#?!-".contains(c);
+    text.starts_with('`') || text.strip_prefix('$').is_some_and(|rest| rest.starts_with(names_something))
+}
+
+fn suffixes(text: &str) -> impl Iterator<Item = &str> {
+    text.char_indices().filter_map(|(at, _)| text.get(at..))
+}
+
+/// Whether `text` begins with an assignment that a shell accepts.
+fn is_assignment(text: &str) -> bool {
+    assignment(text).is_some_and(|(name, _)| is_name(name))
+}
+
 /// Reads a value without quotes, which ends with its line or at a comment. Returns it and the text after its line.
-fn bare(text: &str) -> Result<(String, &str), &'static str> {
+fn bare<'a>(text: &'a str, is_exported: bool, doubt: &mut Doubt) -> Result<(String, &'a str), &'static str> {
     let (line, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let comment = [" #", "\t#"].iter().filter_map(|start| line.find(start)).min();
     let value = line.split_at(comment.unwrap_or(line.len())).0.trim_matches(BLANKS);
@@ -81,11 +115,32 @@ fn bare(text: &str) -> Result<(String, &str), &'static str> {
     if value.starts_with("<<") || value.starts_with("$'") {
         return Err("heredocs and $'...' are not read here: put the value in plain quotes");
     }
+    // A Windows path may end in a backslash too.
+    let next = rest.get(1..).unwrap_or_default();
+    if line.ends_with('\\')
+        && comment.is_none()
+        && !(next.is_empty() || next.starts_with(['\n', '\r', '#']) || is_assignment(next))
+    {
+        return Err("a backslash does not continue the line here: put the value in quotes");
+    }
+    let has_second = value.split(BLANKS).skip(1).any(is_assignment);
+    if has_second && is_exported {
+        return Err("it exports several names: write each on its own line, or put the value in quotes");
+    }
+    *doubt = match () {
+        () if suffixes(value).any(is_expansion) => Some(NOT_EXPANDED),
+        () if value.contains('\\') => Some(NOT_AN_ESCAPE),
+        () if value == "~" || value.starts_with("~/") => Some("~ is not expanded; quotes avoid this warning"),
+        () if has_second || value.ends_with(';') || ["; ", " ;", "&&"].iter().any(|mark| value.contains(mark)) => {
+            Some("all of its line counts, also a semicolon or another NAME=; quotes avoid this warning")
+        }
+        () => None,
+    };
     Ok((value.to_owned(), rest))
 }
 
 /// Reads a value in quotes, which may consist of several parts as in `'it'\''s'`. Returns it and the text after it.
-fn quoted(mut rest: &str) -> Result<(String, &str), &'static str> {
+fn quoted<'a>(mut rest: &'a str, doubt: &mut Doubt) -> Result<(String, &'a str), &'static str> {
     let mut value = String::new();
     loop {
         if let Some(inner) = rest.strip_prefix('\'') {
@@ -93,7 +148,7 @@ fn quoted(mut rest: &str) -> Result<(String, &str), &'static str> {
             value.push_str(part);
             rest = after;
         } else if let Some(inner) = rest.strip_prefix('"') {
-            rest = double_quoted(inner, &mut value)?;
+            rest = double_quoted(inner, &mut value, doubt)?;
         } else if let Some(after) = rest.strip_prefix("\\'") {
             value.push('\'');
             rest = after;
@@ -107,13 +162,16 @@ fn quoted(mut rest: &str) -> Result<(String, &str), &'static str> {
 }
 
 /// Appends the text up to the closing double quote to `value`, and returns the text after that quote.
-fn double_quoted<'a>(text: &'a str, value: &mut String) -> Result<&'a str, &'static str> {
+fn double_quoted<'a>(text: &'a str, value: &mut String, doubt: &mut Doubt) -> Result<&'a str, &'static str> {
     const OPEN: &str = "a double quote is not closed";
     let mut chars = text.chars();
     // In a Windows path or a regular expression, `\n` and `\t` are not meant as escapes.
     let mut has_literal_backslash = text.get(1..3) == Some(":\\") && text.get(3..4) != Some("\\");
     let mut has_control_escape = false;
     loop {
+        if is_expansion(chars.as_str()) {
+            *doubt = Some(NOT_EXPANDED);
+        }
         match chars.next().ok_or(OPEN)? {
             '"' if has_literal_backslash && has_control_escape => {
                 return Err("its backslashes may or may not be escapes: use single quotes, or double each literal one");
@@ -132,6 +190,7 @@ fn double_quoted<'a>(text: &'a str, value: &mut String) -> Result<&'a str, &'sta
                 }
                 other => {
                     has_literal_backslash = true;
+                    *doubt = doubt.or("'abfuvx0".contains(other).then_some(NOT_AN_ESCAPE));
                     value.extend(['\\', other]);
                 }
             },
@@ -140,11 +199,50 @@ fn double_quoted<'a>(text: &'a str, value: &mut String) -> Result<&'a str, &'sta
     }
 }
 
-/// Formats items as a `.env` file.
+/// Formats the items of the variable at `path` as a `.env` file. Also returns the warnings about them.
 ///
 /// # Errors
 /// Names an item that a shell would not take as a plain assignment.
-pub(super) fn write(items: &BTreeMap<String, String>) -> Result<String, String> {
+pub(super) fn export(items: &BTreeMap<String, String>, path: &str) -> Result<(String, Vec<String>), Failure> {
+    let text = write(items).map_err(|why| Failure::Other(format!("{path}: {why}")))?;
+    let warnings = items.iter().flat_map(|(name, value)| {
+        let runs_code = is_reserved(name).then_some("could make programs run other code");
+        runs_code
+            .into_iter()
+            .chain(misreading(name, value))
+            .map(move |what| format!("warning: the item {name} of {path} {what}"))
+    });
+    Ok((text, warnings.collect()))
+}
+
+/// Says which readers misread an item as [`quote`] writes it. No quoting suits them all: python-dotenv takes two
+/// backslashes in single quotes for one, it and dotenv-expand expand names there, and libraries neither join quoted
+/// parts nor keep a carriage return.
+fn misreading(name: &str, value: &str) -> Option<&'static str> {
+    let has_name = |rest: &str| {
+        rest.strip_prefix('$')
+            .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c)))
+    };
+    match () {
+        () if READ_ONLY_NAMES.contains(&name) || ARITHMETIC_NAMES.contains(&name) => {
+            Some("has a name that bash sets itself")
+        }
+        () if value.contains('\'') && !fits_double_quotes(value) => {
+            Some("has quotes that only a shell reads correctly; see --json")
+        }
+        () if suffixes(value).any(has_name) => Some("has a $ that some dotenv libraries expand; see --json"),
+        () if value.contains("\\\\") || value.contains("\\$") || value.ends_with('\\') || value.contains('\r') => {
+            Some("has a backslash or a carriage return that some dotenv libraries change; see --json")
+        }
+        () => None,
+    }
+}
+
+fn fits_double_quotes(value: &str) -> bool {
+    !value.contains(['"', '$', '`', '\\', '!', '\r'])
+}
+
+fn write(items: &BTreeMap<String, String>) -> Result<String, String> {
     let line = |(name, value): (&String, &String)| match objection(name, value) {
         Some(why) => Err(format!("the item {name:?} cannot be in a .env file: {why}; see --item and --json")),
         None => Ok(format!("{name}={}\n", quote(value))),
@@ -169,7 +267,7 @@ fn objection(name: &str, value: &str) -> Option<&'static str> {
 fn quote(value: &str) -> String {
     if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.,/:@%+".contains(&byte)) {
         value.to_owned()
-    } else if value.contains('\'') && !value.contains(['"', '$', '`', '\\', '!', '\r']) {
+    } else if value.contains('\'') && fits_double_quotes(value) {
         format!("\"{value}\"")
     } else {
         // Quotes between CR and LF keep the pair from being read as a line ending.
@@ -209,7 +307,28 @@ mod tests {
                 assert_eq!(read(&text).unwrap().items, one("K", value), "{text:?}");
             }
         }
-        assert_eq!(read("A=${B}/x\nB='${C}'\nC=\"${D}\"").unwrap().unexpanded, ["A", "C"]);
+    }
+
+    #[test]
+    fn a_value_that_other_readers_change_is_doubted() {
+        let doubted =
+            ["${B}/x", "$B/x", "\"a $B\"", "'a'\"$B\"", "a`b`", "~/a", "1 B=2", "1; export K", "a\\:b", "\"\\u00e9\""];
+        let clear = ["'${B} \\'", "\"\\$B \\n\"", "5$", "a;b=c", "a~/b", "-Da=1 -Db=2", "\"1 B=2\"", "a # $B"];
+        for (values, is_doubted) in [(&doubted[..], true), (&clear[..], false)] {
+            for value in values {
+                assert_eq!(read(&format!("K={value}\n")).unwrap().doubts.contains_key("K"), is_doubted, "{value}");
+            }
+        }
+        let paths = read("A=C:\\a\\\nB=2\n").unwrap();
+        assert_eq!((paths.items.len(), paths.doubts.len(), paths.has_cuts), (2, 1, false));
+    }
+
+    #[test]
+    fn a_value_that_libraries_misread_is_written_with_a_warning() {
+        let warns = |name, value| !export(&one(name, value), "p").unwrap().1.is_empty();
+        assert!(["it's $5", "${A}", "a$B", "a\\\\b", "a\\", "a\rb"].into_iter().all(|value| warns("K", value)));
+        assert!(!["it's", "5$", "a\\nb", "a \"b\" #c", "one\ntwo", ""].into_iter().any(|value| warns("K", value)));
+        assert!(warns("UID", "1000"));
     }
 
     #[test]
@@ -225,6 +344,9 @@ mod tests {
             ("A=$'s3cret\\n'\n", "plain quotes"),
             ("A=1\nB\0=s3cret", "line 2: there is a NUL"),
             ("# s3cret\n", "empty"),
+            ("A=1\nB=-Da=1,\\\n-Db=s3cret\n", "line 2: a backslash does not continue"),
+            ("A=1 \\\n  B=s3cret\n", "line 1: a backslash does not continue"),
+            ("export A=1 B=s3cret\n", "line 1: it exports several"),
         ] {
             let why = read(text).expect_err(text);
             assert!(why.contains(part) && !why.contains("s3cret"), "{text:?}: {why}");

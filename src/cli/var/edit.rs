@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Instant;
 
-use crate::cli::args::EditArgs;
+use crate::cli::args::{EditArgs, PutArgs};
 use crate::cli::var::tree::calls::RETRY_DELAYS;
-use crate::cli::var::{apply, check_size, done, held_lock, item, path, read};
+use crate::cli::var::{DEFAULT_NAMESPACE, PutSpec, apply, check_size, done, held_lock, path, read, wanted};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::client::pauses::Pauses;
 use crate::console::log_line;
@@ -15,13 +15,20 @@ use crate::wire::body::var::Variable;
 /// The new value of each item to change; `None` removes the item.
 type Changes = BTreeMap<String, Option<String>>;
 
-/// Runs `var set`.
-pub(super) fn set(context: &Context, out: &mut dyn Write, args: &EditArgs, pairs: &[String]) -> Result<Exit, Failure> {
-    if args.path == "-" || args.path.starts_with('@') {
-        return Err(Failure::Usage("expected a path first; only \"holdfast var put\" reads a file".to_owned()));
-    }
-    let change = |(at, pair): (usize, &String)| item(at + 1, pair).map(|(key, value)| (key, Some(value)));
-    edit(context, out, args, &pairs.iter().enumerate().map(change).collect::<Result<_, _>>()?)
+/// Runs `var set`, which takes its items as `var put` does.
+pub(super) fn set(
+    context: &Context,
+    out: &mut dyn Write,
+    args: &EditArgs,
+    env: bool,
+    pairs: &[String],
+) -> Result<Exit, Failure> {
+    let EditArgs { namespace, check_index, fence, lock_file, path } = args.clone();
+    let items = pairs.to_vec();
+    let as_put = PutArgs { namespace, force: false, check_index, fence, lock_file, input: None, env, path, items };
+    let PutSpec { namespace, path, items, check_index } = wanted(&as_put)?;
+    let changes = items.into_iter().map(|(key, value)| (key, Some(value))).collect();
+    edit(context, out, &EditArgs { namespace, check_index, path, ..args.clone() }, &changes)
 }
 
 /// Runs `var unset`.
@@ -31,7 +38,7 @@ pub(super) fn unset(context: &Context, out: &mut dyn Write, args: &EditArgs, key
 
 /// Reads, changes and writes the variable, and starts again if another write came in between.
 fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Changes) -> Result<Exit, Failure> {
-    let namespace = args.namespace.as_str();
+    let namespace = if args.namespace.is_empty() { DEFAULT_NAMESPACE } else { &args.namespace };
     let path = path::resolve(context, namespace, &args.path);
     let lock = held_lock(args.lock_file.as_deref(), namespace, &path)?;
     let refused = |why: &str| Failure::Other(format!("{path} was not written: {why} (namespace {namespace})"));

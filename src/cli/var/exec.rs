@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::base::time::Instant;
 use crate::cli::args::{ExecArgs, Global};
 use crate::cli::var::changes::{self, Items, Problem, Reading};
-use crate::cli::var::child::{self, Event, Leftovers, Program, Supervisor, guard, say};
+use crate::cli::var::child::{self, Event, Program, Supervisor, guard, say};
 use crate::cli::var::connection::Connection;
 use crate::cli::var::environment::{self, Environment};
 use crate::cli::var::path;
@@ -30,13 +30,16 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     if args.name_prefix.as_deref().is_some_and(|prefix| !prefix.is_empty() && !environment::is_name(prefix)) {
         return Err(Failure::Usage("--prefix has only letters, digits and _, and begins with no digit".to_owned()));
     }
+    if args.follow.splay.is_some() && !args.watch {
+        return Err(Failure::Usage("--splay needs --watch".to_owned()));
+    }
     let Some((program, arguments)) = args.run.split_first() else {
         return Err(Failure::Usage("the command is missing: write it after --".to_owned()));
     };
     child::end_on_signals_as_init()?;
     let connection = Connection::new(context, global, &args.namespace);
     let paths: Vec<String> = args.paths.iter().map(|typed| path::resolve(context, &args.namespace, typed)).collect();
-    let items = paths.iter().map(|path| changes::read(&connection, path)).collect::<Result<_, _>>()?;
+    let items = paths.iter().map(|path| changes::read(context, &args.namespace, path)).collect::<Result<_, _>>()?;
     let variables = Variables { args, paths, items };
     let environment = variables.environment()?;
     environment.warnings.iter().for_each(|warning| say(warning));
@@ -118,9 +121,8 @@ impl Restarter<'_> {
     fn start(&mut self) -> Result<(), Failure> {
         self.phase = Phase::Running;
         let args = self.variables.args;
-        let leftovers = Leftovers::Terminate(args.kill_after);
-        self.supervisor
-            .start(&Program { line: &args.run, env: &self.environment.values, is_main: true, leftovers }, None)
+        let env = &self.environment.values;
+        self.supervisor.start(&Program { line: &args.run, env, is_main: true, kill_after: args.kill_after }, None)
     }
 
     fn on_reading(&mut self, (nth, read): Reading) {
@@ -134,7 +136,8 @@ impl Restarter<'_> {
             Ok(items) => {
                 problem.end(&format!("{path} can be read again"));
                 if items != *known && self.phase == Phase::Running {
-                    self.phase = Phase::Settling(now() + SETTLE_TIME);
+                    self.phase =
+                        Phase::Settling(now() + SETTLE_TIME + changes::splay(self.variables.args.follow.splay));
                 }
                 *known = items;
             }

@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::{Global, LockArgs};
-use crate::cli::var::child::{self, End, Event, Leftovers, Mailbox, Program, Supervisor, say};
+use crate::cli::var::child::{self, End, Event, Mailbox, Program, Supervisor, say};
 use crate::cli::var::connection::Connection;
 use crate::cli::var::{once, path};
 use crate::cli::{Context, Exit, Failure};
@@ -149,6 +149,9 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     if args.once_per.is_some_and(|period| period.is_zero()) {
         return Err(Failure::Usage("--once-per must be longer than 0s".to_owned()));
     }
+    if args.aligned.is_some() && args.aligned >= args.once_per {
+        return Err(Failure::Usage("the offset of --aligned must be shorter than --once-per".to_owned()));
+    }
     let renewals = args.ttl / RENEWALS_A_TTL * (RENEWALS_A_TTL - 1);
     let longest = last_of(args).saturating_sub(renewals);
     if args.kill_after > longest {
@@ -164,7 +167,7 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
 /// Runs the command unless `--once-per` skips it, and records a successful run for that option.
 fn run_if_due(connection: &mut Connection, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Outcome, Failure> {
     let Some(period) = args.once_per else { return run_under(connection, args, claim, grant) };
-    let Some(began) = once::begin(connection, &claim.path, period)? else { return Ok(Outcome::Skipped) };
+    let Some(began) = once::begin(connection, &claim.path, period, args.aligned)? else { return Ok(Outcome::Skipped) };
     let outcome = run_under(connection, args, claim, grant)?;
     if matches!(&outcome, Outcome::Ran(end) if end.status == 0)
         && let Err(error) = once::record(connection, claim, began)
@@ -185,7 +188,7 @@ fn run_under(connection: &mut Connection, args: &LockArgs, claim: &Claim, grant:
         ("HOLDFAST_LOCK_FENCE", grant.fence.to_string()),
     ];
     let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let program = Program { line: &args.run, env: &env, is_main: true, leftovers: Leftovers::Kill };
+    let program = Program { line: &args.run, env: &env, is_main: true, kill_after: args.kill_after };
     if now() >= limits(args, grant.since).0 {
         return Err(Failure::Lost(format!("the lock on {} expired before the command could start", claim.path)));
     }
@@ -288,6 +291,7 @@ mod tests {
             delay: Duration::from_secs(delay),
             wait: Duration::ZERO,
             once_per: None,
+            aligned: None,
             owner: None,
             kill_after: Duration::from_secs(kill_after),
             path: None,

@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 
 use crate::api::http::read_ops;
 use crate::base::time::format_rfc3339;
-use crate::cli::args::{Global, PutArgs, VarCommand};
+use crate::cli::args::{AccessArgs, Global, PutArgs, VarCommand};
 use crate::cli::namespace;
 use crate::cli::output;
-use crate::cli::private_file::PrivateFile;
+use crate::cli::private_file::access;
 use crate::cli::var::spec::Spec;
 use crate::cli::{Context, Exit, Failure, input_name, read_input, read_value};
 use crate::client::{Client, Error};
@@ -57,12 +57,12 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     match command {
         VarCommand::Put(args) => put(context, out, args),
-        VarCommand::Set { target, items } => edit::set(context, out, target, items),
+        VarCommand::Set { target, env, items } => edit::set(context, out, target, *env, items),
         VarCommand::Unset { target, keys } => edit::unset(context, out, target, keys),
-        VarCommand::Get { namespace, item, env, out: file, path } => {
-            get(context, out, namespace, path, item.as_deref(), *env, file.as_deref())
+        VarCommand::Get { namespace, item, env, out: file, access, path, .. } => {
+            get(context, out, namespace, path, item.as_deref(), *env, file.as_deref().map(|file| (file, access)))
         }
-        VarCommand::List { namespace, filter, prefix } => list(context, out, namespace, filter, prefix),
+        VarCommand::List { namespace, filter, prefix, .. } => list(context, out, namespace, filter, prefix),
         VarCommand::Purge { namespace, recursive: true, yes, path, .. } => {
             purge::recursive(context, out, namespace, path, *yes)
         }
@@ -166,7 +166,7 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
         return Err(Failure::Usage("use either the file or --in, not both".to_owned()));
     }
     let mut spec = match &file {
-        None if args.env => return Err(Failure::Usage("--env needs a file: @FILE, \"-\" or --in".to_owned())),
+        None if args.env => return Err(Failure::Usage("--env needs a file: @FILE or \"-\"".to_owned())),
         None => Spec::default(),
         Some(file) => read_spec(file, args.env)?,
     };
@@ -180,7 +180,7 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
     if spec.items.is_empty() {
         let hint =
             if Path::new(&path).is_file() { format!("; to read the file, write @{path}") } else { String::new() };
-        return Err(Failure::Usage(format!("a variable has at least one item: KEY=VALUE, or --in{hint}")));
+        return Err(Failure::Usage(format!("a variable has at least one item: KEY=VALUE, or @FILE{hint}")));
     }
     check_size(&spec.items)?;
     let of_file = spec.namespace.filter(|name| !name.is_empty());
@@ -203,9 +203,12 @@ fn read_spec(file: &Path, is_env: bool) -> Result<Spec, Failure> {
     if !is_env && !spec::is_dotenv(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {
         return spec::read(&text).map_err(wrong);
     }
-    let dotenv::Parsed { items, unexpanded } = dotenv::read(&text).map_err(wrong)?;
-    for key in unexpanded {
-        log_line(&format!("warning: {name}: the value of {key} is stored as written: ${{...}} is not expanded"));
+    let dotenv::Parsed { items, doubts, has_cuts } = dotenv::read(&text).map_err(wrong)?;
+    for (key, doubt) in doubts {
+        log_line(&format!("warning: {name}: the value of {key} is stored as written: {doubt}"));
+    }
+    if has_cuts && !is_env && file.extension().is_some_and(|end| end == "properties") {
+        log_line(&format!("warning: {name} is read as a .env file: its values lose their quotes and comments"));
     }
     Ok(Spec { items, ..Spec::default() })
 }
@@ -282,6 +285,7 @@ fn conflict(args: &PutArgs, check_index: Option<u64>, reply: &VariablesApplyResp
     }
 }
 
+/// Runs `var get`. `file` is that of `--out`, with the access to it.
 fn get(
     context: &Context,
     out: &mut dyn Write,
@@ -289,7 +293,7 @@ fn get(
     path: &str,
     item: Option<&str>,
     as_env: bool,
-    file: Option<&Path>,
+    file: Option<(&Path, &AccessArgs)>,
 ) -> Result<Exit, Failure> {
     if as_env && context.json {
         return Err(Failure::Usage("use either --env or --json, not both".to_owned()));
@@ -312,18 +316,16 @@ fn get(
             }
         }
         None if as_env => {
-            let items = var.items.unwrap_or_default();
-            text = dotenv::write(&items).map_err(|why| Failure::Other(format!("{path}: {why}")))?.into_bytes();
-            for name in items.keys().filter(|name| environment::is_reserved(name)) {
-                log_line(&format!("warning: the item {name} of {path} could make programs run other code"));
-            }
+            let (lines, warnings) = dotenv::export(&var.items.unwrap_or_default(), path)?;
+            warnings.iter().for_each(|warning| log_line(warning));
+            text = lines.into_bytes();
         }
         None if context.json => output::json(&mut text, &to_json(&var))?,
         None => print(&mut text, &var)?,
     }
     match file {
         None => out.write_all(&text)?,
-        Some(file) => PrivateFile::create(file)?.write_and_keep(&text)?,
+        Some((file, args)) => access::write(file, args, &text)?.iter().for_each(|warning| log_line(warning)),
     }
     Ok(Exit::Done)
 }

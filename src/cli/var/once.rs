@@ -19,6 +19,12 @@ use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, Vari
 /// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
 pub(super) const ITEM: &str = "holdfast_last_run";
 
+/// The start of the first aligned period, in nanoseconds since the Unix epoch: Monday, 5 January 1970, 00:00 UTC.
+const FIRST_MONDAY_NANOS: i128 = 4 * 86_400 * 1_000_000_000;
+/// Time before an aligned period in which a run already counts for it, since a machine's clock may be ahead of the
+/// servers'. Cron starts jobs at whole minutes, so half a minute is furthest from them. Short periods use a tenth.
+const EARLY_MAX: Duration = Duration::from_secs(30);
+
 /// The decision about a run.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -29,12 +35,25 @@ enum Verdict {
     BadRecord,
 }
 
-/// Decides about a run at the time `now`. A tenth of the period allows for timers that fire a little early or late.
-fn decide(record: Option<&str>, now: WallTime, period: Duration) -> Verdict {
+/// Returns the start of the aligned period for which a run at `at` counts, in nanoseconds since the Unix epoch.
+fn period_start(at: WallTime, period: Duration, offset: Duration) -> i128 {
+    let nanos = |duration: Duration| duration.as_nanos().cast_signed();
+    let at = i128::from(at.unix_nanos()) + nanos(EARLY_MAX.min(period / 10));
+    at - (at - FIRST_MONDAY_NANOS - nanos(offset)).rem_euclid(nanos(period))
+}
+
+/// Decides about a run at the time `now`. Without an `offset` for aligned periods, the period begins with the last run,
+/// and a tenth of it allows for timers that fire a little early or late.
+fn decide(record: Option<&str>, now: WallTime, period: Duration, offset: Option<Duration>) -> Verdict {
     let Some(record) = record else { return Verdict::Due };
     let Some(last) = parse(record) else { return Verdict::BadRecord };
     let distance = Duration::from_nanos(now.unix_nanos().abs_diff(last.unix_nanos()));
-    if distance < period - period / 10 {
+    let is_recent = match offset {
+        Some(offset) if last <= now => period_start(last, period, offset) == period_start(now, period, offset),
+        Some(_) => distance < period,
+        None => distance < period - period / 10,
+    };
+    if is_recent {
         Verdict::Skip(last)
     } else if last.unix_nanos() > now.unix_nanos() {
         Verdict::BadRecord
@@ -56,15 +75,23 @@ fn parse(text: &str) -> Option<WallTime> {
 ///
 /// # Errors
 /// Fails if the variable cannot be read.
-pub(super) fn begin(connection: &Connection, path: &str, period: Duration) -> Result<Option<WallTime>, Failure> {
+pub(super) fn begin(
+    connection: &Connection,
+    path: &str,
+    period: Duration,
+    offset: Option<Duration>,
+) -> Result<Option<WallTime>, Failure> {
     let var = connection.read(path, 0, Duration::ZERO)?.data;
     let var = var.ok_or_else(|| Failure::Other(format!("{path} was removed just after it was locked")))?;
     let began = WallTime::from_unix_nanos(var.modify_time);
-    match decide(var.items.as_ref().and_then(|items| items.get(ITEM)).map(String::as_str), began, period) {
+    match decide(var.items.as_ref().and_then(|items| items.get(ITEM)).map(String::as_str), began, period, offset) {
         Verdict::Due => {}
         Verdict::Skip(last) => {
-            let (last, period) = (time(last.unix_nanos()), format_duration(period));
-            say(&format!("skipped: {path} runs once per {period}, and a successful run began at {last}"));
+            let next = offset.map(|offset| period_start(last, period, offset) + period.as_nanos().cast_signed());
+            let next =
+                next.map(|at| format!("; the next period begins at {}", time(at.try_into().unwrap_or(i64::MAX))));
+            let (last, period, next) = (time(last.unix_nanos()), format_duration(period), next.unwrap_or_default());
+            say(&format!("skipped: {path} runs once per {period}, and a successful run began at {last}{next}"));
             return Ok(None);
         }
         Verdict::BadRecord => say(&format!("warning: the item {ITEM} of {path} is not a past time, and is ignored")),
@@ -111,12 +138,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_aligned_run_is_due_once_in_each_period_of_the_calendar() {
+        // The 2nd is a Monday.
+        for (days, offset_hours, last, now, is_due) in [
+            (1, 0, "02T09:00:00", "03T03:00:00", true),
+            (1, 0, "02T00:00:01", "02T23:59:00", false),
+            (1, 0, "02T00:00:01", "02T23:59:58", true),
+            (1, 0, "02T23:59:58", "03T00:00:01", false),
+            (1, 0, "03T00:00:01", "02T23:00:00", false),
+            (1, 18, "02T09:00:00", "02T22:00:00", true),
+            (1, 18, "02T22:00:00", "03T09:00:00", false),
+            (7, 0, "02T03:00:00", "08T23:00:00", false),
+            (7, 0, "08T23:00:00", "09T03:00:00", true),
+        ] {
+            let [last, now] = [last, now].map(|time| format!("2026-03-{time}Z"));
+            let [period, offset] = [days * 24, offset_hours].map(|hours: u64| Duration::from_secs(hours * 3600));
+            let wanted = if is_due { Verdict::Due } else { Verdict::Skip(parse(&last).unwrap()) };
+            assert_eq!(decide(Some(&last), parse(&now).unwrap(), period, Some(offset)), wanted, "{last} {now}");
+        }
+    }
+
+    #[test]
     fn a_run_is_due_after_nine_tenths_of_the_period() {
         let record = "2026-03-01T03:00:00.25Z";
         let last = parse(record).unwrap();
         assert_eq!(last.rfc3339(), record);
         let day = Duration::from_secs(24 * 3600);
-        let after = |nanos: i64| decide(Some(record), WallTime::from_unix_nanos(last.unix_nanos() + nanos), day);
+        let after = |nanos: i64| decide(Some(record), WallTime::from_unix_nanos(last.unix_nanos() + nanos), day, None);
         let limit = 77_760 * 1_000_000_000;
         assert_eq!(
             [after(0), after(limit - 1), after(limit)],
@@ -124,9 +172,9 @@ mod tests {
         );
         // The servers' clock was set back: a little, or by more than can be waited out.
         assert_eq!([after(-1_000_000_000), after(-limit)], [Verdict::Skip(last), Verdict::BadRecord]);
-        assert_eq!(decide(None, last, day), Verdict::Due);
+        assert_eq!(decide(None, last, day, None), Verdict::Due);
         for wrong in ["", "yesterday", "2026-03-01T03:00:00+01:00", "2026-03-01T03:00:00.1234567891Z"] {
-            assert_eq!(decide(Some(wrong), last, day), Verdict::BadRecord, "{wrong}");
+            assert_eq!(decide(Some(wrong), last, day, None), Verdict::BadRecord, "{wrong}");
         }
     }
 }

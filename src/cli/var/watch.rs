@@ -1,28 +1,29 @@
-//! `holdfast var watch`: keeps a file equal to an item, and runs a command after each change.
+//! `holdfast var watch`: keeps a file equal to an item or a whole variable, and runs a command after each change.
 //!
 //! After the start, no error and no deletion removes or empties the file.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, format_duration};
-use crate::cli::args::{Global, WatchArgs};
-use crate::cli::private_file::PrivateFile;
+use crate::cli::args::{AccessArgs, Global, NO_VALUE, WatchArgs};
+use crate::cli::private_file::access;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
-use crate::cli::var::child::{self, End, Event, Leftovers, Program, Supervisor};
+use crate::cli::var::child::{self, End, Event, Program, Supervisor, say};
 use crate::cli::var::connection::Connection;
-use crate::cli::var::path;
+use crate::cli::var::{dotenv, once, path};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::boot_now as now;
 
 /// Time between TERM and KILL for the command.
 const KILL_AFTER: Duration = Duration::from_secs(5);
+
+/// Number of warnings that are remembered, so that they are not repeated.
+const WARNINGS_MAX: usize = 1000;
 
 /// Keeps the file current until a signal arrives.
 ///
@@ -32,34 +33,56 @@ pub(super) fn run(context: &Context, global: &Global, args: &WatchArgs) -> Resul
     if args.command_timeout.is_zero() {
         return Err(Failure::Usage("--command-timeout must be longer than 0s".to_owned()));
     }
+    let format = Format::of(args, context.json)?;
     child::end_on_signals_as_init()?;
     let connection = Connection::new(context, global, &args.namespace);
     let path = path::resolve(context, &args.namespace, &args.path);
-    let value = value_of(changes::read(&connection, &path)?, &path, &args.item)?;
-    let supervisor = Supervisor::new()?;
-    write_if_different(&args.out, &value)?;
-    changes::follow(connection, 0, path.clone(), supervisor.mailbox());
+    let (content, warnings) = format.render(changes::read(context, &args.namespace, &path)?, &path)?;
     // The command runs at the start even if the file was current: an earlier watch may have ended between the two steps.
-    let reload = Step::due();
-    Watcher { args, path, supervisor, value, reading: Problem::default(), write: Step::default(), reload }.run()
+    let (write, reload) = (Step::default(), Step::due());
+    let (supervisor, reading) = (Supervisor::new()?, Problem::default());
+    let mut watcher =
+        Watcher { args, format, path, supervisor, content, next: None, warned: Vec::new(), reading, write, reload };
+    watcher.warn(warnings);
+    watcher.write_file(true)?;
+    changes::follow(connection, 0, watcher.path.clone(), watcher.supervisor.mailbox());
+    watcher.run()
 }
 
-fn value_of(mut items: Items, path: &str, item: &str) -> Result<String, Failure> {
-    items.remove(item).ok_or_else(|| Failure::Other(format!("{path} has no item {item:?}")))
+/// The form of the file.
+#[derive(Clone, Copy)]
+enum Format<'a> {
+    Item(&'a str),
+    Env,
+    Json,
 }
 
-/// Replaces the file unless it is private and contains `value`. Returns whether it did.
-fn write_if_different(file: &Path, value: &str) -> Result<bool, Failure> {
-    if let Ok(there) = fs::symlink_metadata(file) {
-        if !there.is_file() {
-            return Err(Failure::Usage(format!("{}: --out must name a regular file, not a link", file.display())));
-        }
-        let may_be_current = there.permissions().mode() & 0o077 == 0 && there.len() == value.len() as u64;
-        if may_be_current && fs::read(file).is_ok_and(|bytes| bytes == value.as_bytes()) {
-            return Ok(false);
+impl<'a> Format<'a> {
+    fn of(args: &'a WatchArgs, is_json: bool) -> Result<Format<'a>, Failure> {
+        match (args.env, is_json) {
+            _ if args.item != NO_VALUE => Ok(Format::Item(&args.item)),
+            (true, false) => Ok(Format::Env),
+            (false, true) => Ok(Format::Json),
+            _ => {
+                Err(Failure::Usage("say what the file is to contain, with one of --item, --env and --json".to_owned()))
+            }
         }
     }
-    PrivateFile::create(file)?.write_and_keep(value.as_bytes()).map(|()| true)
+
+    /// Returns the content of the file, and the warnings about it.
+    fn render(self, mut items: Items, path: &str) -> Result<(String, Vec<String>), Failure> {
+        if let Format::Item(item) = self {
+            let value = items.remove(item).ok_or_else(|| Failure::Other(format!("{path} has no item {item:?}")))?;
+            return Ok((value, Vec::new()));
+        }
+        // The record of `var lock --once-per` is no setting, and must not cause a reload.
+        items.remove(once::ITEM);
+        match self {
+            _ if items.is_empty() => Err(Failure::Other(format!("{path} has no items"))),
+            Format::Env => dotenv::export(&items, path),
+            _ => Ok((format!("{:#}\n", json!(items)), Vec::new())),
+        }
+    }
 }
 
 /// Work that is repeated until it succeeds.
@@ -94,10 +117,14 @@ impl Step {
 
 struct Watcher<'a> {
     args: &'a WatchArgs,
+    format: Format<'a>,
     path: String,
     supervisor: Supervisor<Reading>,
-    /// The last known value of the item.
-    value: String,
+    /// The content that the file must have.
+    content: String,
+    /// A newer content, and the time until which `--splay` holds it back.
+    next: Option<(Instant, String)>,
+    warned: Vec<String>,
     reading: Problem,
     write: Step,
     reload: Step,
@@ -110,7 +137,8 @@ impl Watcher<'_> {
             self.write_if_due();
             self.reload_if_due();
             let reload = self.reload.due.filter(|_| !self.supervisor.is_running());
-            match self.supervisor.next(self.write.due.into_iter().chain(reload).min())? {
+            let due = [self.write.due, reload, self.next.as_ref().map(|(at, _)| *at)];
+            match self.supervisor.next(due.into_iter().flatten().min())? {
                 Event::Message((_, read)) => self.on_reading(read),
                 Event::Signal(signal @ (Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM)) => {
                     return self.stop(signal);
@@ -124,10 +152,14 @@ impl Watcher<'_> {
     }
 
     fn on_reading(&mut self, read: Result<Items, Failure>) {
-        match read.and_then(|items| value_of(items, &self.path, &self.args.item)) {
-            Ok(value) => {
+        match read.and_then(|items| self.format.render(items, &self.path)) {
+            Ok((content, warnings)) => {
                 self.reading.end(&format!("{} can be read again", self.path));
-                self.value = value;
+                self.warn(warnings);
+                // Further changes do not postpone the time.
+                let at = self.next.take().map(|(at, _)| at);
+                self.next = (content != self.content)
+                    .then(|| (at.unwrap_or_else(|| now() + changes::splay(self.args.follow.splay)), content));
             }
             Err(failure) => self.reading.report(&failure, &format!("{} keeps its content", self.args.out.display())),
         }
@@ -135,11 +167,36 @@ impl Watcher<'_> {
         self.write.due = Some(now());
     }
 
+    fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        for warning in warnings {
+            if !self.warned.contains(&warning) && self.warned.len() < WARNINGS_MAX {
+                say(&warning);
+                self.warned.push(warning);
+            }
+        }
+    }
+
+    /// Replaces the file if its content differs, and returns whether it did. Its mode is not compared, because the
+    /// command may change that. At the start it is replaced anyway if options apply to it, or if it needs a warning.
+    fn write_file(&mut self, is_start: bool) -> Result<bool, Failure> {
+        let (WatchArgs { out, access, .. }, bytes) = (self.args, self.content.as_bytes());
+        let is_current = access::contains(out, bytes)?;
+        if is_current && !(is_start && (*access != AccessArgs::default() || access::is_exposed(out))) {
+            return Ok(false);
+        }
+        let warning = access::write(out, access, bytes)?;
+        self.warn(warning);
+        Ok(true)
+    }
+
     fn write_if_due(&mut self) {
+        if let Some((_, content)) = self.next.take_if(|(at, _)| now() >= *at) {
+            (self.content, self.write.due) = (content, Some(now()));
+        }
         if !self.write.begin() {
             return;
         }
-        match write_if_different(&self.args.out, &self.value) {
+        match self.write_file(false) {
             Ok(was_written) => {
                 self.write.succeeded(&format!("{} is current again", self.args.out.display()));
                 if was_written {
@@ -155,7 +212,7 @@ impl Watcher<'_> {
             return;
         }
         let env = BTreeMap::new();
-        let program = Program { line: &self.args.run, env: &env, is_main: false, leftovers: Leftovers::Keep };
+        let program = Program { line: &self.args.run, env: &env, is_main: false, kill_after: KILL_AFTER };
         match self.supervisor.start(&program, None) {
             Ok(()) => self.supervisor.terminate(now() + self.args.command_timeout, KILL_AFTER),
             Err(failure) => self.reload.failed(&failure, "the command failed, trying again"),

@@ -58,6 +58,20 @@ fn the_period_counts_from_the_start_of_the_run_and_a_bad_record_skips_nothing() 
 }
 
 #[test]
+fn an_aligned_period_ends_with_the_calendars() {
+    let daemon = fresh();
+    // These periods begin in 1970 or 2000, and last for 200 years.
+    let run = |aligned| daemon.holdfast(&["var", "lock", "--once-per", "73000d", aligned, "job", "echo", "ran"]);
+    put(&daemon, "job", &["holdfast_last_run=1999-01-01T00:00:00Z"]);
+    let skipped = run("--aligned");
+    assert_skipped(&skipped);
+    assert!(skipped.err.contains("the next period begins at 2169-"), "{skipped:?}");
+    assert_eq!(run("--aligned=11000d").ok(), "ran\n");
+    assert_skipped(&run("--aligned=11000d"));
+    run("--aligned=73000d").failed(2);
+}
+
+#[test]
 fn of_machines_that_start_together_with_wrong_clocks_one_runs() {
     let daemon = fresh();
     let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());

@@ -19,7 +19,6 @@ fn watch(daemon: &Daemon, options: &[&str], script: &str) -> Follow {
 fn the_file_follows_its_item_and_outlives_it() {
     let daemon = fresh();
     let file = daemon.setup.folder().join("file");
-    fs::write(&file, "one").unwrap();
     put(&daemon, "app", &["k=one"]);
     let mut watch = watch(&daemon, &["--out", "file"], "echo \"reload $(head -c 3 file)\"");
     watch.out.until("reload one");
@@ -40,6 +39,53 @@ fn the_file_follows_its_item_and_outlives_it() {
     assert_ne!(fs::metadata(&file).unwrap().ino(), first.ino());
     watch.signal(Signal::TERM);
     assert_eq!((watch.status(), watch.out.count("reload")), (Some(0), 2));
+}
+
+#[test]
+fn a_link_is_followed_and_a_chmod_causes_no_reload() {
+    let daemon = fresh();
+    let [file, link] = ["file", "link"].map(|name| daemon.setup.folder().join(name));
+    symlink("file", &link).unwrap();
+    put(&daemon, "app", &["k=one"]);
+    let watch = watch(&daemon, &["--out", "link"], "echo \"$(stat -c %a file; chmod 644 file) $(cat file)\"");
+    watch.out.until("600 one");
+    // Each reply makes the watch compare the file.
+    put(&daemon, "app", &["other=alone"]);
+    watch.err.until("keeps its content");
+    put(&daemon, "app", &["k=two"]);
+    watch.out.until("644 two");
+    watch.err.until("link: every user of this machine can use it");
+    assert_eq!((link.is_symlink(), watch.out.count("one")), (true, 1));
+
+    put(&daemon, "more", &["k=three"]);
+    drop(watch);
+    daemon.holdfast(&["var", "get", "--item", "k", "--mode", "0640", "--out", link.to_str().unwrap(), "more"]).ok();
+    assert_eq!((fs::read(&file).unwrap(), fs::metadata(&file).unwrap().mode() & 0o777), (b"three".to_vec(), 0o640));
+}
+
+#[test]
+fn a_whole_variable_is_followed_and_splay_delays_its_changes() {
+    let daemon = fresh();
+    put(&daemon, "app", &["a=1", "b=x y", "holdfast_last_run=never"]);
+    let start = |line: &str| Follow::start(daemon.cli().current_dir(daemon.setup.folder()).args(line.split(' ')));
+    let quick = start("var watch --env --splay 50ms --out env app -- cat env");
+    let slow = start("var watch --json --splay 9000d --out json app -- cat json");
+    let exec =
+        daemon.follow(&["var", "exec", "--watch", "--splay=9000d", "app", "--", "sh", "-c", "echo up; sleep 999"]);
+    quick.out.until("b='x y'");
+    slow.out.until("}");
+    exec.out.until("up");
+    put(&daemon, "app", &["a=2"]);
+    quick.out.until("a=2");
+    put(&daemon, "app", &["not-a-name=3"]);
+    quick.err.until("env keeps its content");
+    daemon.holdfast(&["var", "purge", "app"]).ok();
+    for waiting in [&slow, &exec] {
+        waiting.err.until("there is no variable");
+        assert_eq!((waiting.err.count("for --splay"), waiting.err.count("restarting")), (1, 0));
+    }
+    let read = |name: &str| fs::read_to_string(daemon.setup.folder().join(name)).unwrap();
+    assert_eq!([read("env"), read("json")], ["a=2\n", "{\n  \"a\": \"1\",\n  \"b\": \"x y\"\n}\n"]);
 }
 
 #[test]
@@ -65,7 +111,7 @@ fn invalid_arguments_fail_the_watch_at_its_start() {
     let daemon = fresh();
     put(&daemon, "app", &["k=one"]);
     let at = |name: &str| daemon.setup.folder().join(name).to_str().unwrap().to_owned();
-    symlink(at("target"), at("link")).unwrap();
+    symlink("/dev/null", at("link")).unwrap();
     for (item, file, path, status, part) in [
         ("k", "file", "none", 1, "there is no variable"),
         ("none", "file", "app", 1, "has no item"),
@@ -75,5 +121,8 @@ fn invalid_arguments_fail_the_watch_at_its_start() {
         let output = daemon.holdfast(&["var", "watch", "--item", item, "--out", &at(file), path]).failed(status);
         assert!(output.contains(part), "{output}");
     }
-    assert!(!fs::exists(at("file")).unwrap() && !fs::exists(at("target")).unwrap());
+    for options in [&[][..], &["--env", "--json"], &["--env", "--mode", "999"], &["--env", "--owner", "no one"]] {
+        daemon.holdfast(&[&["var", "watch", "--out", &at("file"), "app"], options].concat()).failed(2);
+    }
+    assert!(!fs::exists(at("file")).unwrap());
 }

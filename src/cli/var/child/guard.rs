@@ -131,9 +131,9 @@ impl Guard {
         command
     }
 
-    /// Names the command's process. Some commands, such as timeout(1) and interactive shells, move to a process group
-    /// of their own, which the guard then kills too.
-    pub(crate) fn set_command(&mut self, pid: Pid) {
+    /// Names a process whose group the guard kills too. Some commands, such as timeout(1) and interactive shells, move
+    /// to a process group of their own.
+    pub(crate) fn add_group(&mut self, pid: Pid) {
         let _ = self.pipe.write_all(format!("{RUN} {}\n", pid.as_raw_pid()).as_bytes());
     }
 
@@ -173,12 +173,12 @@ fn guard() -> Exit {
         return Exit::Failed;
     }
     let mut gone_by: Option<Instant> = None;
-    let mut command = None;
+    let mut groups = Vec::new();
     loop {
         let left = gone_by.map_or(LOOK_PAUSE, |by| by.since(now()).min(LOOK_PAUSE));
         match receiver.recv_timeout(left) {
             Ok(line) => match line.strip_prefix(RUN) {
-                Some(pid) => command = pid.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw),
+                Some(pid) => groups.extend(pid.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw)),
                 None => gone_by = line.parse().ok().map(Instant::from_nanos).or(gone_by),
             },
             Err(RecvTimeoutError::Timeout) => {}
@@ -191,9 +191,9 @@ fn guard() -> Exit {
             break;
         }
     }
-    if let Some(command) = command {
-        super::shell_jobs::kill_jobs_of(command);
-        let _ = kill_process_group(command, Signal::KILL);
+    for leader in groups {
+        super::shell_jobs::kill_jobs_of(leader);
+        let _ = kill_process_group(leader, Signal::KILL);
     }
     let _ = kill_current_process_group(Signal::KILL);
     Exit::LockLost

@@ -45,6 +45,8 @@ pub(super) enum Input {
     Resumed { was_stopped: bool },
     /// The times for TERM and for KILL. Once TERM has been sent, KILL is never postponed.
     Deadlines(Instant, Instant),
+    /// The command has ended, but other processes of its group may still run.
+    Exited,
     /// Time has passed.
     Tick,
 }
@@ -85,6 +87,8 @@ pub(super) struct Job {
     deadlines: Option<(Instant, Instant)>,
     /// Whether the command has got a signal that asks it to end.
     is_asked_to_end: bool,
+    /// Whether it has got TERM.
+    has_got_term: bool,
     /// Whether one of [`END_SIGNALS`] has been caught, but not forwarded yet.
     is_end_pending: bool,
     /// Whether TSTP was forwarded and the command has not stopped yet.
@@ -114,7 +118,9 @@ impl Job {
             }
             Input::Stopped(signal) => self.on_stopped(foreground, signal),
             Input::Resumed { was_stopped } => self.on_resumed(foreground, was_stopped),
-            Input::Deadlines(..) | Input::Tick => Vec::new(),
+            // Many programs take a second TERM as an order to skip their orderly shutdown.
+            Input::Exited if !self.has_got_term => self.ask_to_end(Signal::TERM),
+            Input::Exited | Input::Deadlines(..) | Input::Tick => Vec::new(),
         });
         actions
     }
@@ -131,6 +137,11 @@ impl Job {
     /// Returns whether the deadline for TERM has passed.
     pub(super) fn is_overdue(&self) -> bool {
         self.phase != Phase::Running
+    }
+
+    /// Returns whether KILL has been sent.
+    pub(super) fn is_killed(&self) -> bool {
+        matches!(self.phase, Phase::Killed(_))
     }
 
     /// Returns whether the command's group has got a signal that asks it to end.
@@ -157,6 +168,7 @@ impl Job {
     /// Sends `signal`, and CONT because a stopped process acts on no signal but KILL.
     fn ask_to_end(&mut self, signal: Signal) -> Vec<Action> {
         self.is_asked_to_end |= signal != Signal::HUP;
+        self.has_got_term |= signal == Signal::TERM;
         vec![Action::Send(signal), Action::Send(Signal::CONT)]
     }
 
@@ -251,6 +263,15 @@ mod tests {
             (14, NoTerminal, Input::Tick, &[Send(Signal::KILL)]),
             (23, NoTerminal, Input::Tick, &[]),
             (24, NoTerminal, Input::Tick, &[GiveUp]),
+        ]);
+    }
+
+    #[test]
+    fn leftovers_get_term_once() {
+        check(&[(0, NoTerminal, Input::Exited, &[Send(Signal::TERM), CONT])]);
+        check(&[
+            (0, NoTerminal, Input::Signal(Signal::TERM), &[Send(Signal::TERM), CONT]),
+            (0, NoTerminal, Input::Exited, &[]),
         ]);
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod guard;
 mod job;
+mod run;
 mod shell_jobs;
 mod signals;
 mod terminal;
@@ -13,18 +14,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_current_process_group, kill_process_group, test_kill_process,
-    test_kill_process_group, wait, waitpid,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_current_process_group, test_kill_process, wait, waitpid};
 
-use self::guard::{Guard, LOOK_PAUSE};
+use self::guard::LOOK_PAUSE;
 use self::job::{Action, Foreground, Input, Job, STOP_SIGNALS};
+use self::run::{DYING_STEP, Run, has_members};
 pub(crate) use self::signals::end_on_signals_as_init;
 use self::terminal::Terminal;
 pub(crate) use self::terminal::say;
@@ -34,10 +32,6 @@ use crate::client::boot_now as now;
 
 /// Number of signals and messages that can wait for the supervisor. Further senders block.
 const INBOX_MAX: usize = 64;
-/// Maximum time to wait for killed processes to disappear.
-const DYING_TIME_MAX: Duration = Duration::from_millis(500);
-/// Polling interval for the end of a process group.
-const DYING_STEP: Duration = Duration::from_millis(2);
 /// Interval at which the terminal follows a command that may have moved to a process group of its own.
 const TERMINAL_STEP: Duration = Duration::from_millis(200);
 
@@ -47,19 +41,11 @@ pub(crate) struct Program<'a> {
     pub(crate) line: &'a [OsString],
     /// Additions to this process's environment.
     pub(crate) env: &'a BTreeMap<String, String>,
-    /// Whether the command is the user's job, which gets the terminal from its start, and not a step of one.
+    /// Whether the command is the user's job, and not a step of one. A job gets the terminal from its start, and its
+    /// processes end with it. Those of a step run on, unless it was asked to end.
     pub(crate) is_main: bool,
-    pub(crate) leftovers: Leftovers,
-}
-
-/// The treatment of processes that remain in the command's group after it has ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Leftovers {
-    Kill,
-    /// The processes get TERM, and KILL after this time.
-    Terminate(Duration),
-    /// The processes run on, unless the command was asked to end.
-    Keep,
+    /// Time between TERM and KILL for the processes that remain in the command's group after it has ended.
+    pub(crate) kill_after: Duration,
 }
 
 /// An event that the owner of a [`Supervisor`] may act on.
@@ -70,7 +56,7 @@ pub(crate) enum Event<M> {
     Signal(Signal),
     /// The deadline for TERM has passed.
     Overdue,
-    /// The command has ended.
+    /// The command has ended, and so have the processes that must not outlast it.
     Ended(End),
     /// The time given to [`Supervisor::next`] has come.
     Timeout,
@@ -112,28 +98,6 @@ impl<M> Mailbox<M> {
     /// Sends a message. Returns false if the supervisor is gone.
     pub(crate) fn send(&self, message: M) -> bool {
         self.0.send(Mail::Message(message)).is_ok()
-    }
-}
-
-/// A command that is running.
-struct Run {
-    job: Job,
-    guard: Guard,
-    pid: Pid,
-    leftovers: Leftovers,
-    /// The time at which the command gets TERM, if it runs under a lock.
-    lock_ends: Option<Instant>,
-}
-
-impl Run {
-    /// Returns the guard's process group, and the one that the command leads if it has made its own.
-    fn groups(&self) -> [Pid; 2] {
-        [self.guard.group(), self.pid]
-    }
-
-    /// Returns the process group that the command is in.
-    fn current_group(&self) -> Pid {
-        if has_members(self.pid) { self.pid } else { self.guard.group() }
     }
 }
 
@@ -194,8 +158,10 @@ impl<M: Send + 'static> Supervisor<M> {
                 return Err(Failure::Other(format!("cannot start the command: {error}")));
             }
         };
-        guard.set_command(pid);
-        self.run = Some(Run { job: Job::default(), guard, pid, leftovers: program.leftovers, lock_ends: None });
+        guard.add_group(pid);
+        let Program { is_main, kill_after, .. } = *program;
+        let (job, groups) = (Job::default(), [guard.group(), pid]);
+        self.run = Some(Run { job, guard, pid, groups, is_main, kill_after, lock_ends: None, ended: None });
         if let Some(deadlines) = deadlines {
             self.set_deadlines(deadlines);
         }
@@ -207,7 +173,7 @@ impl<M: Send + 'static> Supervisor<M> {
     pub(crate) fn set_deadlines(&mut self, (term, kill): (Instant, Instant)) {
         if let Some(run) = self.run.as_mut().filter(|run| !run.job.is_overdue()) {
             run.guard.set_deadline(kill);
-            run.lock_ends = Some(term);
+            run.lock_ends = Some((term, kill));
         }
         self.handle(Input::Deadlines(term, kill));
     }
@@ -223,12 +189,20 @@ impl<M: Send + 'static> Supervisor<M> {
     /// Fails if the command cannot be waited for, or survives KILL.
     pub(crate) fn next(&mut self, until: Option<Instant>) -> Result<Event<M>, Failure> {
         loop {
+            if let Some(end) = self.run.as_ref().and_then(Run::final_end) {
+                self.run.take().into_iter().for_each(Run::kill);
+                self.events.push_back(Ok(Event::Ended(end)));
+            }
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
             let due = self.run.as_ref().and_then(|run| run.job.poll_timeout());
             // The timeout does not count system suspend, so it is short and the clock decides.
-            let step = if self.follow_with_terminal() { TERMINAL_STEP } else { LOOK_PAUSE };
+            let step = match () {
+                () if self.has_only_leftovers() => DYING_STEP,
+                () if self.follow_with_terminal() => TERMINAL_STEP,
+                () => LOOK_PAUSE,
+            };
             let wait = due.into_iter().chain(until).map(|at| at.since(now())).fold(step, Duration::min);
             match self.inbox.recv_timeout(wait) {
                 Ok(Mail::Signal(Signal::CHILD)) => self.reap(),
@@ -240,6 +214,10 @@ impl<M: Send + 'static> Supervisor<M> {
             }
             self.handle(Input::Tick);
         }
+    }
+
+    fn has_only_leftovers(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.ended.is_some())
     }
 
     fn foreground(&self, groups: &[Pid]) -> Foreground {
@@ -269,7 +247,9 @@ impl<M: Send + 'static> Supervisor<M> {
     fn on_signal(&mut self, signal: Signal) {
         signals::note_delivered(signal);
         self.events.push_back(Ok(Event::Signal(signal)));
-        if self.run.is_some() {
+        if self.has_only_leftovers() && STOP_SIGNALS.contains(&signal) {
+            // Suspended leftovers could not use their time.
+        } else if self.run.is_some() {
             self.handle(Input::Signal(signal));
         } else if signal == Signal::TSTP
             || (STOP_SIGNALS.contains(&signal) && self.foreground(&[]) == Foreground::Other)
@@ -280,7 +260,7 @@ impl<M: Send + 'static> Supervisor<M> {
 
     /// Passes an input to the job, and carries out its decisions.
     fn handle(&mut self, input: Input) {
-        let Some(groups) = self.run.as_ref().map(Run::groups) else { return };
+        let Some(groups) = self.run.as_ref().map(|run| run.groups) else { return };
         let foreground = self.foreground(&groups);
         let Some(run) = &mut self.run else { return };
         let was_overdue = run.job.is_overdue();
@@ -300,7 +280,7 @@ impl<M: Send + 'static> Supervisor<M> {
                 if signal == Signal::KILL {
                     shell_jobs::kill_jobs_of(run.pid);
                 }
-                signal_groups(run.groups(), signal);
+                run.signal(signal);
                 if ![Signal::CONT, Signal::WINCH].contains(&signal) && test_kill_process(run.pid) == Err(Errno::PERM) {
                     say("the command runs as another user and cannot be signalled: run holdfast as that user");
                 }
@@ -311,7 +291,7 @@ impl<M: Send + 'static> Supervisor<M> {
                 let _ = kill_current_process_group(Signal::CONT);
             }
             Action::Suspend(signal) => {
-                if let Some(ends) = run.lock_ends {
+                if let Some((ends, _)) = run.lock_ends {
                     let left = format_duration(Duration::from_secs(ends.since(now()).as_secs()));
                     say(&format!("a suspended job does not renew its lock, and loses it after {left}"));
                 }
@@ -332,7 +312,7 @@ impl<M: Send + 'static> Supervisor<M> {
     fn reap(&mut self) {
         let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
         loop {
-            let command = self.run.as_ref().map(|run| run.pid);
+            let command = self.run.as_ref().filter(|run| run.ended.is_none()).map(|run| run.pid);
             let news = match command {
                 _ if getpid().is_init() => wait(options),
                 Some(pid) => waitpid(Some(pid), options),
@@ -351,31 +331,36 @@ impl<M: Send + 'static> Supervisor<M> {
                     None => self.finish(ExitStatus::from_raw(status.as_raw())),
                 },
                 Ok(None) => return,
+                Err(_) if command.is_none() => return,
                 Err(error) => return self.abandon(Failure::Other(format!("cannot wait for the command: {error}"))),
             }
         }
     }
 
-    /// Cleans up after a command that has ended.
+    /// Takes the terminal back from a command that has ended, and asks its leftovers to end.
     fn finish(&mut self, status: ExitStatus) {
-        let Some(run) = self.run.take() else { return };
-        let groups = run.groups();
-        let foreground = self.take_terminal_from(&groups);
+        let Some(mut run) = self.run.take() else { return };
+        let foreground = self.take_terminal_from(&run.groups);
         if foreground == Foreground::Command && status.signal().is_some() {
             self.terminal.iter().for_each(Terminal::restore_modes);
         }
-        end_leftovers(run);
         let is_interrupted = status.signal() == Some(Signal::INT.as_raw())
             && matches!(foreground, Foreground::Supervisor | Foreground::Command);
         let end = End { status: status_of(status), interrupted_in: is_interrupted.then_some(foreground) };
-        self.events.push_back(Ok(Event::Ended(end)));
+        if !run.is_main && !run.job.is_asked_to_end() {
+            run.guard.dismiss();
+            return self.events.push_back(Ok(Event::Ended(end)));
+        }
+        run.begin_grace(end);
+        self.run = Some(run);
+        self.handle(Input::Exited);
     }
 
     /// Kills the command as far as that is possible, and reports `failure` in place of its end.
     fn abandon(&mut self, failure: Failure) {
         let Some(run) = self.run.take() else { return };
-        self.take_terminal_from(&run.groups());
-        end_leftovers(Run { leftovers: Leftovers::Kill, ..run });
+        self.take_terminal_from(&run.groups);
+        run.kill();
         self.events.push_back(Err(failure));
     }
 }
@@ -383,53 +368,6 @@ impl<M: Send + 'static> Supervisor<M> {
 impl<M> Drop for Supervisor<M> {
     fn drop(&mut self) {
         self.signals.close();
-    }
-}
-
-/// Ends the guard, and the processes that the command has left behind.
-fn end_leftovers(run: Run) {
-    let (groups, was_asked) = (run.groups(), run.job.is_asked_to_end());
-    match run.leftovers {
-        Leftovers::Keep if !was_asked => return run.guard.dismiss(),
-        Leftovers::Terminate(time) => {
-            run.guard.dismiss();
-            // Many programs take a second TERM as an order to skip their orderly shutdown.
-            if !was_asked {
-                signal_groups(groups, Signal::TERM);
-            }
-            let deadline = run.job.poll_timeout().unwrap_or(now() + time).min(now() + time);
-            if !await_empty(groups, deadline) {
-                signal_groups(groups, Signal::KILL);
-            }
-        }
-        Leftovers::Keep | Leftovers::Kill => {
-            signal_groups(groups, Signal::KILL);
-            run.guard.dismiss();
-        }
-    }
-    await_empty(groups, now() + DYING_TIME_MAX);
-}
-
-/// Waits until the process groups have no members. Returns false if they still have some at `deadline`.
-fn await_empty(groups: [Pid; 2], deadline: Instant) -> bool {
-    loop {
-        while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
-        let is_empty = !groups.into_iter().any(has_members);
-        if is_empty || now() >= deadline {
-            return is_empty;
-        }
-        thread::sleep(DYING_STEP);
-    }
-}
-
-fn has_members(group: Pid) -> bool {
-    test_kill_process_group(group) != Err(Errno::SRCH)
-}
-
-/// Signals process groups, ignoring those that do not exist.
-fn signal_groups(groups: [Pid; 2], signal: Signal) {
-    for group in groups {
-        let _ = kill_process_group(group, signal);
     }
 }
 

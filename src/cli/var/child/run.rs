@@ -1,0 +1,90 @@
+//! The processes of one run of a command, which lasts until those that the command leaves behind have ended too.
+
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process_group, test_kill_process_group, wait};
+
+use super::End;
+use super::guard::{Guard, start_guard};
+use super::job::Job;
+use crate::base::time::Instant;
+use crate::client::boot_now as now;
+
+/// Maximum time to wait for killed processes to disappear.
+const DYING_TIME_MAX: Duration = Duration::from_millis(500);
+/// Polling interval for the end of a process group.
+pub(super) const DYING_STEP: Duration = Duration::from_millis(2);
+
+/// A command that is running, or whose leftover processes are.
+pub(super) struct Run {
+    pub(super) job: Job,
+    pub(super) guard: Guard,
+    pub(super) pid: Pid,
+    /// The process group in which the command began, and the one that it leads if it has made its own.
+    pub(super) groups: [Pid; 2],
+    pub(super) is_main: bool,
+    pub(super) kill_after: Duration,
+    /// The times at which the command gets TERM and KILL, if it runs under a lock.
+    pub(super) lock_ends: Option<(Instant, Instant)>,
+    /// The end of the command itself, and the time at which its leftovers get KILL.
+    pub(super) ended: Option<(End, Instant)>,
+}
+
+impl Run {
+    /// Returns the process group that the command is in.
+    pub(super) fn current_group(&self) -> Pid {
+        if has_members(self.pid) { self.pid } else { self.groups[0] }
+    }
+
+    /// Signals the process groups, ignoring one that does not exist.
+    pub(super) fn signal(&self, signal: Signal) {
+        for group in self.groups {
+            let _ = kill_process_group(group, signal);
+        }
+    }
+
+    /// Records the end of the command, and gives its leftovers their time, which never outlasts the lock.
+    pub(super) fn begin_grace(&mut self, end: End) {
+        let is_late = self.job.is_killed() || self.lock_ends.is_some_and(|(_, kill)| now() >= kill);
+        let has_grace = !is_late && self.move_guard_out();
+        self.ended = Some((end, if has_grace { now() + self.kill_after } else { now() }));
+    }
+
+    /// Replaces the guard by one outside of the groups, so that they can become empty. Returns false if that fails.
+    fn move_guard_out(&mut self) -> bool {
+        let Ok(mut outside) = start_guard() else { return false };
+        self.groups.into_iter().for_each(|group| outside.add_group(group));
+        if let Some((_, kill)) = self.lock_ends {
+            outside.set_deadline(kill);
+        }
+        std::mem::replace(&mut self.guard, outside).dismiss();
+        true
+    }
+
+    /// Returns the end of the command once its leftovers are gone or out of time.
+    pub(super) fn final_end(&self) -> Option<End> {
+        let (end, until) = self.ended?;
+        (now() >= until || self.job.is_killed() || is_empty(self.groups)).then_some(end)
+    }
+
+    /// Kills whatever is left, and ends the guard.
+    pub(super) fn kill(self) {
+        self.signal(Signal::KILL);
+        self.guard.dismiss();
+        let deadline = now() + DYING_TIME_MAX;
+        while !is_empty(self.groups) && now() < deadline {
+            thread::sleep(DYING_STEP);
+        }
+    }
+}
+
+fn is_empty(groups: [Pid; 2]) -> bool {
+    while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
+    !groups.into_iter().any(has_members)
+}
+
+pub(super) fn has_members(group: Pid) -> bool {
+    test_kill_process_group(group) != Err(Errno::SRCH)
+}

@@ -55,6 +55,11 @@ impl Cap {
     pub(crate) fn of(self, memory_bytes: usize) -> usize {
         memory_bytes / CAP_UNITS * self.0
     }
+
+    /// Returns the least limit of which this cap is `bytes` or more.
+    pub(crate) fn limit_for(self, bytes: u64) -> u64 {
+        bytes.div_ceil(self.0 as u64).saturating_mul(CAP_UNITS as u64)
+    }
 }
 
 /// A part of the free memory.

@@ -284,6 +284,10 @@ pub struct Beat {
     /// The newest timeline of the database that the sender knows. `None` without a database, or from a build that does
     /// not send it.
     pub timeline: Option<Timeline>,
+    /// Raft IDs of the servers that the sender, as the leader, does not add because their memory limit is too low.
+    pub too_small: Vec<u64>,
+    /// The least memory limit that those servers need, in bytes; 0 if there are none.
+    pub needed_memory_bytes: u64,
 }
 
 /// A line of succession of PostgreSQL servers. The promotion of a standby starts the next timeline.

@@ -3,9 +3,8 @@
 //! The size is estimated from the state. The resident size would not do: it rises with the load, and need not fall after
 //! a deletion.
 
-use crate::api::Ctx;
 use crate::api::memory::{smallest_limit, state_bytes};
-use crate::api::portions;
+use crate::api::{Ctx, ServerStatus, portions};
 use crate::base::health::Condition;
 use crate::state::State;
 
@@ -33,15 +32,23 @@ impl StateMemory {
         if bytes <= allowed {
             return None;
         }
+        let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
+        let (note, remedy) = if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
+            let remedy = "start that server with more memory, remove it with \"holdfast operator raft remove-peer\", \
+                          or delete variables or keys";
+            (", which is down", remedy)
+        } else {
+            ("", "delete variables or keys, or restart the servers with more memory")
+        };
         let cause = format!(
-            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory at server {server}, and \
+            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory at server {server}{note}, and \
              must shrink to {} MiB",
             bytes >> 20,
             resumes_at >> 20
         );
         let effect = if ctx.is_leader { "; only deletions, lock renewals and heartbeats go on" } else { "" };
         let cause = format!("{}{effect}", self.cause.insert(cause));
-        Some(Condition::degraded(MEMORY, cause, "delete variables or keys, or restart the servers with more memory"))
+        Some(Condition::degraded(MEMORY, cause, remedy))
     }
 
     /// Returns the error for a write of `bytes` that may enlarge the state, if it is refused.

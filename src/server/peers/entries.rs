@@ -8,7 +8,7 @@ use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::entry::server::ServerRecord;
-use crate::wire::entry::server::split_build;
+use crate::wire::entry::server::{recorded_memory, split_build};
 use crate::wire::raft::Beat;
 
 use super::Peers;
@@ -148,7 +148,7 @@ impl Peers {
             matched: progress.map_or(0, |progress| progress.matched.0),
             stable_since: peer.stable.map(|(_, wall)| wall),
             disk: peer.beat.disk,
-            memory_bytes: peer.hello.as_ref().map_or(0, |hello| hello.memory_bytes),
+            memory_bytes: self.memory_of(&cx.current_state.load(), peer),
             lax: None,
             conditions: HealthCondition::bounded(&conditions.cloned().collect::<Vec<_>>()),
             may_be_foreign: false,
@@ -167,6 +167,7 @@ impl Peers {
             http_addr: record.http_addr.clone(),
             build: split_build(&record.build).0.to_owned(),
             status: ServerStatus::Failed,
+            memory_bytes: recorded_memory(&record.build),
             // Nothing tells a database from its copy, except that the original's servers have never accepted a link.
             may_be_foreign: self.machine.ignores_former_peers
                 || (cx.settings.shares_log && cx.settings.cluster.known.iter().all(|(id, _)| *id != record.id)),

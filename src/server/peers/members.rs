@@ -25,6 +25,7 @@ use crate::wire::raft::{RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
+use super::memory::{is_too_small, needed_to_join};
 use super::table::Peer;
 
 /// Interval between the leader's membership checks.
@@ -43,6 +44,9 @@ pub(in crate::server) struct Changes {
     leads_since: Option<Instant>,
     /// Replicas that this leader removed.
     pub(super) removed: BTreeSet<u64>,
+    /// Replicas that wait to be added and have too little memory, and the bytes that they need (0 if there are none).
+    pub(super) too_small: Vec<u64>,
+    pub(super) needed_memory_bytes: u64,
 }
 
 impl Changes {
@@ -93,7 +97,7 @@ fn can_read(peer: &Peer, state: &State) -> bool {
     peer.hello.as_ref().is_some_and(|hello| is_known_to(hello.newest_command, state.newest_command()))
 }
 
-fn record_of(server: &ServerHello, newest_command: u64) -> ServerRecord {
+fn record_of(server: &ServerHello, newest_command: u64, memory_bytes: u64) -> ServerRecord {
     ServerRecord {
         id: server.id.clone(),
         replica: server.replica,
@@ -101,7 +105,7 @@ fn record_of(server: &ServerHello, newest_command: u64) -> ServerRecord {
         datacenter: server.datacenter.clone(),
         rpc_addr: server.rpc_addr.clone(),
         http_addr: server.http_addr.clone(),
-        build: recorded_build(&server.build, newest_command),
+        build: recorded_build(&server.build, newest_command, memory_bytes),
         ..ServerRecord::default()
     }
 }
@@ -161,10 +165,12 @@ impl Peers {
             let is_ours = peer.hello.as_ref().is_some_and(|hello| hello.cluster_id == machine.cluster_id());
             is_ours && machine.links.to_server(id).is_some()
         });
-        let servers = heard.filter_map(|(_, peer)| Some((&peer.server, peer.hello.as_ref()?.newest_command)));
-        let servers = servers.chain([(machine.peer_table.own(), NEWEST_COMMAND)]);
-        for (server, newest_command) in servers.filter(|(server, _)| self.is_member(server.replica)) {
-            let record = record_of(server, newest_command);
+        let servers = heard.filter_map(|(_, peer)| {
+            peer.hello.as_ref().map(|hello| (&peer.server, hello.newest_command, hello.memory_bytes))
+        });
+        let servers = servers.chain([(machine.peer_table.own(), NEWEST_COMMAND, machine.memory_bytes)]);
+        for (server, newest_command, memory_bytes) in servers.filter(|(server, ..)| self.is_member(server.replica)) {
+            let record = record_of(server, newest_command, memory_bytes);
             if state.server(&record.id).is_none_or(|known| !is_same(known, &record)) {
                 commands.push(Command::ServerUpsert(record));
             }
@@ -182,7 +188,8 @@ impl Peers {
     /// Returns the next change to raft's configuration, if any, with a description for the log.
     fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
-        let joining = self.joining(at.settings).find(|peer| can_read(peer, at.state)).map(|peer| {
+        let is_fit = |peer: &&Peer| can_read(peer, at.state) && !self.changes.too_small.contains(&peer.server.replica);
+        let joining = self.joining(at.settings).find(is_fit).map(|peer| {
             let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
             (MemberChange::AddLearner(ReplicaId(peer.server.replica)), what)
         });
@@ -204,6 +211,14 @@ impl Peers {
             joins && is_new && shares_database && !self.changes.removed.contains(&replica) && machine.may_join(id)
         });
         waiting.map(|(_, peer)| peer)
+    }
+
+    /// Finds the joining servers whose memory would not hold the state.
+    fn note_too_small(&mut self, at: &MemberCheck<'_>) {
+        let needed_bytes = needed_to_join(at.state, self.machine.memory_bytes);
+        let small = self.joining(at.settings).filter(|peer| is_too_small(peer, needed_bytes));
+        self.changes.too_small = small.map(|peer| peer.server.replica).collect();
+        self.changes.needed_memory_bytes = if self.changes.too_small.is_empty() { 0 } else { needed_bytes };
     }
 
     fn promotion(&self, at: &MemberCheck<'_>, config: &AutopilotConfig) -> Option<(MemberChange, String)> {
@@ -342,6 +357,7 @@ impl Peers {
         let state = cx.current_state.load_full();
         let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
         self.note_stability(&look);
+        self.note_too_small(&look);
         let change = self.next_change(&look);
         if let Some(peer) = self.joining(cx.settings).find(|peer| !can_read(peer, &state)) {
             let text = format!("a server is not added until it is upgraded to this version: name={}", peer.server.name);

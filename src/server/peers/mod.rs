@@ -19,6 +19,7 @@ mod link_sender;
 mod links;
 mod machine;
 mod members;
+mod memory;
 mod proof;
 mod rules;
 mod secret;
@@ -176,6 +177,7 @@ impl Peers {
             machine.identity.other_cluster(),
             machine.removed.then(removed),
             (machine.lost_entries > 0).then(lost),
+            self.memory_condition(),
         ];
         all.into_iter().flatten().collect()
     }
@@ -244,6 +246,8 @@ impl Peers {
             conditions: self.conditions.clone(),
             wall: cx.ctx.wall.unix_nanos(),
             timeline: cx.leader.database.timeline,
+            too_small: self.changes.too_small.clone(),
+            needed_memory_bytes: self.changes.needed_memory_bytes,
         };
     }
 

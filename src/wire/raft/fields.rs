@@ -154,7 +154,10 @@ arrays! {
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms; consul_namespace, consul_max_value_bytes }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
-    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions, wall, timeline }
+    Beat {
+        number, term, applied, last_index, leader, leaving, digest_index, digest;
+        disk, conditions, wall, timeline, too_small, needed_memory_bytes
+    }
     Timeline { system, number }
     HealthCondition { name, severity, cause, remedy }
     DiskStatus { free_bytes, floor_bytes, is_short; snapshot_bytes, surplus_bytes }

@@ -143,6 +143,8 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             digest_index: n[5],
             digest,
             wall: n[4].cast_signed(),
+            too_small: vec![n[5]; usize::from(leaving)],
+            needed_memory_bytes: n[3],
             timeline: leaving.then_some(Timeline { system: n[1], number: n[2] }),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
@@ -259,6 +261,8 @@ fn heartbeats_from_an_older_build_are_decoded() {
     let beat = Beat {
         wall: 0,
         timeline: None,
+        too_small: Vec::new(),
+        needed_memory_bytes: 0,
         number: 1,
         term: 2,
         applied: 3,
@@ -277,7 +281,7 @@ fn heartbeats_from_an_older_build_are_decoded() {
     assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
     assert_eq!(
         bytes_of(&[beat])[4..],
-        *b"\x92\x04\x9c\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0"
+        *b"\x92\x04\x9e\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0\x90\x00"
     );
 }
 

@@ -117,7 +117,7 @@ fn a_replica_that_finds_its_entry_lost_reports_the_index_and_ends() {
 #[test]
 fn a_new_holder_continues_above_the_index_that_it_remembers() {
     let record = |newest| {
-        let build = recorded_build("1.0.0", newest);
+        let build = recorded_build("1.0.0", newest, 0);
         Command::ServerUpsert(ServerRecord { id: "other".to_owned(), replica: OTHER.0, build, ..Default::default() })
     };
     // A member of a released version cannot apply a raise, so barriers take the place of the lost entries.

@@ -10,6 +10,7 @@ mod identity;
 mod joining;
 mod keys;
 mod machine;
+mod memory;
 mod permissions;
 mod rules;
 mod snapshots;

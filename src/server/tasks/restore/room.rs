@@ -36,7 +36,7 @@ impl Room {
         }
         Err(format!(
             "the restore needs at least {} MiB of memory, and limits.memory at server {} leaves {} MiB beside the \
-             current data: restart the servers with more memory. Nothing was changed",
+             current data: restart the servers with more memory, or remove that one if it is gone. Nothing was changed",
             bytes.div_ceil(1 << 20),
             self.server,
             self.bytes >> 20

@@ -27,9 +27,15 @@ pub(crate) const PIECE_BYTES: usize = 32 * 1024;
 const UNFINISHED_MAX: usize = 80;
 
 /// The owner's record of granted memory. The connection drops it when the message is complete or lost.
-pub(crate) type Grant = Box<dyn fmt::Debug + Send + Sync>;
+pub(crate) type Grant = Box<dyn Granted>;
 /// The body of a reply. The connection drops it when it is sent or lost.
 pub(crate) type SharedBody = Arc<dyn AsRef<[u8]> + Send + Sync>;
+
+/// The contents of a [`Grant`].
+pub(crate) trait Granted: fmt::Debug + Send + Sync {
+    /// Notes the size of the message so far, or 0 once it is complete.
+    fn set_unfinished_bytes(&mut self, bytes: usize);
+}
 
 /// A paused message's demand for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -182,7 +182,15 @@ impl Input {
             self.start = 0;
         }
         self.bytes.extend_from_slice(bytes);
+        self.set_unfinished_bytes(self.len());
         Ok(())
+    }
+
+    /// Tells the first grant, if there is one, how much of the message would be lost.
+    fn set_unfinished_bytes(&mut self, bytes: usize) {
+        if let Some(grant) = self.large.as_mut().and_then(|large| large.grants.first_mut()) {
+            grant.set_unfinished_bytes(bytes);
+        }
     }
 
     /// Lets more of an incomplete message arrive, or pauses it and demands memory for twice its size.
@@ -206,8 +214,11 @@ impl Input {
         self.await_more(cx);
     }
 
-    /// Returns the grants of a message that has ended.
-    fn end_grants(&mut self, cx: &mut Context<'_>) {
+    /// Returns the grants of a message of `count` bytes. It has been given up if fewer have arrived.
+    fn end_grants(&mut self, cx: &mut Context<'_>, count: usize) {
+        if count <= self.len() {
+            self.set_unfinished_bytes(0);
+        }
         cx.tally.partial_bytes += self.len() - self.counted_len();
         self.large = None;
     }
@@ -238,7 +249,7 @@ impl Input {
 
     /// Removes the first `count` bytes and returns any window credit still owed for them.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, count: usize) {
-        self.end_grants(cx);
+        self.end_grants(cx, count);
         let left = self.bytes().len().saturating_sub(count);
         let consumed = self.unconsumed.saturating_sub(left);
         cx.consume(consumed);
@@ -257,7 +268,7 @@ impl Input {
     /// Like [`Input::take`], and returns the removed bytes without the first `skipped`. If they are all that is
     /// buffered, the buffer itself is returned, because a request may be too large to copy on the event loop.
     pub(super) fn take_body(&mut self, cx: &mut Context<'_>, skipped: usize, count: usize) -> Box<[u8]> {
-        self.end_grants(cx);
+        self.end_grants(cx, count);
         if count < self.len() {
             let body = self.bytes().get(skipped..count).unwrap_or_default().into();
             self.take(cx, count);

@@ -171,6 +171,9 @@ impl Http {
             Err(error) => return self.refuse_chunk(layer_cx, error),
         };
         self.input.drain(..taken);
+        if let Some((grant, _)) = grant {
+            grant.set_unfinished_bytes(if done { 0 } else { request.body.len() });
+        }
         if done {
             let request = std::mem::take(request);
             self.deliver(layer_cx, request);

@@ -6,6 +6,7 @@
 //!
 //! The working memory of handlers is limited where they run, in `edge/workers/working_memory.rs`.
 
+pub(super) mod grant;
 pub(super) mod pool;
 pub(super) mod replies;
 pub(super) mod state;

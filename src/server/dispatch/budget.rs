@@ -15,6 +15,7 @@ use crate::conn::large::UNASKED_BYTES;
 use crate::conn::report::Cause;
 use crate::conn::{Answer, Demand, Protocol, RpcCall};
 use crate::server::Server;
+use crate::server::budget::grant::MessageGrant;
 use crate::server::budget::pool::{Claim, Waiter};
 use crate::server::budget::{Part, Paused};
 use crate::server::calls::accounting;
@@ -230,7 +231,9 @@ impl Server {
                     self.budget.watch(now, (conn, demand.stream), part, waiter.client, claim.is_overdraft);
                 }
                 let bytes = if claim.is_overdraft { self.overdraft_bytes(part) } else { demand.bytes };
-                self.conns.with(now, conn, |now, c| c.grant(now, demand, bytes, Box::new(claim)));
+                let client = (part != Part::Answers).then_some(waiter.client);
+                let grant = MessageGrant::new(now, claim, client, &mut self.outputs.usage);
+                self.conns.with(now, conn, |now, c| c.grant(now, demand, bytes, Box::new(grant)));
             }
             (Paused::Read(id), claim @ Some(_)) => {
                 if let Some(active) = self.calls.active(id) {

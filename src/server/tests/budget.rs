@@ -241,3 +241,25 @@ fn a_body_that_exceeds_the_overdraft_is_refused_at_once() {
     let conn = send(&mut rig, Listener::Http, head(TXN, "", 5_000_000));
     assert_eq!(response(&mut rig, conn).0, 503);
 }
+
+#[test]
+fn the_bytes_of_unfinished_bodies_count_against_their_sender() {
+    let mut rig = with_settings(roomy());
+    let unfinished = |rig: &mut Rig| -> u64 {
+        let rows = rig.server.outputs.usage.rows(rig.now);
+        rows.into_iter().filter(|row| row.label.method == "(unfinished)").map(|row| row.into_wire().bytes_in).sum()
+    };
+    let http = request("PUT /v1/var/a", "", &(" ".repeat(LARGE) + r#"{"Items":{"k":"v"}}"#)).into_bytes();
+    let rpc = [vec![1], call("Node.Register", &registration(1, &"n".repeat(LARGE)))].concat();
+    for (listener, bytes) in [(Listener::Http, http), (Listener::Rpc, rpc)] {
+        for (sent, expected) in [(bytes.len(), 0..1), (300_000, 299_000..300_000)] {
+            let (before, conn) = (unfinished(&mut rig), rig.accept(listener, "192.0.2.7:4000"));
+            bytes[..sent].chunks(50_000).for_each(|piece| rig.say(conn, piece));
+            assert_eq!(rig.received(conn).is_empty(), sent < bytes.len());
+            rig.feed(Input::Eof { conn });
+            rig.wait(SECOND);
+            let counted = unfinished(&mut rig) - before;
+            assert!(expected.contains(&counted), "{counted} of {sent} at {listener:?}");
+        }
+    }
+}

@@ -36,6 +36,14 @@ pub(super) struct Account {
     counts: [AtomicU64; 4],
 }
 
+impl Account {
+    /// Counts received bytes in the period that the meter has last begun.
+    pub(super) fn add_bytes_in(&self, bytes: usize) {
+        let [_, bytes_in, ..] = &self.counts;
+        bytes_in.fetch_add(bytes as u64, Relaxed);
+    }
+}
+
 /// An amount to add to an account.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
@@ -148,10 +156,14 @@ impl UsageMeter {
 
     /// Counts traffic of which only the address is known. `kind` stands in for the method.
     pub(super) fn add_by_address(&mut self, now: Instant, address: IpAddr, kind: &'static str, usage: Usage) {
+        let account = self.account_of_address(address, kind);
+        self.add(now, &account, usage);
+    }
+
+    pub(super) fn account_of_address(&mut self, address: IpAddr, kind: &'static str) -> Arc<Account> {
         let label = || Label { address: Some(address.to_canonical()), method: kind.into(), ..Label::default() };
         let fingerprint = self.fingerprint(address, kind);
-        let account = self.find(fingerprint).unwrap_or_else(|| self.open(fingerprint, label()));
-        self.add(now, &account, usage);
+        self.find(fingerprint).unwrap_or_else(|| self.open(fingerprint, label()))
     }
 
     /// Returns the rows of the last minutes. A label has one for each period.

@@ -74,17 +74,18 @@ impl Server {
         }
     }
 
-    /// Proposes a task's write, or returns it with the reason if there is no disk space for it. Only re-encryption, the
-    /// conversion of secrets and the expiry of nodes are refused here; all are retried later. So is a purge of nodes
-    /// that a member does not support.
+    /// Proposes a task's write, or returns it with the reason if a member does not support it or there is no disk space
+    /// for it. Only re-encryption, the conversion of secrets and the expiry of nodes need space. All are retried later.
     fn propose_for_task(&mut self, command: Command, purpose: WritePurpose) -> Option<(WritePurpose, String)> {
         if matches!(purpose, WritePurpose::Reencrypt | WritePurpose::Conversion | WritePurpose::NodeDown(_))
             && let Some(text) = self.space.refusal_from(space::refused_from(&command))
         {
             return Some((purpose, text));
         }
-        if matches!(purpose, WritePurpose::NodesPurged)
-            && let Err(text) = self.peers.check_all_support(&self.current_state.load(), command.tag())
+        // A member that cannot read the state is of no use already, and must not keep locks from expiring.
+        let state = self.current_state.load();
+        if let Err(text) = self.peers.check_all_support(&state, command.tag())
+            && command.tag() > state.newest_command()
         {
             return Some((purpose, text));
         }

@@ -15,7 +15,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::msgpack::Msg;
 
 /// Name of the namespace that always exists.
-const DEFAULT: &str = "default";
+pub(super) const DEFAULT: &str = "default";
 
 /// The namespaces.
 #[derive(Clone, Debug)]

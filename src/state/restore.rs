@@ -126,6 +126,11 @@ impl Restore {
         self.0.as_ref().map_or(0, |staged| staged.received_bytes)
     }
 
+    /// Frees the bytes received so far, for a reader that only checks the rows.
+    pub(super) fn drop_chunks(&mut self) {
+        self.0.iter_mut().for_each(|staged| staged.chunks.clear());
+    }
+
     pub(super) fn begin(&mut self, begin: &RestoreBegin) -> Applied {
         if begin.total_bytes > MAX_STATE_BYTES {
             return refused(format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));

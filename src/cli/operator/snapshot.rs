@@ -14,7 +14,7 @@ use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, open_input, read_bytes};
 use crate::client::Error;
 use crate::console::log_line;
-use crate::state::snapshot::summary::summarize;
+use crate::state::snapshot::summary::{first_pass, summarize_once};
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::class::client::says_restore_is_unknown;
@@ -92,9 +92,20 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     Err(Failure::Other(head.error_msg.clone()))
 }
 
+/// Whether an input cannot be read twice.
+fn is_pipe(file: &Path) -> bool {
+    file.as_os_str() == "-" || !file.is_file()
+}
+
 fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
-    let (meta, held, archive_bytes) =
-        summarize(open_input(file)?, |_| ()).map_err(|why| Failure::in_file(file, why))?;
+    let source = open_input(file)?;
+    let checked = if is_pipe(file) {
+        summarize_once(source)
+    } else {
+        let reopen = || std::fs::File::open(file).map_err(|error| error.to_string());
+        first_pass(source, |_| ()).and_then(|(figures, rest)| rest.finish(reopen).map(|()| figures))
+    };
+    let (meta, held, archive_bytes) = checked.map_err(|why| Failure::in_file(file, why))?;
     let figures = held.counts();
     let keys: Vec<&str> = held.keys().iter().map(|key| &*key.key_id).collect();
     let is_readable = held.has_readable_secrets();
@@ -119,8 +130,7 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
 }
 
 fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
-    // A pipe cannot be read twice.
-    let piped = (file.as_os_str() == "-" || !file.is_file()).then(|| read_bytes(file)).transpose()?;
+    let piped = is_pipe(file).then(|| read_bytes(file)).transpose()?;
     let open = || -> Result<Box<dyn Read + '_>, Failure> {
         Ok(match &piped {
             Some(bytes) => Box::new(bytes.as_slice()),

@@ -32,6 +32,7 @@ use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
 use crate::edge::storage::secret_markers;
+use crate::edge::sys::allocator;
 use crate::edge::sys::panics::catch_panic;
 use crate::state::State;
 
@@ -400,6 +401,7 @@ impl ConsensusThread {
     fn apply_in_background(&mut self, entry: Box<SlowEntry>) -> Result<(), ExitReason> {
         let answer = self.await_answer();
         let job = move || {
+            allocator::trim_now();
             let _ = answer.send(catch_panic(|| entry.apply()));
             std::thread::sleep(REPLACED_STATE_KEPT);
         };

@@ -41,6 +41,11 @@ pub(in crate::edge) fn trim_soon(resident_bytes: u64) {
     }
 }
 
+/// Returns the free pages inside the heaps, ahead of work that takes much memory in a heap of its own.
+pub(in crate::edge) fn trim_now() {
+    malloc_trim(0);
+}
+
 fn trim() {
     let mut pause = PAUSE_MIN;
     loop {

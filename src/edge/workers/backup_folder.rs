@@ -15,7 +15,7 @@ use crate::base::time::WallTime;
 use crate::config::Config;
 use crate::server::tasks::backups::{Backup, BackupReport, BackupRequest};
 use crate::state::State;
-use crate::state::snapshot::summary::summarize;
+use crate::state::snapshot::summary::first_pass;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta};
 
@@ -269,8 +269,10 @@ impl BackupFolder {
 
 /// Validates a backup's on-disk contents, not what the page cache holds. Returns its metadata and its size.
 fn check(path: &Path) -> io::Result<(Meta, u64)> {
-    let file = direct_read::open(path)?.take(MAX_ARCHIVE_BYTES as u64);
-    summarize(file, |_| ()).map(|(meta, _, bytes)| (meta, bytes)).map_err(io::Error::other)
+    let open = || direct_read::open(path).map(|file| file.take(MAX_ARCHIVE_BYTES as u64));
+    let ((meta, _, bytes), rest) = first_pass(open()?, |_| ()).map_err(io::Error::other)?;
+    rest.finish(|| open().map_err(|error| error.to_string())).map_err(io::Error::other)?;
+    Ok((meta, bytes))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use crate::api::portions;
+use crate::edge::sys::allocator;
 use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
@@ -126,7 +127,13 @@ fn work(jobs: &FairQueue, memory: Option<&WorkingMemory>, current_state: &ArcSwa
             None => run(),
         };
         jobs.done(address_of(&job));
-        if !inbox.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
+        let id = job.id;
+        if matches!(outcome, JobOutcome::Unpacked(_)) {
+            // The restore goes on to copy the state, which must take the place of the archive.
+            drop(job);
+            allocator::trim_now();
+        }
+        if !inbox.tell(InboxMessage::Ran { job: id, outcome: Box::new(outcome) }) {
             return;
         }
     }

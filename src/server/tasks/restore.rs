@@ -22,7 +22,7 @@ use crate::base::id::Index;
 use crate::base::slab::Key;
 use crate::consensus::Resolution;
 use crate::state::keyring::SigningKey;
-use crate::state::snapshot::summary::{Summary, summarize};
+use crate::state::snapshot::summary::{Summary, first_pass};
 use crate::state::{ApplyResult, State, snapshot};
 use crate::wire::archive::{MAX_ARCHIVE_BYTES, Meta};
 use crate::wire::class::NO_LEADER;
@@ -32,10 +32,16 @@ use crate::wire::msgpack::{Bytes, Messages, Msg};
 use crate::wire::raft::KeyFile;
 use crate::wire::streaming::StreamErrWrapper;
 
-/// Bytes of the state per log entry.
-const CHUNK_BYTES: usize = 256 * 1024;
+/// Least and most bytes of the state per log entry, and the number of entries that is aimed at between them. Each thread
+/// that handles the entries in flight keeps a buffer of their size, which must be small beside the state.
+const CHUNK_BYTES_MIN: usize = 64 * 1024;
+const CHUNK_BYTES_MAX: usize = 256 * 1024;
+const CHUNKS: usize = 512;
 /// Maximum number of a restore's entries in flight.
 const IN_FLIGHT: usize = 4;
+/// Size up to which the rest of the state is moved to free the part that is in the log, in bytes. It is moved on the
+/// event loop.
+const MOVED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Time without data after which an upload is aborted.
 pub(in crate::server) const UPLOAD_IDLE: Duration = Duration::from_secs(60);
 /// Error text that marks the last frame of an upload.
@@ -77,16 +83,20 @@ enum Phase {
 
 struct Writing {
     id: u64,
-    unpacked: Arc<Unpacked>,
+    /// The state without its first `freed_bytes`.
+    state: Vec<u8>,
+    freed_bytes: usize,
+    sha256: [u8; 32],
     plan: Plan,
     begun: bool,
+    /// Bytes of `state` that have been proposed.
     offset: usize,
     in_flight: usize,
     ending: bool,
 }
 
 /// The encoded state from a snapshot archive.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Unpacked {
     /// The encoded state.
     pub state: Vec<u8>,
@@ -115,7 +125,6 @@ impl fmt::Debug for Unpacked {
 /// Returns the reason why the archive cannot be restored.
 pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
     let (meta, state, _) = looked_through(bytes, &Room::UNLIMITED)?;
-    snapshot::read(&state).map_err(|error| error.to_string())?;
     Ok((meta, state))
 }
 
@@ -125,7 +134,7 @@ fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary),
     }
     let mut state = Vec::with_capacity(bytes.len());
     let mut fits = Ok(());
-    let (meta, summary, _) = summarize(bytes, |piece| {
+    let ((meta, summary, _), rest) = first_pass(bytes, |piece| {
         if fits.is_ok() {
             state.extend_from_slice(piece);
             fits = room.check_part(state.len());
@@ -133,6 +142,7 @@ fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary),
     })?;
     // The summary knows the whole need, so its error is preferred.
     room.check_decoding(&summary, 0).and(fits)?;
+    rest.finish(|| Ok(bytes))?;
     Ok((meta, state, summary))
 }
 
@@ -274,7 +284,18 @@ impl Restores {
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
         let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
             let plan = Plan::new(&unpacked, target, restore.force).map_err(refusal)?;
-            Ok(Writing { id, unpacked, plan, begun: false, offset: 0, in_flight: 0, ending: false })
+            let Unpacked { state, sha256, .. } = Arc::unwrap_or_clone(unpacked);
+            Ok(Writing {
+                id,
+                state,
+                freed_bytes: 0,
+                sha256,
+                plan,
+                begun: false,
+                offset: 0,
+                in_flight: 0,
+                ending: false,
+            })
         });
         let writing = match planned {
             Ok(writing) => writing,
@@ -314,26 +335,33 @@ impl Restores {
     /// Proposes the next entries, up to the limit in flight.
     fn write(&mut self) {
         let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
-        let (id, unpacked) = (writing.id, Arc::clone(&writing.unpacked));
+        let id = writing.id;
+        let chunk_bytes =
+            ((writing.freed_bytes + writing.state.len()) / CHUNKS).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
         let mut commands = Vec::new();
         if !writing.begun {
             writing.begun = true;
-            commands.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: unpacked.state.len() as u64 }));
+            commands.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: writing.state.len() as u64 }));
         }
-        while writing.in_flight + commands.len() < IN_FLIGHT && writing.offset < unpacked.state.len() {
-            let end = unpacked.state.len().min(writing.offset + CHUNK_BYTES);
-            let bytes = Bytes(unpacked.state[writing.offset..end].to_vec());
-            commands.push(Command::RestoreChunk(RestoreChunk { id, offset: writing.offset as u64, bytes }));
+        while writing.in_flight + commands.len() < IN_FLIGHT && writing.offset < writing.state.len() {
+            let end = writing.state.len().min(writing.offset + chunk_bytes);
+            let bytes = Bytes(writing.state[writing.offset..end].to_vec());
+            let offset = (writing.freed_bytes + writing.offset) as u64;
+            commands.push(Command::RestoreChunk(RestoreChunk { id, offset, bytes }));
             writing.offset = end;
+        }
+        // The applied chunks are a second copy, and the last entry decodes a third.
+        if writing.state.len() - writing.offset <= writing.offset.min(MOVED_BYTES_MAX) {
+            writing.state.drain(..writing.offset);
+            writing.state.shrink_to_fit();
+            writing.freed_bytes += std::mem::take(&mut writing.offset);
         }
         writing.in_flight += commands.len();
         // Propose the final entry only once all earlier ones are applied.
         if writing.in_flight == 0 && !writing.ending {
             writing.ending = true;
             writing.in_flight = 1;
-            // The last entry decodes the state, and needs the memory.
-            writing.unpacked = Arc::new(Unpacked { state: Vec::new(), keys: Vec::new(), ..*unpacked });
-            commands.push(writing.plan.last_command(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
+            commands.push(writing.plan.last_command(RestoreEnd { id, sha256: Bytes(writing.sha256.to_vec()) }));
         }
         self.actions.extend(commands.into_iter().map(|command| RestoreAction::Propose(command, id)));
     }

@@ -8,8 +8,12 @@
 pub(crate) mod digests;
 pub(crate) mod nomad_rows;
 pub(crate) mod read;
+mod references;
+mod row_checker;
 mod sections;
 pub(crate) mod summary;
+#[cfg(test)]
+mod tests;
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;

@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::section::{Section, fields};
+use crate::state::snapshot::references::References;
+use crate::state::snapshot::row_checker::RowChecker;
 use crate::state::snapshot::sections::{MAX_SECTIONS, SECTIONS};
 use crate::state::snapshot::summary::Summary;
 use crate::state::snapshot::{
@@ -82,8 +84,8 @@ pub struct StateReader {
     pending: Option<VecDeque<PendingTable>>,
     state: State,
     has_ended: bool,
-    /// Set if rows are counted instead of kept.
-    summary: Option<Summary>,
+    /// Set if rows are checked and counted instead of kept.
+    checker: Option<RowChecker>,
 }
 
 /// A table that is being read, with the number of rows still expected and its index.
@@ -100,14 +102,14 @@ impl StateReader {
     }
 
     /// Creates a reader for [`StateReader::finish_summary`], whose memory does not grow with the snapshot.
-    pub(super) fn for_summary() -> StateReader {
-        StateReader { summary: Some(Summary::default()), ..StateReader::default() }
+    pub(super) fn for_summary(checker: RowChecker) -> StateReader {
+        StateReader { checker: Some(checker), ..StateReader::default() }
     }
 
-    /// Like [`StateReader::finish`], for a summary.
-    pub(super) fn finish_summary(mut self) -> Result<Summary, SnapshotError> {
-        let (summary, bytes) = (self.summary.take().unwrap_or_default(), self.offset);
-        Ok(summary.finish(self.finish()?, bytes))
+    /// Like [`StateReader::finish`], for a summary. Also returns the references that are left for another pass.
+    pub(super) fn finish_summary(mut self) -> Result<(Summary, Option<References>), SnapshotError> {
+        let (checker, bytes) = (self.checker.take().expect("the reader was made for a summary"), self.offset);
+        Ok(checker.finish(self.finish()?, bytes))
     }
 
     /// Consumes the next bytes of the snapshot.
@@ -276,8 +278,8 @@ impl StateReader {
     fn read_row(&mut self, d: &mut Decoder<'_>) -> Decoded<()> {
         let at = d.error("bytes after the last record");
         let coming = self.pending.as_mut().and_then(VecDeque::front_mut).ok_or(at)?;
-        match &mut self.summary {
-            Some(summary) => summary.add_row(coming.section, &mut self.state, d)?,
+        match &mut self.checker {
+            Some(checker) => checker.add_row(coming.section, &mut self.state, d)?,
             None => (coming.section.restore_row)(&mut self.state, d)?,
         }
         coming.rows -= 1;
@@ -289,7 +291,7 @@ impl StateReader {
         let Some(coming) = &mut self.pending else { return };
         while let Some(PendingTable { section, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
             (section.restore_index)(&mut self.state, index);
-            self.summary.iter_mut().for_each(|summary| summary.end_table(section, index));
+            self.checker.iter_mut().for_each(|checker| checker.end_table(section, index));
         }
     }
 }

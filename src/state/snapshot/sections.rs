@@ -7,6 +7,7 @@
 //! 2. Append its commands to the table in [`crate::wire::entry`].
 //! 3. Give [`State`] a field for it, and an arm for each command in `apply_command`.
 //! 4. Append a row to [`SECTIONS`].
+//! 5. If its `restore_row` looks at more than the table's last row, give it an arm in `row_checker.rs`.
 //!
 //! A build that meets an unknown tag refuses the snapshot, because it would lose that section's data.
 

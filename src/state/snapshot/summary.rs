@@ -1,25 +1,22 @@
-//! Checks an archive and counts its contents, in memory that does not grow with it.
-//!
-//! Every checksum and the framing of every row are verified, and the rows of the large tables are decoded. References
-//! between tables are not checked, because that takes the whole state.
+//! Checks an archive as a restore does, and counts its contents, in memory that does not grow with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 
-use crate::base::id::Index;
 use crate::state::State;
 use crate::state::keyring::SigningKey;
-use crate::state::kv::{self, KvRow, KvSession};
-use crate::state::section::{Section, fields, tag};
-use crate::state::service::rows::PublisherRow;
+use crate::state::section::tag;
 use crate::wire::archive::{self, Meta};
-use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 
 use super::StateReader;
+use super::references::References;
+use super::row_checker::RowChecker;
 
 /// Bytes of rows that are decoded before they are counted and dropped.
 const BATCH_BYTES: usize = 256 * 1024;
+/// Number of names that one pass over an archive checks.
+const NAMES_MAX: usize = 512 * 1024;
 
 /// The figures of a snapshot.
 #[derive(Default)]
@@ -29,26 +26,59 @@ pub(crate) struct Summary {
     /// As [`State::newest_command`].
     pub(crate) newest_command: u64,
     /// A state with only the indexes, the offsets and the keyring.
-    head: State,
+    pub(super) head: State,
     /// Number of rows by section.
-    rows: BTreeMap<u64, usize>,
-    locks: usize,
-    consul_keys: usize,
-    consul_sessions: usize,
-    instances: usize,
-    used_keys: BTreeSet<Arc<str>>,
-    has_unencrypted_copies: bool,
-    /// The rows that have not been counted yet.
-    batch: State,
-    batch_bytes: usize,
+    pub(super) rows: BTreeMap<u64, usize>,
+    pub(super) locks: usize,
+    pub(super) consul_keys: usize,
+    pub(super) consul_sessions: usize,
+    pub(super) instances: usize,
+    pub(super) used_keys: BTreeSet<Arc<str>>,
+    pub(super) has_unencrypted_copies: bool,
 }
+
+/// The references in an archive that its first pass had no room to check.
+#[must_use]
+pub(crate) struct Unfinished(Option<References>);
 
 /// Checks an archive, and passes its encoded state to `sink`. Also returns the archive's size in bytes.
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored.
-pub(crate) fn summarize(source: impl Read, mut sink: impl FnMut(&[u8])) -> Result<(Meta, Summary, u64), String> {
-    let (mut reader, mut read) = (StateReader::for_summary(), Ok(()));
+pub(crate) fn first_pass(
+    source: impl Read,
+    sink: impl FnMut(&[u8]),
+) -> Result<((Meta, Summary, u64), Unfinished), String> {
+    pass(source, References::new(NAMES_MAX), sink)
+}
+
+impl Unfinished {
+    /// Reads the archive as often as its references require, which is never for up to [`NAMES_MAX`] names.
+    ///
+    /// # Errors
+    /// Returns the error of `reopen`, or the reason why the archive cannot be restored.
+    pub(crate) fn finish<R: Read>(mut self, mut reopen: impl FnMut() -> Result<R, String>) -> Result<(), String> {
+        while let Some(references) = self.0 {
+            (_, self) = pass(reopen()?, references, |_| ())?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks an archive that can be read only once, such as a pipe. All its names must then stay in memory.
+///
+/// # Errors
+/// Returns the reason why the archive cannot be restored.
+pub(crate) fn summarize_once(source: impl Read) -> Result<(Meta, Summary, u64), String> {
+    pass(source, References::new(usize::MAX), |_| ()).map(|(figures, _)| figures)
+}
+
+fn pass(
+    source: impl Read,
+    references: References,
+    mut sink: impl FnMut(&[u8]),
+) -> Result<((Meta, Summary, u64), Unfinished), String> {
+    let (mut reader, mut read) = (StateReader::for_summary(RowChecker::new(references, BATCH_BYTES)), Ok(()));
     // An error of the envelope takes precedence: it explains that of the state.
     let scanned = archive::scan(source, |piece| {
         if read.is_ok() {
@@ -57,66 +87,14 @@ pub(crate) fn summarize(source: impl Read, mut sink: impl FnMut(&[u8])) -> Resul
         }
     });
     let (meta, bytes) = scanned.map_err(|error| error.to_string())?;
-    let summary = read.and_then(|()| reader.finish_summary()).map_err(|error| error.to_string())?;
+    let (summary, rest) = read.and_then(|()| reader.finish_summary()).map_err(|error| error.to_string())?;
     if summary.head.api_index().0 != meta.index {
         return Err(format!("state is of index {}, not {}", summary.head.api_index(), meta.index));
     }
-    Ok((meta, summary, bytes))
+    Ok(((meta, summary, bytes), Unfinished(rest)))
 }
 
 impl Summary {
-    pub(super) fn add_row(&mut self, section: &Section, head: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
-        *self.rows.entry(section.tag).or_default() += 1;
-        match section.tag {
-            tag::SIGNING_KEYS | tag::OFFSETS => (section.restore_row)(head, d)?,
-            tag::NODES | tag::VARS | tag::TOKENS | tag::POLICIES | tag::ROLES | tag::SESSIONS | tag::SECRET_COPIES => {
-                (section.restore_row)(&mut self.batch, d)?;
-                self.batch_bytes += d.position();
-                if self.batch_bytes >= BATCH_BYTES {
-                    self.count_batch();
-                }
-            }
-            tag::KV => fields(d, 2, |d| self.add_consul_row(d))?,
-            tag::SERVICES => self.instances += PublisherRow::decode(d)?.instances.len(),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn add_consul_row(&mut self, d: &mut Decoder<'_>) -> Decoded<()> {
-        match d.u64()? {
-            kv::rows::ROW_KEY => {
-                self.used_keys.extend(KvRow::decode(d)?.sealed.map(|sealed| sealed.key_id));
-                self.consul_keys += 1;
-            }
-            kv::rows::ROW_SESSION => {
-                KvSession::decode(d)?;
-                self.consul_sessions += 1;
-            }
-            _ => d.skip()?,
-        }
-        Ok(())
-    }
-
-    fn count_batch(&mut self) {
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
-        self.locks += batch.lock_count();
-        self.used_keys.extend(batch.key_uses().map(|(key_id, _)| Arc::from(key_id)));
-        self.has_unencrypted_copies |= batch.has_unencrypted_copies();
-    }
-
-    pub(super) fn end_table(&mut self, section: &Section, index: Index) {
-        if let Some(command) = section.introduced_with.filter(|_| index != Index(0)) {
-            self.newest_command = self.newest_command.max(command as u64);
-        }
-    }
-
-    pub(super) fn finish(mut self, head: State, bytes: u64) -> Summary {
-        self.count_batch();
-        Summary { head, bytes, ..self }
-    }
-
     fn rows_of(&self, tag: u64) -> usize {
         self.rows.get(&tag).copied().unwrap_or(0)
     }
@@ -171,9 +149,9 @@ impl Summary {
 impl State {
     /// Panics unless the summary of this state's snapshot agrees with the state.
     pub(crate) fn check_summary(&self) {
-        let mut reader = StateReader::for_summary();
+        let mut reader = StateReader::for_summary(RowChecker::new(References::new(NAMES_MAX), 0));
         super::write(self).for_each(|chunk| reader.take(&chunk).unwrap());
-        let summary = reader.finish_summary().unwrap();
+        let (summary, _) = reader.finish_summary().unwrap();
         assert_eq!(summary.newest_command, self.newest_command());
         assert_eq!(summary.has_readable_secrets(), self.has_readable_secrets());
         assert_eq!((summary.head.api_index(), summary.date_unix_nanos()), (self.api_index(), self.date_unix_nanos()));

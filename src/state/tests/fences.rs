@@ -145,6 +145,7 @@ fn a_floor_refuses_only_locks_that_have_ended() {
             assert_eq!(passes(&mut world, fence, path), is_taken, "{fence} at {path}");
             world.state = snapshot::read(&snapshot::write(&world.state).flatten().collect::<Vec<_>>()).unwrap();
         }
+        assert!(world.state.check_verdicts(section::tag::VARS).iter().any(|what| what.contains("a recorded fence")));
     }
     assert!(!passes(&mut world, old, "recorded") && !passes(&mut world, old, "deleted"));
     world.ok(acquire("unfenced", OTHER));

@@ -181,6 +181,9 @@ impl Server {
             (JobPurpose::Parse(_, Some(request)), JobOutcome::Overloaded) => request.parse(),
             (_, outcome) => outcome,
         };
+        if matches!(outcome, JobOutcome::Call(Outcome::Reply(Reply { kind: ErrorKind::OverBudget, .. }))) {
+            self.streams.on_list_crowded_out(now);
+        }
         match (wanted, outcome) {
             (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_late_outcome(now, id, outcome),
             (JobPurpose::Parse(id, _), JobOutcome::Parsed(parsed)) => self.on_parsed(now, id, *parsed),

@@ -28,6 +28,26 @@ const EXEMPT_MAX: usize = 8;
 const AHEAD_BYTES: usize = 384 * 1024;
 /// Delay before a piece is requested again from a full handler pool.
 const RETRY: Duration = Duration::from_millis(100);
+/// Time for which saves may keep large lists from their memory, and the pause in which the lists then have it.
+const SAVES_TURN: Duration = Duration::from_secs(20);
+const LISTS_TURN: Duration = Duration::from_secs(10);
+
+/// Makes large saves take turns with large lists, which an unbroken series of saves would otherwise refuse for ever.
+#[derive(Default)]
+pub(super) struct SaveTurns {
+    /// Time of the first list that was refused beside a save, since the saves last paused.
+    crowded_since: Option<Instant>,
+    /// The last time at which a large save was known to run.
+    saving_at: Instant,
+}
+
+impl SaveTurns {
+    /// Returns whether a large save may begin, while `others` run.
+    fn admit(&mut self, now: Instant, others: usize) -> bool {
+        self.crowded_since.take_if(|_| others == 0 && now.since(self.saving_at) >= LISTS_TURN);
+        self.crowded_since.is_none_or(|since| now.since(since) < SAVES_TURN)
+    }
+}
 
 /// The progress of a snapshot download.
 pub(super) struct Download {
@@ -66,6 +86,14 @@ impl ServedStreams {
         downloads.filter(|download| download.rest.is_some()).count()
     }
 
+    /// Notes that a handler has refused a list for lack of memory.
+    pub(in crate::server) fn on_list_crowded_out(&mut self, now: Instant) {
+        if self.large_saves() > 0 {
+            self.save_turns.crowded_since.get_or_insert(now);
+            self.save_turns.saving_at = now;
+        }
+    }
+
     /// Sends `messages`, and then the `rest` of their archive.
     pub(super) fn begin_download(
         &mut self,
@@ -87,6 +115,11 @@ impl ServedStreams {
             let text = format!("too many other snapshots are being saved ({others}): try again later");
             return self.send_last(cx, key, stream_error::response(429, &text).into());
         }
+        let running = self.large_saves();
+        if rest.is_some() && !self.save_turns.admit(cx.now, running) {
+            let text = "saves have kept large lists from their memory, and pause for 10 seconds: try again later";
+            return self.send_last(cx, key, stream_error::response(429, text).into());
+        }
         let Some(served) = self.by_key.get_mut(key) else { return };
         cx.outputs.metrics.count(Id::SnapshotSaved);
         let deadline = cx.now + DOWNLOAD_TIMEOUT;
@@ -100,6 +133,7 @@ impl ServedStreams {
         let Some(served) = self.by_key.get_mut(key) else { return };
         let Some(download) = &mut served.download else { return };
         download.is_compressing = false;
+        self.save_turns.saving_at = cx.now;
         match piece {
             Some(piece) => {
                 download.left_bytes += piece.len();

@@ -184,6 +184,7 @@ pub(super) struct ServedStreams {
     /// The buffer that event subscribers read from.
     pub(super) events: EventBuffer,
     pub(super) monitor_level: Option<Level>,
+    save_turns: download::SaveTurns,
     actions: VecDeque<StreamAction>,
 }
 
@@ -196,6 +197,7 @@ impl ServedStreams {
             notifying: NotifyRound::default(),
             events,
             monitor_level: None,
+            save_turns: download::SaveTurns::default(),
             actions: VecDeque::new(),
         }
     }

@@ -8,7 +8,7 @@ use crate::api::outcome::StreamOutcome;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::rng::Rng;
 use crate::server::conns::StreamUse;
-use crate::state::snapshot::summary::summarize;
+use crate::state::snapshot::summary::summarize_once;
 use crate::wire::body::operator::SnapshotSaveResponse;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
@@ -78,7 +78,26 @@ fn a_streamed_archive_matches_the_checksum_that_precedes_it() {
     let (archive, mut sum) = (&received[d.position()..], "sha-256=".to_owned());
     push_base64(ring::digest::digest(&ring::digest::SHA256, archive).as_ref(), &mut sum);
     assert_eq!(first.snapshot_checksum, sum);
-    let (_, summary, bytes) = summarize(archive, |_| ()).unwrap();
+    let (_, summary, bytes) = summarize_once(archive).unwrap();
     assert_eq!(bytes, archive.len() as u64);
     assert!(summary.counts().contains(&("Variables", 1)) && summary.bytes > 2 << 20);
+}
+
+#[test]
+fn saves_pause_for_the_lists_that_they_have_crowded_out() {
+    let mut rig = with_large_state();
+    let save_after = |rig: &mut Rig, seconds| {
+        rig.wait(Duration::from_secs(seconds));
+        let conn = rig.stream("Operator.SnapshotSave", &query_options());
+        SnapshotSaveResponse::decode(&mut Decoder::new(&rig.received(conn))).unwrap().error_code
+    };
+    let slow = rig.dial(5);
+    rig.say(slow, &StreamingHeader { method: "Operator.SnapshotSave".to_owned() }.to_bytes());
+    rig.deaf = Some(slow);
+    rig.say(slow, &query_options().to_bytes());
+    assert_eq!(save_after(&mut rig, 21), 0, "no list has been refused");
+    rig.server.streams.on_list_crowded_out(rig.now);
+    assert_eq!([19, 2].map(|seconds| save_after(&mut rig, seconds)), [0, 429]);
+    rig.server.with_streams(rig.now, |streams, cx| streams.abort_large_downloads(cx));
+    assert_eq!([1, 10, 0].map(|seconds| save_after(&mut rig, seconds)), [429, 0, 0]);
 }

@@ -13,6 +13,7 @@ use super::answer::into_outcome;
 use super::audit::Field::{AllNames, MapKeys, Name, Objects, Secret};
 use super::audit::Recorded::{Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
+use super::enrolment::{self, admin};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
@@ -20,6 +21,7 @@ use super::{
     service, session, stubs, var,
 };
 use crate::state::State;
+use crate::wire::enrolment::ENROL;
 use crate::wire::methods as protocol;
 
 /// The facts about a method that the server needs beside its [`Method`] or [`StreamingMethod`].
@@ -118,7 +120,7 @@ impl Row {
 
     /// Whether the handler refuses a token that is not valid. The others need none, or take other credentials.
     pub(super) fn checks_token(&self) -> bool {
-        self.permission != "none" && !self.of_session
+        self.permission != "none" && !self.of_session && self.name != ENROL
     }
 }
 
@@ -216,13 +218,27 @@ methods! {
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
     "Holdfast.AgentService" Light vital => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.CARead" Light => admin::read_authority, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.CARetire" Light => admin::retire_authorities, "management" (nomad "no such call"), COMMON;
+    "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
+        "management" (nomad "no such call"), COMMON;
     "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
+    "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
+        "a join token, or management" (nomad "no such call"),
+        Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
+    "Holdfast.EnrolmentList" Heavy => admin::list, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.EnrolmentRenew" Heavy vital small(cost::never) => enrolment::renew,
+        "none" (nomad "no such call"), ALWAYS;
+    "Holdfast.EnrolmentRevoke" Light => admin::revoke, "management" (nomad "no such call"), COMMON;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
     "Holdfast.Health" Light vital => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
+    "Holdfast.JoinTokenCreate" Light => admin::create_join_token, "management" (nomad "no such call"), COMMON;
+    "Holdfast.JoinTokenList" Heavy => admin::list_join_tokens, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
     "Holdfast.KVApply" Light small(cost::kv_write) => kv::write::apply,
         "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),

@@ -13,6 +13,7 @@ mod check_and_set;
 mod compat;
 pub(crate) mod cost;
 pub(crate) mod dns;
+pub(crate) mod enrolment;
 pub mod event;
 pub mod http;
 pub(crate) mod kv;

@@ -49,6 +49,8 @@ pub struct ServerInfo {
     pub proxies: Arc<[Network]>,
     /// Whether callers need a token.
     pub acl_enabled: bool,
+    /// Whether this server has its certificate from the cluster's own CA.
+    pub is_enrolled: bool,
     /// Maximum size of a variable's item names and values, combined, in bytes.
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.

@@ -12,6 +12,9 @@ const RUN_MAX: usize = 39;
 /// Longest text of only Base64 characters that still counts as a name, in characters.
 const BASE64_MAX: usize = 59;
 
+/// The start of every join token.
+pub(crate) const JOIN_TOKEN_PREFIX: &str = "hfj";
+
 /// Whether a text may be a key, a token or an address with a password.
 pub fn may_be_secret(text: &str) -> bool {
     let text = text.trim();
@@ -21,6 +24,7 @@ pub fn may_be_secret(text: &str) -> bool {
         || text.contains('\n')
         || text.contains("://") && text.contains('@')
         || text.contains("password=")
+        || text.len() > RUN_MAX && text.starts_with(JOIN_TOKEN_PREFIX)
         // An access token is a UUID.
         || is_uuid(text)
         || text.split(|c| !in_run(c)).any(|run| run.len() > RUN_MAX)

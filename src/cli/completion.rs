@@ -133,10 +133,12 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         json: false,
         allows_stale: false,
         interactive: None,
+        has_profile: false,
         is_terminal: false,
         shows_progress: false,
     };
-    if text("--region").is_none() {
+    let names_region = text("--region").is_some();
+    if !super::profile_use::apply(&global, names_region, &mut context)? && !names_region {
         super::region::use_servers(&global, &mut context)?;
     }
     Ok(context)

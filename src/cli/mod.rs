@@ -9,6 +9,7 @@ pub mod completion;
 mod debug;
 mod diagnosis;
 mod doctor;
+mod enrolment;
 mod follow;
 mod kv;
 mod long_commands;
@@ -43,6 +44,7 @@ use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
+use crate::cli::enrolment::profile_use;
 use crate::client;
 use crate::client::interactive::Interactive;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
@@ -113,6 +115,7 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
 fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
     let mut context = Context {
         interactive: None,
+        has_profile: false,
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
             Command::Tls(_) => Settings::new(args::DEFAULT_ADDRESS),
@@ -126,9 +129,11 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         shows_progress: io::stderr().is_terminal(),
     };
     let mut unreached = None;
+    let calls_server = region::calls_server(&cli.command);
+    let has_profile = calls_server && profile_use::apply(&cli.global, names_region, &mut context)?;
     if names_region {
         region::check_named(&context, &cli.command)?;
-    } else if region::calls_server(&cli.command) {
+    } else if calls_server && !has_profile {
         // `var lock` may wait for the servers, and then asks again.
         let asks_again = matches!(&cli.command, Command::Var(args::VarCommand::Lock(lock)) if lock.command.is_none());
         match region::use_servers(&cli.global, &mut context) {
@@ -154,6 +159,12 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Server(command) => server::run(&context, out, command),
         Command::Session(command) => session::run(&context, out, &command),
         Command::Operator(command) => operator::run(&context, out, &command),
+        Command::Init(args) => enrolment::init::run(&mut context, out, &args),
+        Command::Join(args) => enrolment::join::run(&context, out, &args),
+        Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
+        Command::Enrolment(command) => enrolment::admin::enrolment(&context, out, &command),
+        Command::Ca(command) => enrolment::admin::ca(&mut context, &cli.global, out, &command),
+        Command::Profile(command) => enrolment::profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),
         Command::Doctor(args) => doctor::run(&context, out, &args),
         Command::Completion { shell } => {
@@ -166,7 +177,9 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         // Without a region, a call fails for reasons that would hide the first one, and no write is applied.
         let failure = unreached.filter(|_| matches!(failure, Failure::Call(_))).unwrap_or(failure);
         let failure = diagnosis::unified(&context, failure);
-        *detail = diagnosis::detail(&context, &failure);
+        let lacks_profile = calls_server && !has_profile && failure.exit() == Exit::Unreachable;
+        *detail =
+            diagnosis::detail(&context, &failure).or_else(|| lacks_profile.then(profile_use::why_unused).flatten());
         failure
     })
 }

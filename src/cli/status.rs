@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cli::output;
 use crate::cli::server::{is_voter, leads, rpc_address, tag, version, yes_no};
-use crate::cli::{Context, Exit, Failure, diagnosis};
+use crate::cli::{Context, Exit, Failure, diagnosis, enrolment};
 use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
@@ -47,7 +47,19 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
             log_line(&output::clean(&why));
         }
     }
+    if overview.members.as_ref().is_ok_and(|reply| has_two_servers(&reply.members)) {
+        log_line(enrolment::TWO_SERVERS);
+    }
     Ok(if overview.is_whole() { Exit::Done } else { Exit::Failed })
+}
+
+/// Whether a cluster with its own CA has exactly two servers.
+fn has_two_servers(members: &[Member]) -> bool {
+    members
+        .iter()
+        .filter(|member| (is_voter(member) || member.status == "alive") && tag(member, "enrolled") == "1")
+        .count()
+        == 2
 }
 
 fn fetch_overview(context: &Context) -> Result<Overview, Failure> {

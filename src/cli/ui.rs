@@ -64,12 +64,13 @@ fn server_url(context: &Context, servers: &client::Client) -> Result<String, Fai
         return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));
     }
     // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
-    // the RPC port does.
+    // the RPC port does. Anybody on the path can answer the probe, so a profile does not depend on it.
     let endpoint = Endpoint { address, tls: None, token: "" };
-    let speaks_tls = match web::get(endpoint, "/livez", context.settings.timeout, ANSWER_BYTES) {
-        Ok(answer) => answer.status == 400,
-        Err(_) => context.settings.tls.is_some(),
-    };
+    let speaks_tls = context.has_profile
+        || match web::get(endpoint, "/livez", context.settings.timeout, ANSWER_BYTES) {
+            Ok(answer) => answer.status == 400,
+            Err(_) => context.settings.tls.is_some(),
+        };
     let scheme = if speaks_tls { "https" } else { "http" };
     Ok(format!("{scheme}://{address}/ui/"))
 }

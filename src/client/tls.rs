@@ -38,6 +38,8 @@ pub enum ServerName {
 pub struct TlsSettings {
     config: Arc<ClientConfig>,
     name: rustls_pki_types::ServerName<'static>,
+    /// Returns the settings for the next connection, if the certificate is renewed meanwhile.
+    renewed: Option<Arc<dyn Fn() -> TlsSettings + Send + Sync>>,
 }
 
 impl fmt::Debug for TlsSettings {
@@ -64,7 +66,30 @@ impl TlsSettings {
     /// # Errors
     /// Returns an error if rustls cannot work with the configuration.
     pub fn connection(&self) -> Result<rustls::ClientConnection, rustls::Error> {
-        rustls::ClientConnection::new(Arc::clone(&self.config), self.name.clone())
+        let config = self.renewed.as_ref().map_or_else(|| Arc::clone(&self.config), |renewed| renewed().config);
+        rustls::ClientConnection::new(config, self.name.clone())
+    }
+
+    /// Creates the settings from the texts of the CAs, the client's certificate and its key.
+    #[cfg(feature = "server")]
+    pub(crate) fn from_pem([authorities, chain, key]: [&str; 3], name: &str) -> Result<TlsSettings, TlsError> {
+        let (unread, wrong) =
+            (|error: PemError| TlsError(error.cause().to_owned()), |error: rustls::Error| TlsError(error.to_string()));
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(pem::authorities(authorities.as_bytes()).map_err(unread)?);
+        let (chain, key) =
+            (pem::certificates(chain.as_bytes()).map_err(unread)?, pem::private_key(key.as_bytes()).map_err(unread)?);
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(wrong)?.with_root_certificates(roots);
+        let config = Arc::new(builder.with_client_auth_cert(chain, key).map_err(wrong)?);
+        let name = name.to_owned().try_into().map_err(|_| TlsError(format!("{name} is not a server's name")))?;
+        Ok(TlsSettings { config, name, renewed: None })
+    }
+
+    /// Makes every connection use the settings that `renewed` returns for it.
+    #[cfg(feature = "server")]
+    pub(crate) fn renewed_by(self, renewed: impl Fn() -> TlsSettings + Send + Sync + 'static) -> TlsSettings {
+        TlsSettings { renewed: Some(Arc::new(renewed)), ..self }
     }
 }
 
@@ -98,7 +123,7 @@ pub fn load_tls(files: &TlsFiles, name: &ServerName) -> Result<TlsSettings, TlsE
     };
     let name = rustls_pki_types::ServerName::try_from(name.clone())
         .map_err(|_| TlsError(format!("{name} is not a server's name")))?;
-    Ok(TlsSettings { config: Arc::new(config), name })
+    Ok(TlsSettings { config: Arc::new(config), name, renewed: None })
 }
 
 fn load_roots(files: &TlsFiles) -> Result<RootCertStore, TlsError> {

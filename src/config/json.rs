@@ -10,7 +10,7 @@ use crate::base::time::format_duration;
 impl Config {
     /// Returns the `Holdfast` object of `/v1/agent/self`: the settings that Nomad does not have, without secrets.
     pub(crate) fn holdfast_json(&self) -> Value {
-        json!({
+        let mut json = json!({
             "Version": env!("CARGO_PKG_VERSION"),
             "HoldTimeout": format_duration(self.hold_timeout),
             "UnlistAfter": format_duration(self.heartbeat_unlist_after),
@@ -52,6 +52,10 @@ impl Config {
             "BackupDir": path_text(&self.backup_dir),
             "Node": self.node.to_json(),
             "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
-        })
+        });
+        // More fields in the macro would exceed the compiler's limit on recursion.
+        json["ConsulTokenFile"] = json!(path_text(&self.consul_token_file));
+        json["EnrolmentDir"] = json!(path_text(&self.tls.enrolment_dir));
+        json
     }
 }

@@ -205,6 +205,8 @@ pub const KEYS: &[Key] = &[
         "The namespace whose policies and quotas apply to Consul's keys",
     ),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
+    unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
+    unset("enrolment.dir", Kind::Path, "none", "The directory of the key and certificates that are renewed"),
     key(
         "consul.max_value_size",
         Kind::Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),

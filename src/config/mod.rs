@@ -71,6 +71,8 @@ pub struct Config {
     pub listen_dns: Option<SocketAddr>,
     /// `dns.token_file`
     pub dns_token_file: Option<PathBuf>,
+    /// `consul.token_file`
+    pub consul_token_file: Option<PathBuf>,
     /// `listen.unix`
     pub listen_unix: Option<PathBuf>,
     /// `listen.proxy_protocol_from`
@@ -255,6 +257,8 @@ pub struct TlsConfig {
     pub relay_cert_file: Option<PathBuf>,
     /// `relay.key_file`
     pub relay_key_file: Option<PathBuf>,
+    /// `enrolment.dir`
+    pub enrolment_dir: Option<PathBuf>,
 }
 
 /// Command-line options that override the file.
@@ -392,6 +396,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         listen_consul: values.set_listen("listen.consul"),
         listen_dns: values.set_listen("listen.dns"),
         dns_token_file: values.path("dns.token_file"),
+        consul_token_file: values.path("consul.token_file"),
         listen_unix: values.path("listen.unix"),
         proxy_protocol_from: values.networks("listen.proxy_protocol_from"),
         http_origins: values.origins("listen.http_origins"),
@@ -449,6 +454,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
             trusted_relays: values.list("tls.trusted_relays"),
             relay_cert_file: values.path("relay.cert_file").filter(|_| dials),
             relay_key_file: values.path("relay.key_file").filter(|_| dials),
+            enrolment_dir: values.path("enrolment.dir"),
         },
         acl_enabled: values.flag("acl.enabled"),
         max_token_ttl: values.span("acl.max_token_ttl"),

@@ -208,6 +208,7 @@ impl Reader {
         self.check_query_times();
         self.check_lease();
         self.check_tls();
+        self.check_enrolment();
         self.check_backup();
         self.check_node();
     }
@@ -282,7 +283,8 @@ impl Reader {
     /// bootstrap a cluster.
     fn check_bootstrap_majority(&mut self) {
         let names = ["cluster.bootstrap_expect", "cluster.join", "advertise.rpc"];
-        if self.is_refused(&names) {
+        // An enrolled server never bootstraps a cluster.
+        if self.is_refused(&names) || self.values.path("enrolment.dir").is_some() {
             return;
         }
         let own = self.values.text("advertise.rpc").unwrap_or_else(|| self.values.listen("listen.rpc").to_string());
@@ -333,6 +335,34 @@ impl Reader {
         if !every.is_zero() && every < BACKUP_EVERY_MIN {
             let line = self.values.last_line(&["backup.every"]);
             self.error(line, "backup.every", "must be at least 1s, or 0s for no backups");
+        }
+    }
+
+    /// Checks the settings on which the security of enrolment depends.
+    fn check_enrolment(&mut self) {
+        let Some(dir) = self.values.path("enrolment.dir") else { return };
+        let values = &self.values;
+        let is_server = !super::is_relay(values);
+        let files = [("tls.ca_file", "ca.pem"), ("tls.cert_file", "cert.pem"), ("tls.key_file", "key.pem")];
+        let files = files
+            .map(|(key, name)| (key, values.path(key) == Some(dir.join(name)), format!("be {:?}", dir.join(name))));
+        let unset =
+            ["tls.crl_file", "relay.cert_file"].map(|key| (key, values.path(key).is_none(), "not be set".to_owned()));
+        let switches = [
+            ("tls.rpc", values.flag("tls.rpc") == is_server, is_server),
+            ("tls.http", is_server || !values.flag("tls.http"), false),
+            ("tls.verify_server_hostname", values.set_flag("tls.verify_server_hostname") != Some(false), true),
+            ("tls.rpc_upgrade_mode", !values.flag("tls.rpc_upgrade_mode"), false),
+            ("acl.enabled", !is_server || values.flag("acl.enabled"), true),
+        ];
+        let switches = switches.map(|(key, is_right, value)| (key, is_right, format!("be {value}")));
+        let is_raft = values.text("cluster.engine").as_deref() != Some("postgres");
+        let engine = ("cluster.engine", is_raft, "be \"raft\"".to_owned());
+        for (key, is_right, demand) in files.into_iter().chain(unset).chain(switches).chain([engine]) {
+            if !is_right && !self.is_refused(&[key]) {
+                let line = self.values.last_line(&[key, "enrolment.dir"]);
+                self.error(line, key, format!("must {demand}, since enrolment.dir is set"));
+            }
         }
     }
 

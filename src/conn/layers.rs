@@ -1,8 +1,11 @@
 //! Moves bytes between the socket and the current protocol layer of a [`Conn`], and switches between layers. Protocol
 //! decisions are left to the layers.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use crate::base::time::Instant;
-use crate::wire::first_byte::FirstByte;
+use crate::wire::first_byte::{ENROLMENT, FirstByte};
 
 use super::dial::DialPurpose;
 use super::http::Http;
@@ -15,7 +18,11 @@ use super::sniff::{Transport, Verdict};
 use super::stream::{LayerContext, TIMEOUT, after, report};
 use super::streams::Streams;
 use super::tls::{Tls, TlsServer};
-use super::{Conn, Event, Protocol, sniff};
+use super::{Conn, Event, Limits, Protocol, sniff};
+
+/// Maximum size of a request on a connection for enrolment, and the time for which that connection may stay open.
+const ENROLMENT_BYTES_MAX: usize = 16 * 1024;
+const ENROLMENT_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Reply to a client that sends plaintext HTTP to a TLS port.
 const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\
@@ -160,6 +167,13 @@ impl Conn {
     }
 
     fn first_byte(&mut self, now: Instant, byte: u8) {
+        if self.is_enrolling {
+            return self.begin_enrolment(now, byte);
+        }
+        if let Some(server) = self.security.enrolment.clone().filter(|_| byte == ENROLMENT && self.tls.is_none()) {
+            self.is_enrolling = true;
+            return self.begin_tls(now, &server);
+        }
         let within = match &self.tls {
             Some(tls) => Transport::Tls(tls.certificate.as_deref()),
             None => Transport::Plain,
@@ -172,6 +186,19 @@ impl Conn {
             (Verdict::Handshake, Some(server)) => self.begin_tls(now, &server),
             (Verdict::Handshake, None) => self.end(),
             (Verdict::Protocol(byte), _) => self.begin(now, byte),
+        }
+    }
+
+    /// Lets a peer without a certificate make small calls for a short time, and use no other protocol.
+    fn begin_enrolment(&mut self, now: Instant, byte: u8) {
+        if FirstByte::from_byte(byte) != Some(FirstByte::Rpc) {
+            return self.refuse(Cause::FirstByte, "a connection without a certificate is only for enrolment");
+        }
+        let (max_message_bytes, max_partial_bytes) = (ENROLMENT_BYTES_MAX, ENROLMENT_BYTES_MAX);
+        self.limits = Arc::new(Limits { max_message_bytes, max_partial_bytes, ..Limits::clone(&self.limits) });
+        self.begin(now, FirstByte::Rpc);
+        if let Layer::Single(single) = &mut self.layer {
+            single.ends_at = Some(now + ENROLMENT_TIME_MAX);
         }
     }
 

@@ -104,6 +104,8 @@ pub struct Security {
     /// Name that the peer's certificate must carry to open a raft link (`server.<region>.nomad`), if names are
     /// verified.
     pub raft_name: Option<Arc<str>>,
+    /// TLS without a client certificate, for machines that enrol or renew; set on a server of a cluster with its own CA.
+    pub enrolment: Option<Arc<TlsServer>>,
 }
 
 /// The protocol of a connection.
@@ -311,6 +313,8 @@ pub struct Conn {
     is_http: bool,
     /// Whether the first byte may also select HTTP.
     takes_http: bool,
+    /// Whether the peer has asked for enrolment, and so has shown no certificate.
+    is_enrolling: bool,
     /// Whether the peer has finished sending.
     peer_finished: bool,
     /// Whether to drain the connection as soon as its protocol is known.
@@ -358,6 +362,7 @@ impl Conn {
             protocol: Protocol::Unknown,
             is_http,
             takes_http: false,
+            is_enrolling: false,
             peer_finished: false,
             drain_requested: false,
             flush_until: None,
@@ -703,6 +708,11 @@ impl Conn {
     /// Whether the peer has finished sending. It may still be waiting for replies (`nc -N`).
     pub fn peer_finished(&self) -> bool {
         self.peer_finished
+    }
+
+    /// Whether the connection may carry only the calls of enrolment.
+    pub(crate) fn is_enrolling(&self) -> bool {
+        self.is_enrolling
     }
 
     /// Whether the connection uses TLS.

@@ -22,6 +22,8 @@ pub(super) struct Single {
     draining: bool,
     /// Time at which a draining, idle connection closes unless a call arrives.
     quiet_at: Option<Instant>,
+    /// Time at which the connection closes in any case.
+    pub(super) ends_at: Option<Instant>,
     over: bool,
     /// Whether a sender is waiting for space in the outbox.
     starved: bool,
@@ -42,7 +44,15 @@ impl Single {
     }
 
     fn new(stream: Stream) -> Single {
-        Single { stream, tally: Tally::default(), draining: false, quiet_at: None, over: false, starved: false }
+        Single {
+            stream,
+            tally: Tally::default(),
+            draining: false,
+            quiet_at: None,
+            ends_at: None,
+            over: false,
+            starved: false,
+        }
     }
 
     pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
@@ -64,11 +74,11 @@ impl Single {
         if self.stream.deadline().is_some_and(|deadline| deadline <= layer_cx.now) {
             self.act(layer_cx, Stream::timeout);
         }
-        self.over |= self.quiet_at.is_some_and(|at| at <= layer_cx.now);
+        self.over |= self.quiet_at.into_iter().chain(self.ends_at).any(|at| at <= layer_cx.now);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.stream.deadline().into_iter().chain(self.quiet_at).min()
+        self.stream.deadline().into_iter().chain(self.quiet_at).chain(self.ends_at).min()
     }
 
     /// Resumes work after the socket has accepted bytes.

@@ -194,6 +194,8 @@ pub(crate) struct Context {
     pub(crate) json: bool,
     /// Whether `--stale` lets any server answer the reads that are otherwise the leader's.
     pub(crate) allows_stale: bool,
+    /// Whether the settings and the token are from a profile, whose servers have TLS on every port.
+    pub(crate) has_profile: bool,
     /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
     /// Whether to show progress, which is the case if standard error is a terminal.

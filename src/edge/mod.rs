@@ -12,6 +12,7 @@
 //! | `storage` | the data directory |
 //! | `database` | PostgreSQL, for the lease engine |
 //! | `node` | the node agent's identity, host information, and health checks |
+//! | `enrolment` | the files of an enrolment, the calls that make and renew it, and a cluster's first data directory |
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 
@@ -19,6 +20,7 @@ mod compat;
 pub(crate) mod consensus;
 pub mod daemon;
 pub(crate) mod database;
+pub(crate) mod enrolment;
 pub mod event_loop;
 pub(crate) mod net;
 pub(crate) mod node;

@@ -22,6 +22,7 @@
 //! | `moves` | counting and logging the moves of streams, queries and node sessions between servers |
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
 //! | `relay` | the parts that only a relay uses |
+//! | `enrolment` | renewal of the certificate, and the limit on calls to enrol |
 //! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
 //! | `usage` | the calls, bytes and refusals of each client |
 //! | `report` | health, statistics and status for operators |
@@ -33,6 +34,7 @@ mod conns;
 pub(crate) mod context;
 mod dispatch;
 mod dns;
+mod enrolment;
 mod forwarding;
 pub(crate) mod io;
 pub mod machine;
@@ -73,6 +75,7 @@ use self::context::shutdown::Shutdown;
 use self::context::space::SpaceMonitor;
 use self::context::stalls::StallDetector;
 use self::dns::Dns;
+use self::enrolment::Enrolled;
 use self::forwarding::Forwarding;
 use self::io::Settings;
 use self::outputs::Outputs;
@@ -140,6 +143,8 @@ pub struct Server {
     forwarding: Forwarding,
     /// `None` on a server.
     relay: Option<RelayRole>,
+    /// `None` unless the certificate is from the cluster's own CA.
+    enrolled: Option<Enrolled>,
     // The process itself.
     shutdown: Shutdown,
     health: HealthMonitor,
@@ -175,6 +180,8 @@ impl Server {
         let keys = KeyManager::new(&root.load());
         let peers = Peers::new(&settings, &root.load(), now, wall);
         let skipped_indexes = Arc::clone(root.load().skipped_indexes());
+        let mut http = HttpState::new(&settings.region, visitors, settings.ui, agent);
+        http.info.consul_token.0.clone_from(&settings.consul_token.0);
         Server {
             current_state: root,
             ctx: Ctx { skipped_indexes, ..calls::handlers::initial_ctx(&settings, wall) },
@@ -189,7 +196,7 @@ impl Server {
             reload_calls: Vec::new(),
             top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
-            http: HttpState::new(&settings.region, visitors, settings.ui, agent),
+            http,
             notified_index: index,
             index_offset,
             streams: ServedStreams::new(events),
@@ -205,6 +212,7 @@ impl Server {
             peers,
             forwarding: Forwarding::new(&settings),
             relay,
+            enrolled: Enrolled::new(&settings),
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             health: HealthMonitor::new(now),
             status: UnitStatus::default(),

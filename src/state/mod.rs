@@ -10,6 +10,7 @@
 pub mod acl;
 mod check_and_set;
 mod compat;
+pub(crate) mod enrolment;
 pub mod events;
 pub(crate) mod first_index;
 pub(crate) mod fnv;
@@ -43,6 +44,7 @@ use crate::wire::body::kv::KvTxnOutcome;
 use crate::wire::entry::{Command, Entry};
 
 use self::acl::tokens::AclTables;
+use self::enrolment::Enrolments;
 use self::events::Events;
 use self::keyring::{SigningKey, SigningKeys};
 use self::kv::Kv;
@@ -90,6 +92,7 @@ pub struct State {
     services: Services,
     secret_copies: SecretCopies,
     liveness: Liveness,
+    enrolments: Enrolments,
 }
 
 /// The effects of applying an entry.
@@ -345,6 +348,14 @@ impl State {
             Command::ServiceDelete(name) => self.delete_instance(at, name),
             Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
             Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),
+
+            Command::AuthorityReplace(new) => self.enrolments.replace_authority(at, new),
+            Command::AuthoritiesRetire => self.enrolments.retire_authorities(at),
+            Command::JoinTokenAdd { token, policy } => self.add_join_token(at, token, policy.as_ref()),
+            Command::JoinTokenRevoke { id } => self.enrolments.revoke_join_token(at, id),
+            Command::Enrol { enrolment, token } => self.enrol(at, enrolment, token.as_ref()),
+            Command::EnrolmentRenew(renewal) => self.enrolments.renew(at, renewal),
+            Command::EnrolmentRevoke { id } => self.revoke_enrolment(at, id),
 
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),

@@ -93,10 +93,23 @@ impl State {
 
     /// Applies `RestoreFinish`. The entry's API index is raised to `min_index`, and above that of the snapshot.
     pub(super) fn finish_restore(&mut self, at: EntryPosition, end: &RestoreEnd, min_index: u64) -> Applied {
-        let mut restored = match self.restore.take(end) {
-            Ok(restored) => restored,
-            Err(why) => return refused(why),
-        };
+        self.restore.take(end).map_or_else(refused, |restored| self.take_over(at, restored, min_index))
+    }
+
+    /// Returns the state of a new cluster whose first entry, of this time, has restored a snapshot.
+    ///
+    /// # Errors
+    /// The index would be too high.
+    pub(crate) fn rebuilt_from(snapshot: State, unix_nanos: i64, min_index: u64) -> Result<State, String> {
+        let mut state = State { index: Index(1), time_unix_nanos: unix_nanos, ..State::new() };
+        let at = EntryPosition { index: state.index, time_unix_nanos: unix_nanos, date_unix_nanos: unix_nanos };
+        match state.take_over(at, snapshot, min_index).result {
+            ApplyResult::Refused(why) => Err(why),
+            _ => Ok(state),
+        }
+    }
+
+    fn take_over(&mut self, at: EntryPosition, mut restored: State, min_index: u64) -> Applied {
         let saved = restored.api_index();
         let index = at.index.max(Index(min_index.max(saved.0.saturating_add(1))));
         if index.0 > MAX_RESTORED_INDEX {

@@ -132,6 +132,16 @@ impl WatchKey {
         WatchKey::of(22, scope)
     }
 
+    /// Returns the key of the cluster's own CA.
+    pub(crate) fn authority() -> WatchKey {
+        WatchKey::of(23, "")
+    }
+
+    /// Returns the key that every revocation of an enrolment touches.
+    pub(crate) fn revocations() -> WatchKey {
+        WatchKey::of(24, "")
+    }
+
     fn of_parts(kind: u8, first: &str, second: &str) -> WatchKey {
         let hash = fnv::extend(fnv::OFFSET_BASIS ^ u64::from(kind), first.as_bytes());
         WatchKey(fnv::extend(fnv::extend(hash, &[0]), second.as_bytes()))

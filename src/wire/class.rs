@@ -66,6 +66,8 @@ pub const STALE_BINDING: &str = "stale binding";
 
 /// Error text of a server that knows no leader, or is not the leader itself.
 pub const NO_LEADER: &str = "No cluster leader";
+/// Start of the error for a key that may not have a certificate.
+pub(crate) const NOT_ENROLLED: &str = "not enrolled";
 
 /// Error text for a caller that lacks a permission. Nomad's clients compare it exactly.
 pub(crate) const PERMISSION_DENIED: &str = "Permission denied";

@@ -15,6 +15,7 @@ use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
 mod codec;
+pub mod enrolment;
 pub mod key;
 pub mod kv;
 pub mod liveness;
@@ -27,6 +28,7 @@ pub mod session;
 pub mod var;
 
 use self::codec::commands;
+use self::enrolment::{Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use self::key::RootKey;
 use self::kv::{KvOp, KvSessionSpec, ReencryptedKey};
 use self::object::ObjectWrite;
@@ -423,6 +425,36 @@ commands! {
         update: ServicesUpdate,
         /// The new details, by the ID of their instance.
         details: BTreeMap<String, service::InstanceDetails>,
+    },
+    /// Makes a CA the cluster's own. The one before it stays trusted until its certificates have expired.
+    74 "EnrolmentRequestType" AuthorityReplace(body: NewAuthority),
+    /// Ends all trust in the replaced CAs, and revokes every join token.
+    75 "EnrolmentRequestType" AuthoritiesRetire,
+    /// Adds a join token, and removes those that expired a week ago.
+    76 "EnrolmentRequestType" JoinTokenAdd {
+        /// The token.
+        token: JoinTokenRecord,
+        /// The policy that an agent's token names. It is created unless it exists.
+        policy: Option<AclPolicy>,
+    },
+    /// Revokes a join token.
+    77 "EnrolmentRequestType" JoinTokenRevoke {
+        /// ID of the token.
+        id: String,
+    },
+    /// Enrols a key, and counts the use of its join token (Holdfast.Enrol).
+    78 "EnrolmentRequestType" Enrol {
+        /// The enrolment. Its time is set from the entry.
+        enrolment: Box<Enrolment> as boxed,
+        /// The ACL token of an agent or a profile.
+        token: Option<AclToken>,
+    },
+    /// Records a certificate that was issued to an enrolment.
+    79 "EnrolmentRequestType" EnrolmentRenew(body: Renewal),
+    /// Revokes an enrolment, and removes its ACL token and its node.
+    80 "EnrolmentRequestType" EnrolmentRevoke {
+        /// ID of the enrolment.
+        id: String,
     },
 }
 

@@ -7,9 +7,13 @@ pub mod archive;
 pub mod body;
 #[cfg(feature = "server")]
 pub(crate) mod caller;
+#[cfg(feature = "server")]
+pub(crate) mod certificate;
 pub(crate) mod chain_only;
 pub mod class;
 mod compat;
+#[cfg(feature = "server")]
+pub(crate) mod enrolment;
 #[cfg(feature = "server")]
 pub mod entry;
 pub mod first_byte;
@@ -19,6 +23,8 @@ pub mod gzip;
 pub(crate) mod hcl;
 #[cfg(feature = "server")]
 pub mod http;
+#[cfg(feature = "server")]
+pub(crate) mod join_token;
 pub mod json;
 pub(crate) mod methods;
 pub mod msgpack;

@@ -13,6 +13,7 @@ mod certificates;
 mod clocks;
 mod consul;
 mod disk;
+mod enrolment;
 mod failover;
 mod forwarding;
 mod health;

@@ -120,14 +120,17 @@ fn the_examples_of_the_manual_are_accepted() {
         .skip(1)
         .map(|rest| rest.split(".Ed\n").next().unwrap())
         .collect();
-    assert_eq!(examples.len(), 3);
+    assert_eq!(examples.len(), 4);
     assert_eq!(parse(examples[0]).bootstrap_expect, 1);
     let full = parse(examples[1]);
     assert_eq!((full.name.as_str(), full.tls.rpc), ("hf1", true));
     // The full one leaves out only what this build refuses; a table whose keys may have any name has one of them.
     assert_eq!(parse(examples[2]).relay.map(|relay| relay.servers.len()), Some(2));
+    assert!(parse(examples[3]).tls.enrolment_dir.is_some());
     for key in KEYS.iter().filter(|key| !key.is_of_database()) {
-        let example = examples[if key.is_of_relays() { 2 } else { 1 }];
+        // Enrolment excludes other keys of the full example.
+        let of_server = if key.name == "enrolment.dir" { 3 } else { 1 };
+        let example = examples[if key.is_of_relays() { 2 } else { of_server }];
         // An array of tables has a header of its own.
         if key.kind == Kind::Services {
             assert!(example.contains(&format!("[[{}]]\n", key.name)), "{}", key.name);
@@ -161,7 +164,8 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     let uncommented: Vec<&str> =
         sample.lines().map(|line| line.strip_prefix('#').filter(|rest| is_key(rest)).unwrap_or(line)).collect();
     let mut whole = parse(&uncommented.join("\n"));
-    for key in KEYS.iter().filter(|key| !key.is_of_database() && !key.is_of_relays()) {
+    // Only `init` and `join` set `enrolment.dir`, and they replace the sample.
+    for key in KEYS.iter().filter(|key| !key.is_of_database() && !key.is_of_relays() && key.name != "enrolment.dir") {
         let last = key.name.rsplit('.').next().unwrap().trim_end_matches('*');
         assert!(uncommented.iter().any(|line| names(line, last)), "{}", key.name);
     }
@@ -170,7 +174,7 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     assert_eq!((whole.bootstrap_expect, whole.join.len(), whole.regions.len()), (3, 2, 1));
     (whole.bootstrap_expect, whole.join, whole.regions) = (1, Vec::new(), Vec::new());
     assert!(whole.secret_file.take().is_some() && whole.wrapping_key_file.take().is_some());
-    assert!(whole.listen_consul.take().is_some());
+    assert!(whole.listen_consul.take().is_some() && whole.consul_token_file.take().is_some());
     assert!(whole.listen_dns.take().is_some() && whole.dns_token_file.take().is_some());
     whole.tls = as_it_is.tls.clone();
     (whole.advertise_rpc, whole.advertise_http) = (None, None);

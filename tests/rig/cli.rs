@@ -13,10 +13,13 @@ use super::{TIMEOUT, eventually, within};
 /// The program, in an environment that holds nothing of the test's own.
 pub fn program() -> Command {
     let mut command = Command::new(super::built("holdfast", env!("CARGO_BIN_EXE_holdfast")));
-    for name in ["HOLDFAST_TOKEN", "HOLDFAST_LOCK_ID", "HOLDFAST_LOCK_PATH", "HOLDFAST_LOCK_NAMESPACE"] {
+    for name in
+        ["HOLDFAST_TOKEN", "HOLDFAST_LOCK_ID", "HOLDFAST_LOCK_PATH", "HOLDFAST_LOCK_NAMESPACE", "HOLDFAST_PROFILE"]
+    {
         command.env_remove(name);
     }
-    command.env("USER", "tester").stdin(Stdio::null());
+    // The profile of whoever runs the tests leads to a real cluster.
+    command.env("XDG_CONFIG_HOME", "/nonexistent").env("USER", "tester").stdin(Stdio::null());
     command
 }
 

@@ -81,6 +81,8 @@ impl WrittenObjects {
                 named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
             }
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
+            Command::Enrol { enrolment: new, .. } => named([&new.name, &new.id, &new.join_token]).by(new.role.word()),
+            Command::JoinTokenAdd { token, .. } => named([token.id()]).by(token.role.word()),
             _ => return None,
         })
     }

@@ -47,7 +47,8 @@ pub(in crate::api) fn lock_id(ctx: &Ctx) -> String {
     }
 }
 
-fn uuid_of(mut bits: u128) -> String {
+/// Returns the UUID that has these bits, apart from its version and variant.
+pub(crate) fn uuid_of(mut bits: u128) -> String {
     // Version 4, variant 1 (RFC 9562 section 5.4).
     bits = bits & !(0xf << 76) | 4 << 76;
     bits = bits & !(3 << 62) | 2 << 62;

@@ -20,6 +20,7 @@ mod ui;
 
 use std::sync::Arc;
 
+use crate::api::outcome::Redacted;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
@@ -131,6 +132,8 @@ pub struct HttpInfo {
     pub(crate) has_valid_token: bool,
     /// The names by which that API describes this process.
     pub(crate) agent: Arc<ConsulAgent>,
+    /// The token of `consul.token_file`, for requests to the Consul listener that come over loopback without one.
+    pub(crate) consul_token: Redacted,
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.

@@ -20,7 +20,7 @@ use super::heartbeat::{NODE_NOT_FOUND, agent_reply, pool_of, registers_for_ident
 use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with, coded};
 use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
 use crate::api::auth::node::{could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
@@ -41,6 +41,8 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     }
     let Some(head) = args.node.head else { return Err("missing node for client registration".into()) };
     check(&head)?;
+    let names = request.caller.tls_names.as_deref().unwrap_or_default();
+    state.check_node_binding(names, &head.id, &head.name).map_err(|why| coded(403, why))?;
     if let Some(stored) = state.node(&head.id) {
         if !same_secret(&head.secret_id, &stored.secret_id) {
             return Ok(conflict(&head, stored, request.caller, ctx));

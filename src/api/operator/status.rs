@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::base::time::format_duration;
+use crate::state::watch::WatchKey;
 use crate::state::{State, fnv};
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::node_call::NodeSpecificRequest;
@@ -14,6 +15,7 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{
     Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
+use crate::wire::enrolment::EnrolledServers;
 use crate::wire::msgpack::{Bytes, Msg};
 
 use super::raft::{full_name, members as members_of};
@@ -79,8 +81,11 @@ fn member(server: &ServerEntry, ctx: &Ctx) -> Member {
     ]
     .map(|(key, value)| (key.to_owned(), value))
     .into();
-    if ctx.server.bootstrap_expect == 1 {
+    if ctx.server.bootstrap_expect == 1 && !ctx.server.is_enrolled {
         tags.insert("bootstrap".to_owned(), "1".to_owned());
+    }
+    if ctx.server.is_enrolled {
+        tags.insert("enrolled".to_owned(), "1".to_owned());
     }
     tags.retain(|name, value| !value.is_empty() || name == "revision");
     if !server.voter {
@@ -140,7 +145,7 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 
 /// Holdfast.Servers: the servers and the leader, for clients that choose among servers. A caller that presents the hash
 /// of the current list is parked until the list changes, so that nobody has to poll.
-pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
     // The state of a follower without its database is stalled, although its links work. While nobody leads, that is
@@ -162,11 +167,18 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Ha
             .collect(),
     };
     reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
+    let generation = state.authorities().filter(|_| ctx.server.is_enrolled).map(|present| present.generation);
+    if let Some(generation) = generation {
+        reply.mark = fnv::extend(reply.mark, &generation.to_be_bytes());
+    }
     if reply.mark == args.known && !request.last_run {
         let max_query_time = Duration::from_nanos(u64::try_from(args.query.max_query_time).unwrap_or(0));
-        return Ok(Outcome::Park(Park { keys: Vec::new(), max_query_time, effects: Vec::new() }));
+        let keys = generation.map(|_| WatchKey::authority()).into_iter().collect();
+        return Ok(Outcome::Park(Park { keys, max_query_time, effects: Vec::new() }));
     }
-    Ok(body(&reply))
+    let Some(generation) = generation else { return Ok(body(&reply)) };
+    let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
+    Ok(body(&EnrolledServers { generation, voters, table: reply }))
 }
 
 /// Region.List: a bare list of names.

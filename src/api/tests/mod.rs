@@ -5,6 +5,7 @@ mod agents;
 mod callers;
 mod check_and_set;
 mod cluster;
+pub(crate) mod enrolment;
 mod filters;
 mod holders;
 mod identities;
@@ -96,6 +97,7 @@ impl World {
             ..ServerEntry::default()
         };
         let info = ServerInfo {
+            is_enrolled: false,
             name: "golden".to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),
             region: "global".to_owned(),

@@ -13,6 +13,7 @@ use crate::base::time;
 mod access;
 mod acl;
 mod doctor;
+mod enrolment;
 mod kv;
 mod node;
 mod operator;
@@ -30,6 +31,9 @@ pub use crate::bench::args::{
 pub use self::access::AccessArgs;
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::doctor::DoctorArgs;
+pub use self::enrolment::{
+    CaCommand, EnrolmentCommand, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs, ProfileCommand,
+};
 pub use self::kv::KvCommand;
 pub(crate) use self::kv::NO_VALUE;
 pub use self::node::{NodeCommand, ServiceCommand};
@@ -109,7 +113,7 @@ pub struct Cli {
 #[command(next_help_heading = "Connection and output")]
 pub struct Global {
     /// RPC address of a server, or several: the first reachable is called; unix:/PATH for a relay's socket [default:
-    /// HOLDFAST_RPC_ADDR, or 127.0.0.1:4647]
+    /// HOLDFAST_RPC_ADDR, the profile, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
     /// Region that the request is for [default: that of the server; "global" for new certificates]
@@ -128,7 +132,7 @@ pub struct Global {
     /// server.REGION.nomad]
     #[arg(long, global = true, value_name = "NAME")]
     pub tls_server_name: Option<String>,
-    /// File that contains the ACL token, or "-" to read standard input [default: HOLDFAST_TOKEN, or no token]
+    /// File that contains the ACL token, or "-" to read standard input [default: HOLDFAST_TOKEN, or the profile's]
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Time limit for one call
@@ -185,6 +189,24 @@ pub enum Command {
     /// Inspect and maintain servers
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Make this machine the first server of a secure cluster
+    #[command(after_help = "Example: sudo holdfast init")]
+    Init(InitArgs),
+    /// Make this machine a server or an agent of that cluster
+    #[command(after_help = "Example: sudo holdfast join - < token.txt")]
+    Join(JoinArgs),
+    /// Make, list and revoke the tokens with which machines join
+    #[command(after_help = "Example: holdfast join-token --agent --reusable --service 'web-*' --ttl 30d")]
+    JoinToken(JoinTokenArgs),
+    /// List and revoke the machines and profiles that have certificates
+    #[command(subcommand, alias = "enrollment")]
+    Enrolment(EnrolmentCommand),
+    /// Show and replace the CA that "holdfast init" has made
+    #[command(subcommand)]
+    Ca(CaCommand),
+    /// Make and show profiles, which hold the addresses and credentials for these commands
+    #[command(subcommand)]
+    Profile(ProfileCommand),
     /// Create a CA, certificates and revocation lists; calls no server
     #[command(subcommand)]
     Tls(TlsCommand),
@@ -387,7 +409,7 @@ mod tests {
         // Groups of commands do nothing by themselves, but for these.
         let all = names.clone();
         names.retain(|name| {
-            matches!(name.as_str(), "operator relay" | "var lock")
+            matches!(name.as_str(), "operator relay" | "var lock" | "join-token")
                 || !all.iter().any(|other| other.starts_with(&format!("{name} ")))
         });
         (flags, names)

@@ -113,7 +113,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
     report.add("configuration", found);
     if let Some(config) = config {
         let user = ServiceUser::find(source.file.as_deref(), config.data_dir.as_deref());
-        let server = InspectedServer { config: Arc::new(config), token: context.token.clone(), user };
+        let of_profile = || super::profile_use::token_for(config.tls.enrolment_dir.as_deref()?);
+        let token =
+            Some(context.token.clone()).filter(|token| !token.is_empty()).or_else(of_profile).unwrap_or_default();
+        let server = InspectedServer { config: Arc::new(config), token, user };
         look(&server, &mut report);
     }
     if context.json {

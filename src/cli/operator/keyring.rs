@@ -8,6 +8,7 @@ use crate::cli::args::KeyringCommand;
 use crate::cli::output;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure};
+use crate::console::log_line;
 use crate::wire::body::keyring::{
     KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, RootKeyMeta,
 };
@@ -28,6 +29,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             let request =
                 KeyringRotateRequest { full: *full, write: context.write(), ..KeyringRotateRequest::default() };
             let reply: KeyringRotateResponse = context.client().call("Keyring.Rotate", &request)?;
+            if !context.json {
+                log_line(
+                    "copy the key ring off the servers again, since later backups need the new key; see holdfast-backup(7)",
+                );
+            }
             show(context, out, reply.key.as_slice())
         }
         KeyringCommand::Remove { key_id } => {

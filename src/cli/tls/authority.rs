@@ -6,28 +6,24 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rcgen::string::Ia5String;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, RevokedCertParams,
-    SanType, SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, RevokedCertParams, SanType, SerialNumber,
+    date_time_ymd,
 };
-use ring::rand::{SecureRandom, SystemRandom};
 use rustls_pki_types::{CertificateDer, DnsName};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::base::time::WallTime;
+use crate::edge::sys::entropy;
 use crate::edge::tls::expiry::DAY_SECONDS;
+use crate::wire::certificate::{Validity, since_1970, template};
 use crate::wire::pem::{self, PemError};
 
 /// Backdating of the validity period, for hosts whose clock is behind just after boot.
 const EARLY_SECONDS: i64 = 3_600;
-/// The beginning of the year 9999, seconds since the Unix epoch: the last year that a certificate can name.
-const LAST_SECONDS: i64 = 253_370_764_800;
-/// Bytes of a serial number; its first bit is 0, so that it is a positive number (RFC 5280 section 4.1.2.2).
-const SERIAL_BYTES: usize = 16;
 /// Maximum length of a CA's name in bytes (RFC 5280, ub-common-name).
 const NAME_BYTES_MAX: usize = 64;
 
@@ -97,7 +93,7 @@ pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Iss
     let ends = now.unix_seconds() + i64::from(days) * DAY_SECONDS;
     let mut params = params(name, now, ends)?;
     // Many verifiers, among them older servers, find a revocation list by the subject of its CA alone.
-    let unique = hex::encode(serial()?.to_bytes());
+    let unique = format!("{:032x}", entropy::number()?);
     params.distinguished_name.push(DnType::OrganizationalUnitName, unique);
     // The CA signs certificates of servers and clients, never of other authorities.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -251,28 +247,7 @@ fn known(file: &Path, text: &[u8], authority: &X509Certificate<'_>) -> Result<Ve
 }
 
 fn params(common_name: &str, now: WallTime, ends: i64) -> Result<CertificateParams, String> {
-    let mut params = CertificateParams::default();
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, common_name);
-    params.distinguished_name = name;
-    params.serial_number = Some(serial()?);
-    params.not_before = date_time_ymd(1970, 1, 1) + since_1970(now.unix_seconds() - EARLY_SECONDS);
-    params.not_after = date_time_ymd(1970, 1, 1) + since_1970(ends);
-    Ok(params)
-}
-
-/// A random positive number.
-fn serial() -> Result<SerialNumber, String> {
-    let mut bytes = [0; SERIAL_BYTES];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| "the system's random number generator failed".to_owned())?;
-    // Neither negative nor with leading zeros.
-    bytes[0] = bytes[0] & 0x7f | 0x40;
-    Ok(SerialNumber::from_slice(&bytes))
-}
-
-/// Converts a Unix time to an offset from 1970, clamped to the years that a certificate can express.
-fn since_1970(unix_seconds: i64) -> Duration {
-    Duration::from_secs(unix_seconds.clamp(0, LAST_SECONDS).unsigned_abs())
+    Ok(template(common_name, entropy::number()?, Validity { begins: now.unix_seconds() - EARLY_SECONDS, ends }))
 }
 
 /// Returns the subject alternative names without duplicates: the role's name, `localhost` and the requested names, then

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
+use crate::base::suggest::shell_path;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 use crate::cli::output;
@@ -88,7 +89,7 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
             writeln!(out, "  verify_server_hostname = true\n}}")?;
         }
         Role::Cli | Role::RelayListener | Role::RelayClient => {
-            let (ca, cert, key) = (ca.display(), cert.display(), key.display());
+            let (ca, cert, key) = (shell_path(&ca), shell_path(&cert), shell_path(&key));
             let region = if region == "global" { String::new() } else { format!(" --region {region}") };
             writeln!(out, "holdfast --ca-file {ca} --cert-file {cert} --key-file {key}{region} status")?;
         }
@@ -154,17 +155,10 @@ fn for_the_service<const N: usize>(
     writeln!(out, "install -d -m 0755 {SERVICE_FOLDER}")?;
     let there = files.clone().map(|file| folder.join(file.file_name().unwrap_or_default()));
     for ((from, to), (_, mode)) in files.iter().zip(&there).zip(files_and_modes) {
-        writeln!(out, "install -m {mode} -g {group} {} {}", quoted(from), to.display())?;
+        writeln!(out, "install -m {mode} -g {group} {} {}", shell_path(from), shell_path(to))?;
     }
     writeln!(out)?;
     Ok(there)
-}
-
-/// Quotes a path for the shell, if necessary.
-fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_' | '+' | '@' | ':' | ',');
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', "'\\''")) }
 }
 
 fn crl(context: &Context, out: &mut dyn Write, args: &CrlArgs) -> Result<Exit, Failure> {

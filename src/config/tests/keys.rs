@@ -18,6 +18,13 @@ const SERVER: Lines<'_> = &[
 ];
 const RELAY: Lines<'_> = &[("role", "'relay'"), ("relay.servers", "['10.0.0.1:4647']")];
 const DATABASE: Lines<'_> = &[("cluster.engine", "'postgres'")];
+const ENROLLED: Lines<'_> = &[
+    ("acl.enabled", "true"),
+    ("tls.rpc", "true"),
+    ("tls.ca_file", "'other/ca.pem'"),
+    ("tls.cert_file", "'other/cert.pem'"),
+    ("tls.key_file", "'other/key.pem'"),
+];
 
 /// Parses [`SERVER`] with `more` laid over it. Returns `None` if the result is invalid.
 fn parse(more: Lines<'_>) -> Option<Config> {
@@ -52,6 +59,7 @@ fn context_of(key: &Key) -> Lines<'static> {
     match key {
         _ if key.is_of_relays() => RELAY,
         _ if key.is_of_database() => DATABASE,
+        _ if key.name == "enrolment.dir" => ENROLLED,
         _ => &[],
     }
 }

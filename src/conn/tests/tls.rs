@@ -54,7 +54,10 @@ pub(super) fn layer_cx(verifies: bool) -> World {
     let config = Arc::new(builder.with_single_cert(chain, key).unwrap());
     let verifier = verifies.then_some(verifier as Arc<dyn rustls::server::danger::ClientCertVerifier>);
     let tls = Some(Arc::new(TlsServer { config, verifier }));
-    World { issuer, security: Security { tls, require_tls: true, raft_name: Some("server.global.nomad".into()) } }
+    World {
+        issuer,
+        security: Security { tls, require_tls: true, raft_name: Some("server.global.nomad".into()), enrolment: None },
+    }
 }
 
 fn client(trusted: &Issuer, identity: Option<Identity>) -> ClientConnection {

@@ -335,7 +335,9 @@ fn start_consensus(
         limits: engine::limits(config, settings.memory_bytes),
         recovered: dir.recovered,
         // Several servers bootstrap once they know each other; the server state machine decides when.
-        founds_alone: config.bootstrap_expect == 1 && settings.cluster.lost_entries == 0,
+        founds_alone: config.bootstrap_expect == 1
+            && settings.enrolment.is_none()
+            && settings.cluster.lost_entries == 0,
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
     })?;
@@ -388,7 +390,7 @@ pub(super) fn replica_of_disk(server_id: &str, recovered: &Recovered) -> Result<
 }
 
 /// Derives the replica ID from the server ID, so that it is stable across restarts. Never 0.
-pub(super) fn replica_id(server_id: &str) -> ReplicaId {
+pub(in crate::edge) fn replica_id(server_id: &str) -> ReplicaId {
     let hash = digest(&SHA256, server_id.as_bytes());
     let number = hash.as_ref().iter().take(8).fold(0u64, |n, byte| n << 8 | u64::from(*byte));
     ReplicaId(number.max(1))

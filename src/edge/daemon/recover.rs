@@ -147,6 +147,22 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     })
 }
 
+/// Whether a stopped server's data directory has anything that a user has stored, or that belongs to other servers too.
+///
+/// # Errors
+/// As [`plan`].
+pub(crate) fn holds_data(data_dir: &Path) -> Result<bool, String> {
+    if !data_dir.join(log_store::FOLDER).exists() {
+        return Ok(["snapshots", "keyring"].iter().any(|name| data_dir.join(name).exists()));
+    }
+    let Recovered { snapshot, entries, .. } = DataDir::open(data_dir)?.recovered;
+    if snapshot.is_none() && entries.is_empty() {
+        return Ok(false);
+    }
+    let Plan { dropped, state, .. } = plan(data_dir)?;
+    Ok(!dropped.is_empty() || state.row_count() > State::new().row_count() || state.authorities().is_some())
+}
+
 /// Returns the state after applying all entries as if they were committed.
 fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result<State, String> {
     recovered.hard_state.commit = last;

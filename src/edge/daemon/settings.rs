@@ -47,6 +47,8 @@ pub(in crate::edge) fn settings(
         server_id,
         memory_bytes: memory_limit::effective(config.memory_bytes),
         dns_token: loaded.dns_token.clone(),
+        consul_token: loaded.consul_token.clone(),
+        enrolment: loaded.enrolment.clone(),
         relay: loaded.relay.clone()?,
         dial_tls: loaded.tls.dial.clone(),
         certificates: loaded.tls.policy.clone(),

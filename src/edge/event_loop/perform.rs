@@ -5,7 +5,8 @@ use crate::server::io::{Input, NodeInput, NodeOutput, Output};
 use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
 
-use super::{EventLoop, Timer};
+use super::{EventLoop, Services, Timer};
+use crate::edge::enrolment::renew::{self, RenewalResult};
 use crate::edge::workers::file_worker::FileRequest;
 use crate::edge::workers::logging;
 use crate::edge::workers::reload::{LoadedConfig, Reloader};
@@ -42,6 +43,12 @@ impl<M: Machine> EventLoop<M> {
             Output::RememberServers(known) => {
                 if let Some(reloader) = &self.services.reloader {
                     self.node_workers.servers_file.store(reloader.state_dir(), *known);
+                }
+            }
+            Output::Renew(order) => {
+                let Services { reloader: Some(reloader), keyring, post, .. } = &self.services else { return };
+                if let Err(error) = renew::start(*order, reloader.config(), keyring.clone(), post) {
+                    self.follow_ups.push_back(Input::Renewed(Box::new(Err(error.to_string().into()))));
                 }
             }
             Output::Backup(request) => {
@@ -180,6 +187,16 @@ impl<M: Machine> EventLoop<M> {
             }
         }
         self.notify_waiting();
+    }
+
+    pub(super) fn end_renewal(&mut self, result: RenewalResult) {
+        let result = result.0.map(|(renewed, material)| {
+            self.services.expiry.watch_all(&material);
+            // Health and metrics describe the new files from the next turn on.
+            self.gauges_at = None;
+            renewed
+        });
+        self.feed(Input::Renewed(Box::new(result)));
     }
 
     /// Reopens the audit log, which may have been rotated.

@@ -27,7 +27,7 @@ enum Choice {
 
 impl Advertised {
     /// Chooses the address for a listener whose IP address is unspecified. Returns `None` for any other listener.
-    pub(in crate::edge) fn instead_of(bound: SocketAddr) -> Option<Advertised> {
+    pub(crate) fn instead_of(bound: SocketAddr) -> Option<Advertised> {
         if !bound.ip().is_unspecified() {
             return None;
         }

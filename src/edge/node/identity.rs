@@ -21,7 +21,7 @@ use crate::server::io::Token;
 const LOG_TARGET: &str = "holdfast::edge::node";
 
 /// The file's name in the state directory.
-pub(super) const FILE: &str = "node-identity";
+pub(crate) const FILE: &str = "node-identity";
 /// The format that this build writes, and the newest that it reads.
 const FORMAT: u32 = 1;
 /// Maximum number of bytes that are read of the file.
@@ -138,17 +138,18 @@ pub(in crate::edge) fn load_or_create(state_dir: &Path, machine: &Fingerprint) -
             stored.id
         );
     }
-    let identity = Identity { id: random_uuid()?, secret: Token(random_uuid()?), machine: machine.clone() };
+    let identity =
+        Identity { id: entropy::secret_uuid()?, secret: Token(entropy::secret_uuid()?), machine: machine.clone() };
     store(&identity)?;
     Ok(identity)
 }
 
-/// Returns a version 4 UUID whose random bits all come from the system, so that it can serve as a secret.
-fn random_uuid() -> Result<String, String> {
-    let mut bytes = entropy::bytes()?;
-    bytes[6] = bytes[6] & 0x0f | 0x40;
-    bytes[8] = bytes[8] & 0x3f | 0x80;
-    Ok([0..4, 4..6, 6..8, 8..10, 10..16].map(|range| hex::encode(&bytes[range])).join("-"))
+/// Returns the ID and the secret with which this machine's node will register, as [`load_or_create`] decides them.
+///
+/// # Errors
+/// As there.
+pub(crate) fn of_this_machine(state_dir: &Path) -> Result<(String, String), String> {
+    load_or_create(state_dir, &Fingerprint::of_this_machine()).map(|identity| (identity.id, identity.secret.0))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! performs each [`NodeOutput`].
 
 mod host_info;
-pub(in crate::edge) mod identity;
+pub(crate) mod identity;
 mod maintenance;
 mod probe;
 pub(in crate::edge) mod registrations;

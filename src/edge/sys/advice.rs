@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::base::suggest::{shell_path, shell_word};
 
 /// The subdirectories of a data directory.
-const FOLDERS: [&str; 4] = ["raft", "snapshots", "keyring", "backups"];
+const FOLDERS: [&str; 5] = ["raft", "snapshots", "keyring", "backups", "enrolment"];
 /// The other names in a data or a state directory, up to their first dot.
 const FILES: &str = "format server-id cluster cluster-secret lock engine duplicate lost-entries database-index \
     database-timeline acl-bootstrap-reset node-identity servers maintenance registrations lost+found";
@@ -29,6 +29,7 @@ fn is_own_name(name: &str) -> bool {
     FOLDERS.contains(&stem)
         || FILES.split_whitespace().any(|file| file == stem)
         || name.starts_with("readable-secrets-")
+        || name.starts_with("set-aside-")
         || (name.starts_with("holdfast-") && name.contains(".snap"))
 }
 

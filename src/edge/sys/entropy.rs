@@ -24,6 +24,16 @@ pub fn bytes() -> Result<[u8; 32], String> {
     Ok(bytes)
 }
 
+/// Returns 128 random bits from the system, for serial numbers.
+pub(crate) fn number() -> Result<u128, String> {
+    bytes().map(|bytes| u128::from_be_bytes(std::array::from_fn(|nth| bytes[nth])))
+}
+
+/// Returns a version 4 UUID whose random bits all come from the system, so that it can serve as a secret.
+pub(crate) fn secret_uuid() -> Result<String, String> {
+    number().map(crate::api::auth::secrets::uuid_of)
+}
+
 /// A version 4 UUID made from a fresh seed. Unique, not secret.
 ///
 /// # Errors

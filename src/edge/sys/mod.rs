@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 #[cfg(target_env = "gnu")]
 pub(super) mod allocator;
+pub(crate) mod as_user;
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;

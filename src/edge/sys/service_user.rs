@@ -99,6 +99,7 @@ impl ServiceUser {
             ("cluster.secret_file", &config.secret_file),
             ("cluster.wrapping_key_file", &config.wrapping_key_file),
             ("dns.token_file", &config.dns_token_file),
+            ("consul.token_file", &config.consul_token_file),
         ];
         let files = used.chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
@@ -171,7 +172,7 @@ fn of_owner(meta: &Metadata) -> ServiceUser {
 }
 
 /// A user of `/etc/passwd`, with its groups (`passwd(5)`, `group(5)`).
-fn by_name(name: &str) -> Option<ServiceUser> {
+pub(crate) fn by_name(name: &str) -> Option<ServiceUser> {
     let users = fs::read_to_string(USERS).ok()?;
     let fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let user = fields.into_iter().find(|user| user.first() == Some(&name) || user.get(2) == Some(&name))?;

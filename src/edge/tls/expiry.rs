@@ -77,6 +77,7 @@ impl ExpiryWarnings {
             lists_due: material.lists_due,
             fails_handshakes: has(FaultKind::Unusable) || has(FaultKind::Lists),
             bars_membership: has(FaultKind::Membership),
+            is_enrolled: material.is_enrolled,
         };
     }
 
@@ -93,7 +94,8 @@ impl ExpiryWarnings {
     /// Returns the log lines that have become due.
     pub fn due(&mut self, now: WallTime) -> Vec<(Level, String)> {
         let mut lines = Vec::new();
-        for (end, announced) in &mut self.ends {
+        // Health reports an enrolled process that fails to renew, whatever the lifetime of its certificate.
+        for (end, announced) in self.ends.iter_mut().filter(|_| !self.status.is_enrolled) {
             let left = end.unix_seconds - now.unix_seconds();
             let reached = stage(left);
             if reached > *announced {

@@ -61,6 +61,8 @@ pub struct TlsMaterial {
     pub(crate) valid_from: Option<i64>,
     /// Time at which the first revocation list is due to be replaced, in seconds since the Unix epoch.
     pub(crate) lists_due: Option<i64>,
+    /// Whether the certificate is renewed automatically.
+    pub(crate) is_enrolled: bool,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
 }
@@ -75,7 +77,11 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
     let switches = [config.rpc, config.http, config.rpc_upgrade_mode, config.verify_https_client];
     digest.update(&switches.map(u8::from));
     if config.rpc || config.http || config.dials {
-        let files = read_all(config, &mut digest)?;
+        // Connections outlast a renewal, so an enrolment's files stay out of the fingerprint.
+        let is_enrolled = config.enrolment_dir.is_some();
+        let mut ignored = Context::new(&SHA256);
+        let files = read_all(config, if is_enrolled { &mut ignored } else { &mut digest })?;
+        material.is_enrolled = is_enrolled;
         files.build(config, region, &mut material).map_err(|fault| vec![fault])?;
         files.check(config, region, now, &mut material);
     }
@@ -113,13 +119,18 @@ impl Files<'_> {
                     tls: Some(Arc::new(self.own.server(Some(trust.of_clients(ClientAuth::Required)?))?)),
                     require_tls: !config.rpc_upgrade_mode,
                     raft_name: config.checks_names().then(|| format!("server.{region}.nomad").into()),
+                    enrolment: config
+                        .enrolment_dir
+                        .as_ref()
+                        .map(|_| self.own.server(None).map(Arc::new))
+                        .transpose()?,
                 };
             }
         }
         if config.http {
             let demand = if config.verify_https_client { ClientAuth::Required } else { ClientAuth::Optional };
             let tls = self.own.server(self.trust.as_ref().map(|trust| trust.of_clients(demand)).transpose()?)?;
-            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, raft_name: None };
+            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, ..Security::default() };
         }
         let revoked = self.trust.as_ref().map_or(&[][..], |trust| &trust.revoked);
         material.policy = policy::policy(config, region, &self.dials_with().chain, revoked);
@@ -156,7 +167,9 @@ impl Files<'_> {
                 faults.extend(validate::check_lists(trust, &authorities, now));
             }
         }
-        for fault in faults {
+        // An enrolled process renews a certificate that has expired, so it must be able to start and reload with one.
+        let is_stale = config.enrolment_dir.is_some() && faults.iter().any(|fault| fault.kind == FaultKind::Dates);
+        for fault in faults.into_iter().filter(|_| !is_stale) {
             if !material.faults.contains(&fault) {
                 material.faults.push(fault);
             }

@@ -22,7 +22,7 @@ pub(super) fn may_dial(certificate: &CertificateDer<'_>) -> bool {
 
 /// A verifier that accepts a server's certificate only if its holder could also dial with it.
 #[derive(Debug)]
-pub(super) struct MembersOnly(pub(super) Arc<WebPkiServerVerifier>);
+pub(in crate::edge) struct MembersOnly(pub(in crate::edge) Arc<WebPkiServerVerifier>);
 
 impl ServerCertVerifier for MembersOnly {
     fn verify_server_cert(

@@ -4,10 +4,10 @@ pub(crate) mod expiry;
 mod handshake;
 mod lists;
 pub(crate) mod load;
-mod members;
+pub(in crate::edge) mod members;
 mod path;
 mod policy;
 #[cfg(test)]
 mod tests;
-mod trust;
+pub(in crate::edge) mod trust;
 pub(crate) mod validate;

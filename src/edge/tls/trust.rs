@@ -114,7 +114,7 @@ impl<'a> Trust<'a> {
     }
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(in crate::edge) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -13,6 +13,7 @@ use mio::{Registry, Token, Waker};
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
+use crate::edge::enrolment::renew::RenewalResult;
 use crate::server::io::{JobOutcome, NodeInput};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
@@ -117,6 +118,8 @@ pub enum InboxMessage {
     Node(NodeInput),
     /// A backup request has finished.
     BackedUp(Box<BackupReport>),
+    /// An attempt to renew the certificate has ended.
+    Renewed(RenewalResult),
     /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
 }

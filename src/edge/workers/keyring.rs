@@ -2,6 +2,7 @@
 //! holds only the public halves; servers exchange the private keys over their peer connections.
 
 use std::fs;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -19,6 +20,7 @@ use crate::edge::storage::files::{list_folder, make_private_folder, sync_folder,
 use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::sys::entropy;
+use crate::wire::archive::small_files;
 
 const LOG_TARGET: &str = "holdfast::edge::keyring";
 
@@ -266,7 +268,7 @@ impl Keyring {
     }
 
     /// Loads all keys on disk for decryption, with `active` as the key that encrypts.
-    fn cipher(&self, active: &str) -> Result<VariableCipher, String> {
+    pub(in crate::edge) fn cipher(&self, active: &str) -> Result<VariableCipher, String> {
         let mut keys = Vec::new();
         for key_id in self.ids()? {
             let path = self.path_of(&key_id);
@@ -300,25 +302,53 @@ impl Keyring {
     }
 }
 
-/// Loads the keys in a copy of a keyring for decryption, deleted ones included. `folder` is the keyring or the folder
-/// that contains it.
+/// Loads the keys in a copy of a keyring for decryption.
 ///
 /// # Errors
-/// The folder cannot be read, has no key, or has a damaged one.
-pub(crate) fn read_copy(folder: &Path, wrapping: &WrappingKeys) -> Result<VariableCipher, String> {
-    let folder = Some(folder.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| folder.to_owned());
+/// As [`read_keys`].
+pub(crate) fn read_copy(copy: &Path, wrapping: &WrappingKeys) -> Result<VariableCipher, String> {
+    let keys = read_keys(copy, wrapping)?;
+    let derived = keys.iter().map(|(id, bytes)| EncryptionKey::derive(id, bytes)).collect::<Result<_, _>>()?;
+    keys.first().and_then(|(any_id, _)| VariableCipher::new(derived, any_id)).ok_or_else(|| has_no_key(copy))
+}
+
+/// Returns the IDs and the keys in a copy of a keyring, deleted ones included. `copy` is the keyring, the folder that
+/// contains it, or a tar archive of either.
+///
+/// # Errors
+/// The copy cannot be read, has no key, or has a damaged one.
+pub(in crate::edge) fn read_keys(copy: &Path, wrapping: &WrappingKeys) -> Result<Vec<(String, Vec<u8>)>, String> {
     let wrong = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-    let (mut keys, mut any_id) = (Vec::new(), String::new());
-    for (id, path) in key_files(&folder).map_err(|error| wrong(&folder, &error))? {
-        let file = fs::read(&path).map_err(|error| wrong(&path, &error))?;
+    let folder = Some(copy.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| copy.to_owned());
+    let mut files = Vec::new();
+    if folder.is_dir() {
+        for (id, path) in key_files(&folder).map_err(|error| wrong(&folder, &error))? {
+            files.push((id, fs::read(&path).map_err(|error| wrong(&path, &error))?, path));
+        }
+    } else {
+        let archive =
+            fs::File::open(copy).and_then(|file| small_files(BufReader::new(file), |name| id_of(name).is_some()));
+        for (name, file) in archive.map_err(|error| wrong(copy, &error))? {
+            files.extend(id_of(&name).map(|id| (id.to_owned(), file, copy.join(&name))));
+        }
+    }
+    let open = |(id, file, path): (String, Vec<u8>, PathBuf)| {
         let bytes =
             wrapping.unwrap(&id, &file).map_err(|why| wrong(&path, &format_args!("{why}; see --wrapping-key")))?;
         Signer::new(&id, &bytes).map_err(|error| damaged(&path, &error))?;
-        keys.push(EncryptionKey::derive(&id, &bytes)?);
-        any_id = id;
-    }
-    let empty = || format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", folder.display());
-    VariableCipher::new(keys, &any_id).ok_or_else(empty)
+        Ok((id, bytes))
+    };
+    if files.is_empty() { Err(has_no_key(&folder)) } else { files.into_iter().map(open).collect() }
+}
+
+fn has_no_key(copy: &Path) -> String {
+    format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", copy.display())
+}
+
+/// Returns the ID in the name of a key's file, which may be that of a deleted key.
+fn id_of(file_name: &str) -> Option<&str> {
+    let (id, extension) = file_name.split_once('.')?;
+    (is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension)).then_some(id)
 }
 
 /// Returns the ID and the path of each key in a folder, deleted ones included.
@@ -326,10 +356,8 @@ fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        let Some((id, extension)) = path.file_name().and_then(|name| name.to_str()?.split_once('.')) else { continue };
-        if is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension) {
-            files.push((id.to_owned(), path));
-        }
+        let id = path.file_name().and_then(|name| id_of(name.to_str()?)).map(str::to_owned);
+        files.extend(id.map(|id| (id, path)));
     }
     Ok(files)
 }

@@ -10,10 +10,11 @@ use rustix::process::geteuid;
 
 use crate::base::{encoding, secret};
 use crate::config::{Config, Overrides, RelayConfig};
-use crate::server::io::{NodeSetup, Relay, Reload, Token};
+use crate::server::io::{HeldCertificate, NodeSetup, Relay, Reload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::check_wrapping_key;
+use crate::edge::enrolment::store::Record;
 use crate::edge::net::own_address;
 use crate::edge::node::{self, NodeFiles};
 use crate::edge::storage::files::read_start;
@@ -51,6 +52,10 @@ pub struct LoadedConfig {
     pub(in crate::edge) node: Option<NodeFiles>,
     /// The token of `dns.token_file`; empty for none.
     pub(in crate::edge) dns_token: Token,
+    /// The token of `consul.token_file`; empty for none.
+    pub(in crate::edge) consul_token: Token,
+    /// The certificate in [`LoadedConfig::tls`], if `enrolment.dir` is set.
+    pub(in crate::edge) enrolment: Option<HeldCertificate>,
 }
 
 impl LoadedConfig {
@@ -103,12 +108,15 @@ impl ConfigSource {
         self.read_all()?.refuse(|fault| fault.kind != FaultKind::Lists)
     }
 
-    /// Reads the configuration for a process that runs in `region` with the faults `in_force`.
+    /// Reads the configuration for a process that is `running` with the faults `in_force`.
     ///
     /// A single server works with a certificate that others would not admit, and must be able to renew it.
-    fn read_again(&self, region: &str, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
+    fn read_again(&self, running: &Config, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
         // A changed region takes effect only at a restart, so the certificate must fit the present one.
-        let read = Self::with_files(self.read()?, Some(region))?;
+        let read = Self::with_files(self.read()?, Some(&running.region))?;
+        if read.config.tls.enrolment_dir != running.tls.enrolment_dir {
+            return Err(vec!["enrolment.dir has changed, which needs a restart".to_owned()]);
+        }
         read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))
     }
 
@@ -152,13 +160,23 @@ impl ConfigSource {
             super::logging::check_filter(filter).map_err(|error| vec![format!("--log: {error}")])?;
         }
         let region = region.unwrap_or(&config.region);
+        // The record is written last, so the certificate that is read after it is at least as new.
+        let record = config.tls.enrolment_dir.as_deref().map(Record::read).transpose().map_err(|why| vec![why])?;
         let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
-        let relay = config.relay.as_ref().map(relay_settings).transpose();
+        let enrolment = record.map(|record| record.held(&tls));
+        let mut relay = config.relay.as_ref().map(relay_settings).transpose();
+        if let (Ok(Some(relay)), Some(held)) = (&mut relay, &enrolment) {
+            let newer: Vec<String> = held.servers.iter().filter(|one| !relay.servers.contains(one)).cloned().collect();
+            relay.servers.extend(newer);
+        }
         let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
-        let dns_token =
-            config.dns_token_file.as_deref().map(|path| read_token("dns.token_file", path, TOKEN_BYTES_MAX));
-        let dns_token = dns_token.transpose().map_err(|why| vec![why])?.unwrap_or_default();
-        Ok(LoadedConfig { config, tls, relay, node, dns_token })
+        let token = |key, path: &Option<PathBuf>| {
+            let token = path.as_deref().map(|path| read_token(key, path, TOKEN_BYTES_MAX));
+            token.transpose().map(Option::unwrap_or_default).map_err(|why| vec![why])
+        };
+        let dns_token = token("dns.token_file", &config.dns_token_file)?;
+        let consul_token = token("consul.token_file", &config.consul_token_file)?;
+        Ok(LoadedConfig { config, tls, relay, node, dns_token, consul_token, enrolment })
     }
 }
 
@@ -228,9 +246,9 @@ impl Reloader {
             return Ok(false);
         }
         let (source, inbox) = (self.source.clone(), inbox.clone());
-        let (region, faults) = (self.in_force.config.region.clone(), self.in_force.tls.faults.clone());
+        let (running, faults) = (self.in_force.config.clone(), self.in_force.tls.faults.clone());
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            inbox.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
+            inbox.tell(InboxMessage::Reloaded(source.read_again(&running, &faults).map(Box::new)));
         })?;
         self.reading = true;
         Ok(true)
@@ -250,6 +268,11 @@ impl Reloader {
     /// Returns the TLS configurations of `https` checks, if there is a node.
     pub(in crate::edge) fn check_tls(&self) -> Option<&node::CheckTls> {
         Some(&self.in_force.node.as_ref()?.check_tls)
+    }
+
+    /// Returns the configuration in force.
+    pub(in crate::edge) fn config(&self) -> &Config {
+        &self.in_force.config
     }
 
     /// Returns `node.state_dir`.
@@ -290,6 +313,8 @@ impl Reloader {
             backup_every: new.config.backup_every,
             backup_keep: new.config.backup_keep,
             dns_token: new.dns_token,
+            consul_token: new.consul_token,
+            enrolment: new.enrolment,
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
@@ -303,6 +328,7 @@ impl Reloader {
         rest.consul_max_conns_per_client = new.config.consul_max_conns_per_client;
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
         rest.dns_token_file.clone_from(&new.config.dns_token_file);
+        rest.consul_token_file.clone_from(&new.config.consul_token_file);
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;
         if reload.relay.is_some() {

@@ -41,6 +41,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         verify_tls_names: settings.verify_tls_names,
         proxies: settings.proxy_protocol_from.as_slice().into(),
         acl_enabled: settings.acl_enabled,
+        is_enrolled: settings.enrolment.is_some(),
         variables_max_bytes: settings.variables_max_bytes,
         locks_min_ttl: settings.locks_min_ttl,
         max_token_ttl: settings.max_token_ttl,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::api::http as paths;
 use crate::api::http::{ConsulAgent, HttpInfo, OriginPolicy, RenderOptions};
+use crate::api::outcome::Redacted;
 use crate::api::outcome::ReplyResult;
 use crate::base::time::WallTime;
 use crate::wire::gzip::Compressor;
@@ -45,6 +46,7 @@ impl HttpState {
                 has_node: false,
                 has_valid_token: false,
                 agent: Arc::new(agent),
+                consul_token: Redacted::default(),
             },
             compressor: Compressor::default(),
             date_second: i64::MIN,

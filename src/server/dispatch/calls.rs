@@ -49,6 +49,9 @@ use super::large_replies::TINY_BYTES;
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
     pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
+        if self.enrolled.is_some() && !self.guard_enrolment(now, conn, &call) {
+            return;
+        }
         let mut foreign = || self.relay.as_mut()?.discovery.foreign_method(&call.method, &call.body);
         let method = match api::method(&call.method).or_else(|unknown| foreign().ok_or(unknown)) {
             Ok(method) => method,

@@ -161,7 +161,10 @@ impl Server {
             }
             Event::Protocol(_) => {}
             Event::Proxied(client) => self.conns.on_proxied(now, &mut self.outputs, id, client),
-            Event::Secured(certificate) => self.conns.on_secured(now, &mut self.outputs, id, certificate.as_deref()),
+            Event::Secured(certificate) => {
+                self.conns.on_secured(now, &mut self.outputs, id, certificate.as_deref());
+                self.close_revoked(now, &[id]);
+            }
             Event::Call(call) => match self.conns.represented_node(id) {
                 None => self.on_call(now, id, call),
                 Some(node_id) => self.on_call_for_node(now, id, node_id, call),

@@ -40,6 +40,7 @@ impl Server {
         self.quotas.check_namespaces(context!(self, now));
         self.status.note_certificates(&stats.certificates);
         self.health.observations.on_process(now, stats);
+        self.scan_enrolments();
     }
 
     /// Updates all gauges to their current values.

@@ -52,6 +52,7 @@ impl Server {
 
     /// Brings the list of conditions and the unit's status up to date.
     pub(super) fn check_health(&mut self, now: Instant) {
+        self.drive_renewal(now);
         self.health.outages.check(now, &mut self.calls);
         let subjects = Subjects {
             peers: &self.peers,
@@ -63,6 +64,10 @@ impl Server {
         let mut symptoms = self.health.observations.gather(context!(self, now), &subjects);
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.dns.conditions(now).map(Symptom::Certain));
+        if let Some(enrolled) = &self.enrolled {
+            let conditions = [enrolled.renewer.condition(), enrolled.scan.condition()];
+            symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
+        }
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();

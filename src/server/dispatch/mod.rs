@@ -12,6 +12,7 @@ mod cluster;
 mod conns;
 mod consul_keys;
 mod dns;
+mod enrolment;
 mod gauges;
 mod health;
 mod jobs;
@@ -112,6 +113,7 @@ impl Server {
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
+            Input::Renewed(result) => self.on_renewed(now, *result),
             Input::Stop => self.on_stop(now),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
             Input::DumpMetrics => {
@@ -170,6 +172,7 @@ impl Server {
         let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let lookups = self.relay.as_ref().and_then(|relay| relay.lookups.next());
+        let renewal = self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next());
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
             self.relay.as_ref().map_or([None; 4], |relay| relay.deadlines(&self.forwarding));
@@ -195,7 +198,7 @@ impl Server {
             ("sessions of nodes", node_sessions),
             draining,
             handing_over,
-            ("health", self.health.next()),
+            ("health", self.health.next().into_iter().chain(renewal).min()),
             ("rules of the servers", server_rules),
             ("node agent", agent),
             purge,
@@ -313,6 +316,9 @@ impl Server {
         self.on_dns_due(now, read_until);
         self.with_relay(now, RelayRole::on_due);
         self.on_budget_due(now);
+        if self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next()).is_some_and(|at| at <= now) {
+            self.drive_renewal(now);
+        }
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);
     }
@@ -340,6 +346,10 @@ impl Server {
         self.peers.machine.on_security(now, &self.settings.rpc_security);
         self.reload_keys(now);
         self.reload_dns_token(now, reload.dns_token);
+        self.http.info.consul_token.0 = reload.consul_token.0;
+        if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {
+            enrolled.renewer.held = held;
+        }
     }
 
     /// Detects whether the process was stalled since the previous input. Runs before each input is handled.

@@ -115,6 +115,9 @@ impl Server {
             self.recall_skipped_indexes();
         }
         self.parking.touch(touched, index);
+        if self.enrolled.is_some() && (touched.everything || touched.keys.contains(&WatchKey::revocations())) {
+            self.close_revoked(now, &self.conns.conn_ids());
+        }
         self.with_lock_queue(now, |locks, cx| locks.advance_queues(cx, &touched.vars, touched.everything));
         if touched.everything {
             let api_index = index.0 + self.index_offset;

@@ -1,6 +1,7 @@
 //! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
 
 mod cluster;
+mod enrolment;
 mod known_servers;
 mod node;
 mod settings;
@@ -29,6 +30,8 @@ use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
 pub use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
+pub(crate) use self::enrolment::RenewalErrorKind;
+pub use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub use self::known_servers::KnownServers;
 pub use self::node::{NodeInput, NodeOutput, NodeSetup, Registrations};
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
@@ -189,6 +192,8 @@ pub enum Input<'a> {
     /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
     /// restart, or the reason for which it was refused.
     ReloadEnded(Result<Vec<String>, String>),
+    /// The result of [`Output::Renew`].
+    Renewed(Box<Result<Renewed, RenewalError>>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
     Stop,
     /// SIGUSR1: dump the metrics to the log.
@@ -255,6 +260,10 @@ pub struct Reload {
     pub relay: Option<Relay>,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
+    /// The token of `consul.token_file`; empty for none.
+    pub consul_token: Token,
+    /// The certificate in the new TLS settings, if the process is enrolled.
+    pub enrolment: Option<HeldCertificate>,
 }
 
 /// Gauges of the process, sampled by the I/O layer.
@@ -299,6 +308,8 @@ pub struct TlsStatus {
     pub(crate) fails_handshakes: bool,
     /// Whether other servers do not admit this one.
     pub(crate) bars_membership: bool,
+    /// Whether the certificate is renewed automatically.
+    pub(crate) is_enrolled: bool,
 }
 
 /// A unit of work for a handler.
@@ -449,6 +460,8 @@ pub enum Output {
     Node(NodeOutput),
     /// Stores the servers in the state directory of a node agent. Not answered.
     RememberServers(Box<KnownServers>),
+    /// Gets and stores a new certificate. Answered with [`Input::Renewed`].
+    Renew(Box<RenewalOrder>),
     /// Ends the service manager's wait for the start, because the process will not serve until an operator acts.
     NeedsOperator,
     /// Writes a line to the audit log.

@@ -95,6 +95,10 @@ pub struct Settings {
     pub registrations: super::Registrations,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
+    /// The token of `consul.token_file`; empty for none.
+    pub consul_token: Token,
+    /// The certificate that the process starts with, if it is enrolled. An enrolled server never bootstraps a cluster.
+    pub enrolment: Option<super::HeldCertificate>,
     /// Addresses of other servers of the region.
     pub join: Vec<String>,
     /// Addresses of servers of other regions.
@@ -276,6 +280,8 @@ impl Settings {
             relay: None,
             registrations: super::Registrations::default(),
             dns_token: Token::default(),
+            consul_token: Token::default(),
+            enrolment: None,
             replica: ReplicaId(0),
             cluster: ClusterFile::default(),
             belonging: ClusterSecrets::default(),

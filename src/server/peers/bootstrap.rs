@@ -66,6 +66,11 @@ impl Bootstrap {
         Bootstrap { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
     }
 
+    /// Creates the state of a server that never bootstraps a cluster, and expects no founders.
+    pub(super) fn joining(own_id: &str, kept: ClusterFile) -> Bootstrap {
+        Bootstrap::new(0, own_id, kept, false)
+    }
+
     /// Returns the ID of this server's cluster, or an empty string if it has none.
     pub(super) fn cluster_id(&self) -> &str {
         &self.kept.cluster_id
@@ -272,6 +277,9 @@ impl Bootstrap {
     /// Returns a message that tells operators what bootstrap is waiting for. `unanswered` are the addresses in
     /// `cluster.join` without a link.
     pub(super) fn missing(&self, table: &PeerTable, unanswered: &[&str]) -> String {
+        if self.expect == 0 {
+            return "this server has no data yet, and waits for another server of its cluster".to_owned();
+        }
         if !self.allowed {
             return "bootstrap_expect is not more than half of the servers that join names: nothing is founded; set it to \
                     how many of them found the cluster, alike on all"

@@ -131,7 +131,10 @@ impl PeerMachine {
         };
         let named = settings.join.iter().filter(|address| **address != settings.advertise_rpc).count();
         let allowed = is_majority(settings.bootstrap_expect, named + 1);
-        let bootstrap = Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed);
+        let bootstrap = match settings.enrolment {
+            Some(_) => Bootstrap::joining(&own.id, settings.cluster.clone()),
+            None => Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed),
+        };
         let rng = Rng::from_seed(settings.seed ^ settings.replica.0.rotate_left(17));
         let mut links = Links::new(LinkTiming::of(settings.election_timeout), rng, &own.rpc_addr);
         for address in &settings.join {
@@ -142,6 +145,10 @@ impl PeerMachine {
         let ignores_former_peers = named > 0 && last != Some(&own.rpc_addr);
         for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id && !ignores_former_peers) {
             links.add_target(now, address, Some(id), false);
+        }
+        let enrolled = settings.enrolment.as_ref().filter(|_| settings.relay.is_none() && !ignores_former_peers);
+        for address in enrolled.iter().flat_map(|held| &held.servers) {
+            links.add_target(now, address, None, false);
         }
         let mut actions = VecDeque::new();
         if let Some(former) = former.filter(|_| ignores_former_peers) {

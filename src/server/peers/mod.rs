@@ -162,7 +162,10 @@ impl Peers {
 
     /// Returns the health conditions that concern this server's identity and membership.
     pub(super) fn identity_conditions(&self) -> Vec<Condition> {
-        let remedy = "empty its data directory and start it again";
+        let remedy = match self.machine.bootstrap.expect() {
+            0 => "run \"holdfast join --reset\" on it, which sets its data aside",
+            _ => "empty its data directory and start it again",
+        };
         let removed = || Condition::unavailable("removed", "this server was removed from the cluster", remedy);
         let lost = || {
             let cause = "this server has lost log entries that it had acknowledged, because its data directory was put \

@@ -105,7 +105,7 @@ impl Proofs {
             kept,
             keeping: None,
             given,
-            names_others: settings.bootstrap_expect > 1,
+            names_others: settings.bootstrap_expect > 1 || settings.enrolment.is_some(),
             by_certificate: false,
             has_cluster: !settings.cluster.cluster_id.is_empty(),
             members: None,

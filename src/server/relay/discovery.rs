@@ -35,6 +35,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
+use crate::wire::patch::number_at;
 
 use self::replacement::Replacement;
 use self::startup::Startup;
@@ -117,6 +118,8 @@ pub(in crate::server) struct Discovery {
     /// Term of the newest table received.
     term: u64,
     pub(in crate::server) leader: Arc<str>,
+    /// Generation of the cluster's own CA in that table; 0 for none.
+    pub(in crate::server) generation: u64,
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
@@ -144,6 +147,11 @@ impl Discovery {
     /// Whether the last query of at least one watch was answered, and not all servers have fallen silent since.
     pub(in crate::server) fn reaches_a_server(&self, servers: &Servers) -> bool {
         self.watches.iter().any(|watch| watch.is_answered) && !servers.reachability.are_all_silent()
+    }
+
+    /// Returns the addresses of the servers in the adopted table.
+    pub(in crate::server) fn addresses(&self) -> Vec<String> {
+        self.listed.iter().map(|server| server.address.to_string()).collect()
     }
 
     /// Whether the servers report that they have no leader.
@@ -344,6 +352,7 @@ impl Discovery {
         if !self.record_table(nth, &table) {
             return None;
         }
+        self.generation = number_at(&body, "CAGeneration").unwrap_or(0);
         let is_other = *self.leader != *table.leader;
         (self.term, self.leader) = (table.term, table.leader.as_str().into());
         if is_other {

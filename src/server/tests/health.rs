@@ -124,7 +124,7 @@ fn invalid_calls_raise_no_health_condition() {
 
 #[test]
 fn certificates_and_the_audit_log_are_reported() {
-    let (past, future) = (START / 1_000_000_000 - 1, START / 1_000_000_000 + 60);
+    let [past, soon, future] = [-1, 29 * 86_400, 31 * 86_400].map(|seconds| START / 1_000_000_000 + seconds);
     let expiring = |times: [i64; 2]| ProcessStats {
         certificates: times.map(|time| ("file".to_owned(), time)).to_vec(),
         ..ProcessStats::default()
@@ -133,6 +133,8 @@ fn certificates_and_the_audit_log_are_reported() {
     for (stats, expected) in [
         (expiring([past, future]), &["unavailable certificate_expired"][..]),
         (expiring([future, past]), &["degraded certificate_expired"]),
+        (expiring([soon, future]), &["degraded certificate_expiring"]),
+        (expiring([future, soon]), &["degraded certificate_expiring"]),
         (expiring([future, future]), &NONE),
         (ProcessStats { audit_lines_lost: 1, ..ProcessStats::default() }, &["degraded audit_failing"]),
     ] {

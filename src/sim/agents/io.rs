@@ -84,6 +84,8 @@ impl Process {
             backup_keep: 0,
             relay: settings.relay,
             dns_token: settings.dns_token,
+            consul_token: settings.consul_token,
+            enrolment: None,
         };
         self.feed(cx, Input::Reload(Box::new(reload)));
     }

@@ -252,7 +252,7 @@ impl Process {
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
             Output::Node(output) => self.serve_agent(cx, output),
-            Output::RememberServers(_) | Output::Datagram { .. } | Output::NeedsOperator => {}
+            Output::RememberServers(_) | Output::Renew(_) | Output::Datagram { .. } | Output::NeedsOperator => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload => cx.trace.step("reload", &[]),

@@ -71,6 +71,31 @@ impl AclTables {
         self.tokens.remove(index, accessor_id)
     }
 
+    /// Makes these tokens of a restored snapshot the same as in the `current` tables, and adds those of their policies
+    /// and of `policies` that the snapshot lacks. A cluster whose ACLs are bootstrapped stays so.
+    pub(in crate::state) fn carry_over<'a>(
+        &mut self,
+        current: &'a AclTables,
+        index: Index,
+        accessor_ids: impl Iterator<Item = &'a String>,
+        policies: impl Iterator<Item = &'a String>,
+    ) {
+        let mut names: Vec<&String> = policies.collect();
+        for accessor_id in accessor_ids {
+            self.remove_token(index, accessor_id);
+            if let Some(token) = current.tokens.row(accessor_id) {
+                names.extend(token.body.policies.iter().flatten());
+                self.put_token(index, Arc::clone(token));
+            }
+        }
+        for policy in names.into_iter().filter_map(|name| current.policies.row(name)) {
+            if self.policies.row(&policy.body.name).is_none() {
+                self.put_policy(index, Arc::clone(policy));
+            }
+        }
+        self.bootstrap_index = self.bootstrap_index.max(current.bootstrap_index);
+    }
+
     /// Adds or replaces a policy.
     pub(super) fn put_policy(&mut self, index: Index, policy: Arc<Policy>) {
         self.policies.put(index, policy.body.name.as_str().into(), policy);

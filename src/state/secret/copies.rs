@@ -1,4 +1,5 @@
-//! The encrypted copies of the secrets that the API returns: those of tokens, one-time tokens and locks.
+//! The encrypted copies of the secrets that the servers need again: those of tokens, one-time tokens and locks, and the
+//! key of the cluster's own CA.
 //!
 //! The state has no keys. A copy that it makes itself, during the conversion, is unencrypted until the leader's
 //! re-encryption reaches it.
@@ -30,6 +31,8 @@ pub(crate) enum Holder<'a> {
     OneTime(&'a str),
     /// The lock on the variable with this namespace and path.
     Lock(&'a str, &'a str),
+    /// The cluster's own CA.
+    Authority,
 }
 
 impl<'a> Holder<'a> {
@@ -39,6 +42,7 @@ impl<'a> Holder<'a> {
             Holder::Token(accessor) => ["t", accessor].concat(),
             Holder::OneTime(accessor) => ["o", accessor].concat(),
             Holder::Lock(namespace, path) => ["l", namespace, "\0", path].concat(),
+            Holder::Authority => "a".to_owned(),
         }
     }
 
@@ -47,6 +51,7 @@ impl<'a> Holder<'a> {
             ("t", accessor) => Some(Holder::Token(accessor)),
             ("o", accessor) => Some(Holder::OneTime(accessor)),
             ("l", place) => place.split_once('\0').map(|(namespace, path)| Holder::Lock(namespace, path)),
+            ("a", "") => Some(Holder::Authority),
             _ => None,
         }
     }
@@ -127,6 +132,7 @@ impl State {
             Holder::Token(accessor) => Some(&*self.token(accessor)?.body.secret_id),
             Holder::OneTime(accessor) => Some(&*self.one_time_token(accessor)?.one_time_secret_id),
             Holder::Lock(namespace, path) => Some(&*self.var(namespace, path)?.lock.as_ref()?.id),
+            Holder::Authority => Some(&*self.authorities()?.key),
         });
         stored == Some(&*copy.digest)
     }
@@ -168,6 +174,11 @@ impl State {
         self.drop_unheld(keys);
     }
 
+    /// Drops the copies of a token that has been deleted.
+    pub(in crate::state) fn drop_copies_of_token(&mut self, accessor_id: &str) {
+        self.drop_unheld(vec![Holder::Token(accessor_id).key(), Holder::OneTime(accessor_id).key()]);
+    }
+
     fn drop_unheld(&mut self, keys: Vec<String>) {
         for key in keys {
             if self.secret_copies.rows.get(&*key).is_some_and(|copy| !self.is_held(copy)) {
@@ -181,10 +192,15 @@ impl State {
     fn restore_copies(&mut self, current: &State, index: Index) {
         if self.stores_digests() || current.stores_digests() {
             self.convert_secrets(index);
-            self.drop_unheld(self.secret_copies.rows.keys().map(ToString::to_string).collect());
-            // Where both states have a copy, this cluster is sure to have the key of its own.
-            self.keep_copies(&current.secret_copies.rows.values().cloned().collect::<Vec<_>>());
+            self.match_copies(current);
         }
+    }
+
+    /// Gives a restored snapshot the copies of exactly the secrets that it now has.
+    pub(in crate::state) fn match_copies(&mut self, current: &State) {
+        self.drop_unheld(self.secret_copies.rows.keys().map(ToString::to_string).collect());
+        // Where both states have a copy, this cluster is sure to have the key of its own.
+        self.keep_copies(&current.secret_copies.rows.values().cloned().collect::<Vec<_>>());
     }
 
     /// Panics unless exactly the secrets that the API returns have copies.
@@ -192,6 +208,7 @@ impl State {
     pub(crate) fn check_secret_copies(&self) {
         let one_time = self.tokens_from("").filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
         let holders = self.tokens_from("").count() + one_time.count() + self.lock_count();
+        let holders = holders + usize::from(self.authorities().is_some());
         let copies = &self.secret_copies;
         assert!(copies.rows.values().all(|copy| self.is_held(copy)));
         assert_eq!(copies.len(), if self.stores_digests() { holders } else { 0 });

@@ -16,8 +16,8 @@ use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
 use crate::state::{
-    State, keyring, kv, liveness, namespaces, offsets, operator, restore, retired_keys, secret, servers, service,
-    session, var,
+    State, enrolment, keyring, kv, liveness, namespaces, offsets, operator, restore, retired_keys, secret, servers,
+    service, session, var,
 };
 
 /// Maximum number of sections that a snapshot's header may list.
@@ -62,6 +62,7 @@ sections! {
     kv::ties::SECTION,
     service::details::SECTION,
     var::floor::SECTION,
+    enrolment::rows::SECTION => enrolments,
 }
 
 // Checks the list at compile time.

@@ -3,7 +3,9 @@
 //! An error's text may quote its caller, so a handler states the kind, and servers pass it on beside the text. Only
 //! errors that arrive without a kind are looked up here.
 
-use super::{Class, MatchAt, NO_LEADER, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes};
+use super::{
+    Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
+};
 
 /// Defines [`ErrorKind`] with the name that each kind has on the wire.
 macro_rules! kinds {
@@ -90,6 +92,8 @@ kinds! {
     OverQuota = "over-quota",
     /// A server or relay has no memory to spare for the request or its reply now.
     OverBudget = "over-budget",
+    /// The caller's key is not enrolled, or its enrolment is revoked.
+    NotEnrolled = "not-enrolled",
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";
@@ -131,6 +135,7 @@ const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("the node is held by ", ErrorKind::NodeHeld),
     ("all servers must run this version first", ErrorKind::NeedsUpgrade),
     ("entry of ", ErrorKind::EntryTooLarge),
+    (NOT_ENROLLED, ErrorKind::NotEnrolled),
 ];
 
 /// Texts that Nomad and released servers may wrap in others.

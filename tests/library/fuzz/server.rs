@@ -99,6 +99,7 @@ pub fn ctx() -> Ctx {
         ..ServerEntry::default()
     };
     let info = ServerInfo {
+        is_enrolled: false,
         name: "hf1".into(),
         id: nodes::node_id(99),
         region: "global".into(),

@@ -24,6 +24,7 @@ use holdfast::wire::body::node::{DrainStrategy, NodeEvent, go_time};
 use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
+use holdfast::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -150,6 +151,7 @@ pub fn entries() -> Vec<Entry> {
     consul_clients(&mut log);
     log.push(Command::FencesExemptHeld);
     registered_services(&mut log);
+    enrolments(&mut log);
     log.entries
 }
 
@@ -769,4 +771,53 @@ fn consul_clients(log: &mut Log) {
     for permitted in [Vec::new(), vec!["tree/".to_owned()]] {
         log.push(Command::KvDeleteTree { op: KvOp { index: 1, ..op(KvVerb::DeleteTree, "tree") }, permitted });
     }
+}
+
+fn enrolments(log: &mut Log) {
+    let mut generation = 0;
+    for nth in 0..3 {
+        let mut new = NewAuthority::default();
+        (new.certificate, new.cross_certificate, new.key) =
+            (format!("ca-{nth}"), "x".repeat(nth), format!("key-{nth}"));
+        (new.lifetime_secs, new.replaces) = (600, generation);
+        generation = log.push(Command::AuthorityReplace(new.clone()));
+        log.push(Command::AuthorityReplace(new));
+    }
+    for (digest, role) in [("a", EnrolledRole::Agent), ("s", EnrolledRole::Server), ("r", EnrolledRole::Server)] {
+        let mut token = JoinTokenRecord::default();
+        (token.digest, token.role, token.is_reusable) = (digest.into(), role, role == EnrolledRole::Agent);
+        (token.policy, token.expires) = ("agents".into(), START / SECOND + 86_400);
+        let policy = token.is_reusable.then(|| decoded(AclPolicy { name: "agents".into(), ..AclPolicy::default() }));
+        log.push(Command::JoinTokenAdd { token, policy });
+    }
+    log.push(Command::JoinTokenRevoke { id: "r".into() });
+    // The second server's token is used, the third's is revoked, and the second agent replaces the first.
+    for (id, join_token) in [("s1", "s"), ("s1", "s"), ("s2", "s"), ("s3", "r"), ("a1", "a"), ("a2", "a"), ("p", "")] {
+        let mut row = Enrolment::default();
+        (row.id, row.name, row.join_token) = (id.into(), id.into(), join_token.into());
+        row.role = match join_token {
+            "a" => EnrolledRole::Agent,
+            "" => EnrolledRole::Profile,
+            _ => EnrolledRole::Server,
+        };
+        let token = (row.role != EnrolledRole::Server).then(|| {
+            (row.machine_id, row.accessor_id) = ("enrolled".into(), id.into());
+            decoded(AclToken {
+                accessor_id: id.into(),
+                secret_id: format!("secret-{id}"),
+                create_time: go_time(START),
+                ..AclToken::default()
+            })
+        });
+        log.push(Command::Enrol { enrolment: Box::new(row), token });
+    }
+    let mut renewal = Renewal::default();
+    (renewal.id, renewal.server_id) = ("s1".into(), "a".into());
+    (renewal.expires, renewal.generation) = (START / SECOND + 600, generation);
+    log.push(Command::EnrolmentRenew(renewal));
+    log.push(register("enrolled"));
+    for id in ["a2", "a2", "unknown"] {
+        log.push(Command::EnrolmentRevoke { id: id.into() });
+    }
+    log.push(Command::AuthoritiesRetire);
 }

@@ -111,7 +111,8 @@ impl<'a> ConsulRequest<'a> {
     }
 
     fn token(&self) -> String {
-        token_in(self.request, &self.query)
+        let token = token_in(self.request, &self.query);
+        if token.is_empty() && self.info.is_loopback { self.info.consul_token.0.clone() } else { token }
     }
 
     fn read(&self) -> Result<QueryOptions, Refusal> {

@@ -33,6 +33,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::KvSessionRenew { .. }
         | Command::NodeUpdateStatus { .. }
         | Command::SessionKeepAlive { .. }
+        | Command::AuthorityReplace(_)
         | Command::OneTimeTokenUpsert { .. }
         | Command::OneTimeTokenTake { .. } => Shortage::Critical,
         // A deletion needs a session if it is forwarded, and may need a lock broken first.
@@ -50,6 +51,9 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::AclDeletePolicies { .. }
         | Command::AclDeleteRoles { .. }
         | Command::OneTimeTokensExpire
+        | Command::JoinTokenRevoke { .. }
+        | Command::EnrolmentRevoke { .. }
+        | Command::AuthoritiesRetire
         | Command::RootKeyDelete { .. } => Shortage::Exhausted,
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,

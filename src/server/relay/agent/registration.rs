@@ -339,7 +339,8 @@ impl Registration {
 
     /// Returns the condition that will last until an operator acts, if any.
     pub(super) fn fault(&self, now: Instant) -> Option<Condition> {
-        let remedy = "on the clone, stop the relay, empty the directory node.state_dir and start the relay again";
+        let remedy = "on the clone, stop the relay, empty the directory node.state_dir and start the relay again; if it \
+                      is enrolled, instead run \"holdfast join --reset --name NAME\" with a join token";
         if self.standing == Standing::Clone {
             let cause = "this machine is a clone of another that holds its node, so its services are not published";
             return Some(Condition::degraded("node_cloned", cause, remedy));

@@ -15,6 +15,7 @@ use crate::server::peers::Peers;
 use crate::server::relay::role::RelayRole;
 use crate::server::tasks::liveness;
 use crate::wire::archive::MAX_STATE_BYTES;
+use crate::wire::certificate::Validity;
 
 use super::GRACE;
 
@@ -76,10 +77,10 @@ pub(in crate::server) struct Observations {
     pub(in crate::server) lacks_database: bool,
     /// An index that the leader has applied and this server has not, and the time at which that was first seen.
     lag: Option<(u64, Instant)>,
-    /// Expiry times in seconds since the Unix epoch: of this server's certificate, then of its chain and the CAs.
-    certificates: Vec<i64>,
+    /// Validity periods: of this server's certificate, then of its chain and the CAs.
+    certificates: Vec<Validity>,
     tls: TlsStatus,
-    /// Time at which the next certificate expires.
+    /// Time at which the next certificate expires, or comes near that.
     next_expiry: Option<Instant>,
     data_dir_is_gone: bool,
     /// Whether keys were missing at the last check.
@@ -100,7 +101,9 @@ impl Observations {
 
     /// Records the statistics of the process.
     pub(in crate::server) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
-        self.certificates = stats.certificates.iter().map(|(_, expiry)| *expiry).collect();
+        let begins = |nth: usize| stats.tls.starts.get(nth).map_or(0, |(_, begins)| *begins);
+        let periods = stats.certificates.iter().enumerate();
+        self.certificates = periods.map(|(nth, (_, ends))| Validity { begins: begins(nth), ends: *ends }).collect();
         self.tls.clone_from(&stats.tls);
         self.data_dir_is_gone = stats.data_dir_is_gone;
         if stats.audit_lines_lost > std::mem::replace(&mut self.audit_lines_lost, stats.audit_lines_lost) {
@@ -259,6 +262,11 @@ impl Observations {
                 "check the database, and start a member, or a server with the key ring and the cluster's secret";
             return Condition::unavailable("no_leader", "no leader", remedy);
         }
+        if peers.machine.cluster_id().is_empty() && cx.settings.enrolment.is_some() {
+            let cause = "this server has no data, and no other server of its cluster has answered";
+            let remedy = "start another server; if none has its data, rebuild with \"holdfast init --restore\"";
+            return Condition::unavailable("not_bootstrapped", cause, remedy);
+        }
         if peers.machine.cluster_id().is_empty() && !self.waits_for.is_empty() {
             let remedy = "start the other servers, and check cluster.join and cluster.bootstrap_expect on all of them";
             return Condition::unavailable("not_bootstrapped", &self.waits_for, remedy);
@@ -324,17 +332,27 @@ impl Observations {
     }
 
     fn expired_certificate(&mut self, now: Instant, wall: WallTime) -> Option<Condition> {
-        let seconds_left = || self.certificates.iter().map(|expiry| expiry.saturating_sub(wall.unix_seconds()));
-        let next = seconds_left().filter(|left| *left > 0).min();
+        let seconds = wall.unix_seconds();
+        let events = self.certificates.iter().flat_map(|validity| [validity.warning_time(), validity.ends]);
+        let next = events.map(|time| time.saturating_sub(seconds)).filter(|left| *left > 0).min();
         self.next_expiry = next.map(|left| now + Duration::from_secs(left.unsigned_abs()).min(EXPIRY_SLEEP_MAX));
-        let (name, remedy) = ("certificate_expired", "renew the certificate and reload the server");
-        Some(match seconds_left().position(|left| left <= 0)? {
-            0 => Condition::unavailable(name, "this server's certificate has expired", remedy),
-            _ => Condition::degraded(
-                name,
-                "the certificate of a CA has expired",
-                "replace or remove the CA, and reload the server",
-            ),
+        let expired = self.certificates.iter().position(|validity| validity.ends <= seconds);
+        let expiring = || self.certificates.iter().position(|validity| validity.warning_time() <= seconds);
+        let is_own = expired.or_else(expiring)? == 0;
+        let whose = if is_own { "this server's certificate" } else { "the certificate of a CA" };
+        let remedy = match (self.tls.is_enrolled, is_own) {
+            (true, true) => "see the log for the reason why it is not renewed, and check this machine's clock",
+            (true, false) => "run \"holdfast ca rotate\"",
+            (false, true) => "renew the certificate and reload the server",
+            (false, false) => "replace or remove the CA, and reload the server",
+        };
+        if expired.is_none() {
+            return Some(Condition::degraded("certificate_expiring", format!("{whose} expires soon"), remedy));
+        }
+        let severity = if is_own { Severity::Unavailable } else { Severity::Degraded };
+        Some(Condition {
+            severity,
+            ..Condition::degraded("certificate_expired", format!("{whose} has expired"), remedy)
         })
     }
 

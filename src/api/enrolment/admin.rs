@@ -1,0 +1,199 @@
+//! The operators' methods for join tokens, enrolments and the cluster's own CA.
+
+use std::fmt::Write;
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default, query_meta};
+use crate::api::auth::access::access;
+use crate::api::auth::secrets::secret_bits;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::state::State;
+use crate::state::acl::rules::Rules;
+use crate::state::enrolment::{Authorities, JoinTokenStatus, LIFETIMES};
+use crate::wire::body::acl::AclPolicy;
+use crate::wire::body::query::{GenericRequest, QueryMeta, WriteRequest};
+use crate::wire::enrolment::{
+    AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
+    JoinTokenStub, RevokeRequest,
+};
+use crate::wire::entry::Command;
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
+use crate::wire::join_token::digest_of;
+
+use super::authority::new_authority;
+use super::{NAME_BYTES_MAX, own_authorities, server_addresses, signing_authority};
+
+/// The longest lifetime of a join token, in seconds.
+const TTL_MAX: i64 = 3_660 * 86_400;
+/// Maximum number of patterns of services in a join token.
+const SERVICES_MAX: usize = 64;
+/// Number of digits of a SHA-256.
+const DIGEST_DIGITS: usize = 64;
+
+/// Authorizes a write, and returns the CA.
+fn managed<'a>(write: &WriteRequest, state: &'a State, ctx: &Ctx) -> Result<&'a Authorities, HandlerError> {
+    access(&write.auth_token, state, ctx)?.require_management()?;
+    own_authorities(state, ctx)
+}
+
+/// Authorizes a read, and returns the CA and the metadata of the reply.
+fn read<'a>(request: &Request<'_>, state: &'a State, ctx: &Ctx) -> Result<(&'a Authorities, QueryMeta), HandlerError> {
+    let args: GenericRequest = arguments(request)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
+    access.require(access.acl.operator_read())?;
+    Ok((own_authorities(state, ctx)?, query_meta(ctx, state.enrolments_index().0)))
+}
+
+fn propose(command: Command) -> HandlerResult {
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
+}
+
+/// Holdfast.JoinTokenCreate. The caller has made the secret, and sends only its digest.
+pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: JoinTokenRequest = arguments(request)?;
+    managed(&args.write, state, ctx)?;
+    if args.digest.len() != DIGEST_DIGITS || !args.digest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    {
+        return Err(coded(400, "the digest must be a SHA-256 in lower-case hexadecimal digits"));
+    }
+    if !(1..=TTL_MAX).contains(&args.ttl_secs) {
+        return Err(coded(400, "the lifetime of a join token must be between one second and ten years"));
+    }
+    let namespace = namespace_or_default(&args.write.namespace);
+    let policy = match args.role {
+        EnrolledRole::Agent if namespace != "*" && state.namespace(namespace).is_none() => {
+            return Err(coded(400, format_args!("there is no namespace {namespace:?}")));
+        }
+        EnrolledRole::Agent => {
+            Some(agent_policy(namespace, &args.services, &ctx.server.consul_namespace).map_err(|why| coded(400, why))?)
+        }
+        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() => None,
+        _ => return Err(coded(400, "a join token is for agents, or for one server and without services")),
+    };
+    let token = JoinTokenRecord {
+        digest: args.digest,
+        role: args.role,
+        is_reusable: args.is_reusable,
+        policy: policy.as_ref().map(|policy| policy.name.clone()).unwrap_or_default(),
+        expires: ctx.wall.unix_seconds() + args.ttl_secs,
+        ..JoinTokenRecord::default()
+    };
+    propose(Command::JoinTokenAdd { token, policy })
+}
+
+/// Returns the policy of agents that publish these services, or any if none is named. Equal rules get the same name.
+///
+/// # Errors
+/// A pattern is malformed.
+pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespace: &str) -> Result<AclPolicy, String> {
+    let is_pattern = |text: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
+        (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+    };
+    if services.len() > SERVICES_MAX || !services.iter().all(|name| is_pattern(name)) || !is_pattern(namespace) {
+        return Err(format!("a join token names up to {SERVICES_MAX} services, with letters, digits and - _ . *"));
+    }
+    let mut rules = format!("namespace \"{namespace}\" {{\n  capabilities = [\"read-job\"]\n");
+    for pattern in services.iter().map(String::as_str).chain(services.is_empty().then_some("*")) {
+        let _ = writeln!(rules, "  service \"{pattern}\" {{ policy = \"write\" }}");
+    }
+    rules.push_str("}\n");
+    if namespace != consul_namespace && namespace != "*" {
+        // DNS and Consul's API look up the services of this namespace.
+        let _ = writeln!(rules, "namespace \"{consul_namespace}\" {{ capabilities = [\"read-job\"] }}");
+    }
+    rules.push_str("node { policy = \"read\" }\n");
+    Rules::parse(&rules)?;
+    let name = format!("agent-{}", JoinTokenRecord::id_of(&digest_of(&rules)));
+    Ok(AclPolicy { name, description: "Made for a join token".to_owned(), rules, ..AclPolicy::default() })
+}
+
+/// Holdfast.JoinTokenList.
+pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (_, meta) = read(request, state, ctx)?;
+    let stub = |token: &JoinTokenRecord| JoinTokenStub {
+        id: token.id().to_owned(),
+        role: token.role,
+        is_reusable: token.is_reusable,
+        policy: token.policy.clone(),
+        expires: token.expires,
+        uses: token.uses,
+        status: JoinTokenStatus::of(token, ctx.wall.unix_seconds()).word().to_owned(),
+    };
+    Ok(body(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
+}
+
+/// Holdfast.JoinTokenRevoke.
+pub(in crate::api) fn revoke_join_token(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: RevokeRequest = arguments(request)?;
+    managed(&args.write, state, ctx)?;
+    if !state.join_tokens().any(|token| token.id() == args.id) {
+        return Err(coded(404, "there is no join token with this ID"));
+    }
+    propose(Command::JoinTokenRevoke { id: args.id })
+}
+
+/// Returns the member that holds an enrolment.
+fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
+    let is_holder = |server: &&ServerEntry| server.is_member && server.id == row.machine_id;
+    ctx.servers.iter().find(is_holder).filter(|_| row.role == EnrolledRole::Server)
+}
+
+/// Holdfast.EnrolmentList.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (authorities, meta) = read(request, state, ctx)?;
+    let stub = |row: &Enrolment| EnrolmentStub {
+        id: row.id.clone(),
+        role: row.role,
+        name: row.name.clone(),
+        machine_id: row.machine_id.clone(),
+        accessor_id: row.accessor_id.clone(),
+        join_token: row.join_token.clone(),
+        expires: row.expires,
+        has_present_ca: row.generation == authorities.generation,
+        is_member: member(row, ctx).is_some(),
+        is_running: state.is_running_agent(row)
+            || member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive),
+        is_revoked: row.revoked_at.is_some(),
+    };
+    Ok(body(&EnrolmentListResponse { enrolments: state.enrolments().map(stub).collect(), meta }))
+}
+
+/// Holdfast.EnrolmentRevoke.
+pub(in crate::api) fn revoke(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: RevokeRequest = arguments(request)?;
+    managed(&args.write, state, ctx)?;
+    let row = state.enrolment(&args.id).ok_or_else(|| coded(404, "there is no enrolment with this ID"))?;
+    // A voter that is shut out still counts towards the quorum.
+    if let Some(ServerEntry { name, .. }) = member(row, ctx) {
+        return Err(coded(409, format_args!("server {name} is a member of the cluster; remove it first")));
+    }
+    propose(Command::EnrolmentRevoke { id: args.id })
+}
+
+/// Holdfast.CARead.
+pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (present, meta) = read(request, state, ctx)?;
+    let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
+    Ok(body(&AuthorityResponse { authorities, generation, servers: server_addresses(ctx), meta }))
+}
+
+/// Holdfast.CARotate.
+pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: AuthorityRequest = arguments(request)?;
+    let present = managed(&args.write, state, ctx)?;
+    let lifetime = if args.lifetime_secs == 0 { present.lifetime_secs } else { args.lifetime_secs };
+    if !LIFETIMES.contains(&lifetime) {
+        return Err(coded(400, "the lifetime of certificates must be between 5 seconds and 366 days"));
+    }
+    let replaced = signing_authority(state, ctx)?;
+    let new = new_authority(Some(&replaced), lifetime, ctx.wall.unix_seconds(), secret_bits(ctx, 0))?;
+    propose(Command::AuthorityReplace(new))
+}
+
+/// Holdfast.CARetire.
+pub(in crate::api) fn retire_authorities(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: AuthorityRequest = arguments(request)?;
+    managed(&args.write, state, ctx)?;
+    propose(Command::AuthoritiesRetire)
+}

@@ -1,0 +1,191 @@
+//! The methods of a cluster that has its own CA: enrolment and renewal here, and the operators' methods in `admin`.
+//!
+//! A machine enrols its key once, with a join token. From then on the key alone gets it certificates, however long ago
+//! the last one has expired. Both methods can be called without a certificate, and no reply has a secret.
+
+pub(crate) mod admin;
+pub(crate) mod authority;
+
+use crate::base::time::format_rfc3339;
+use crate::base::uuid::is_uuid;
+use crate::state::State;
+use crate::state::enrolment::{Authorities, JoinTokenStatus};
+use crate::state::secret::copies::Holder;
+use crate::state::secret::digest_of;
+use crate::wire::body::acl::AclToken;
+use crate::wire::body::node::go_time;
+use crate::wire::body::query::{GenericResponse, WriteMeta};
+use crate::wire::certificate::{enrolment_id, requesting_key, sponsor_of};
+use crate::wire::enrolment::{EnrolRequest, IssuedCertificate, RenewRequest};
+use crate::wire::entry::Command;
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, Renewal};
+use crate::wire::join_token;
+
+use self::authority::{Order, SigningAuthority};
+use super::answer::{DENIED, HandlerError, HandlerResult, arguments, body, body_with, coded, stored};
+use super::auth::access::access;
+use super::auth::secrets::{secret_bits, secret_uuid};
+use super::auth::stored::reveal;
+use super::outcome::{Effect, Finish, Outcome};
+use super::{Ctx, Request, ServerStatus};
+
+/// Largest difference between the clocks of a new machine and the leader, in seconds.
+const SKEW_MAX: u64 = 300;
+/// Maximum length of the name of a machine or a profile, in bytes.
+const NAME_BYTES_MAX: usize = 128;
+/// Maximum number of policies of a profile.
+const POLICIES_MAX: usize = 64;
+const BAD_SIGNING_REQUEST: &str = "the signing request is not signed by its own key, or that key is not on P-256";
+
+/// Returns the cluster's own CA.
+///
+/// # Errors
+/// The cluster has none, or this server does not use it.
+fn own_authorities<'a>(state: &'a State, ctx: &Ctx) -> Result<&'a Authorities, HandlerError> {
+    match (ctx.server.is_enrolled, state.authorities()) {
+        (true, Some(authorities)) => Ok(authorities),
+        (true, None) => Err(coded(503, "this server has not received the cluster's CA yet")),
+        (false, _) => Err(coded(400, "this cluster has no CA of its own: it was not made by \"holdfast init\"")),
+    }
+}
+
+fn signing_authority<'a>(state: &'a State, ctx: &Ctx) -> Result<SigningAuthority<'a>, HandlerError> {
+    let authorities = own_authorities(state, ctx)?;
+    Ok(SigningAuthority::new(authorities, &reveal(Holder::Authority, &authorities.key, state, ctx)?)?)
+}
+
+/// Returns the RPC addresses of the members, sorted.
+fn server_addresses(ctx: &Ctx) -> Vec<String> {
+    let members = ctx.servers.iter().filter(|server| server.is_member && !server.rpc_addr.is_empty());
+    let mut addresses: Vec<String> = members.map(|server| server.rpc_addr.clone()).collect();
+    addresses.sort();
+    addresses
+}
+
+/// Holdfast.Enrol. It succeeds again for a key that is enrolled, so that a join can be repeated after an interruption.
+pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: EnrolRequest = arguments(request)?;
+    let now = ctx.wall.unix_seconds();
+    let id = requesting_key(&args.signing_request.0).map(|key| enrolment_id(&key));
+    let is_known = id.as_ref().is_some_and(|id| state.enrolment(id).is_some());
+    let join_token = state.join_token(&join_token::digest_of(&args.join_secret));
+    if args.join_secret.is_empty() {
+        authorize_profile(&args, id.as_deref().unwrap_or_default(), state, ctx)?;
+    } else if !is_known
+        && let Some(why) = JoinTokenStatus::refusal(join_token.map(|token| JoinTokenStatus::of(token, now)))
+    {
+        own_authorities(state, ctx)?;
+        return Err(coded(403, why));
+    }
+    own_authorities(state, ctx)?;
+    let id = id.ok_or_else(|| coded(400, BAD_SIGNING_REQUEST))?;
+    if is_known {
+        state.enrolment_in_force(&id).map_err(|why| stored(&why))?;
+        return Ok(body(&GenericResponse { meta: WriteMeta { index: state.enrolments_index().0 } }));
+    }
+    if args.time.abs_diff(now) > SKEW_MAX {
+        let [theirs, ours] = [args.time, now].map(|time| format_rfc3339(time, 0));
+        return Err(coded(
+            400,
+            format_args!("this machine's clock says {theirs}, and the leader's {ours}; set the clock"),
+        ));
+    }
+    let role = join_token.map_or(EnrolledRole::Profile, |token| token.role);
+    let join_token_id = join_token.map_or("", |token| token.id()).to_owned();
+    let mut new = Enrolment { id, role, name: args.name.clone(), join_token: join_token_id, ..Enrolment::default() };
+    check_name(&new, ctx)?;
+    if role == EnrolledRole::Agent {
+        if !is_uuid(&args.node_id) || !is_uuid(&args.node_secret) {
+            return Err(coded(400, "the token is for an agent, which must send the ID and the secret of its node"));
+        }
+        (new.machine_id, new.node_digest) = (args.node_id.clone(), digest_of(&args.node_secret).to_string());
+    }
+    let policies = join_token.map_or_else(|| args.policies.clone(), |token| vec![token.policy.clone()]);
+    let token = (role != EnrolledRole::Server).then(|| acl_token(&args, role, policies, state, ctx)).transpose()?;
+    new.accessor_id = token.as_ref().map(|token| token.accessor_id.clone()).unwrap_or_default();
+    state.check_new_enrolment(&new, now).map_err(|why| coded(409, why))?;
+    Ok(Outcome::Propose { command: Command::Enrol { enrolment: Box::new(new), token }, finish: Finish::WriteMeta })
+}
+
+/// Admits a profile for the key `id` if the caller has a management token, or if a server's key has asked for it.
+fn authorize_profile(args: &EnrolRequest, id: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    if args.sponsorship.0.is_empty() {
+        return access(&args.write.auth_token, state, ctx)?.require_management();
+    }
+    let sponsor = sponsor_of(&args.sponsorship.0, id).ok_or(DENIED)?;
+    let sponsor = state.enrolment_in_force(&sponsor).map_err(|why| stored(&why))?;
+    if sponsor.role == EnrolledRole::Server { Ok(()) } else { Err(DENIED) }
+}
+
+fn check_name(new: &Enrolment, ctx: &Ctx) -> Result<(), HandlerError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    if !(1..=NAME_BYTES_MAX).contains(&new.name.len()) || !new.name.bytes().all(is_allowed) {
+        let text = format_args!("a name has 1 to {NAME_BYTES_MAX} letters, digits and the characters - _ . @");
+        return Err(coded(400, text));
+    }
+    let mut alive = ctx.servers.iter().filter(|server| server.is_member && server.status == ServerStatus::Alive);
+    if new.role == EnrolledRole::Server && alive.any(|server| server.name.eq_ignore_ascii_case(&new.name)) {
+        let name = &new.name;
+        return Err(coded(
+            409,
+            format_args!("a running server is called {name:?} already; choose another with --name"),
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the ACL token of a new agent or profile. Only a profile can have a management token.
+fn acl_token(
+    args: &EnrolRequest,
+    role: EnrolledRole,
+    policies: Vec<String>,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<AclToken, HandlerError> {
+    let secret = &args.token_secret;
+    let is_taken = state.token_by_secret(secret).is_some() || state.node_by_secret(secret).is_some();
+    if !is_uuid(secret) || is_taken || *secret == args.node_secret {
+        return Err(coded(400, "the secret of the new token must be a random UUID"));
+    }
+    let is_management = role == EnrolledRole::Profile && args.is_management;
+    if is_management != policies.is_empty() || policies.len() > POLICIES_MAX {
+        return Err(coded(400, format_args!("a profile is an administrator's, or has 1 to {POLICIES_MAX} policies")));
+    }
+    if let Some(name) = policies.iter().find(|name| state.policy(name).is_none()) {
+        return Err(coded(400, format_args!("there is no policy {name:?}")));
+    }
+    Ok(AclToken {
+        accessor_id: secret_uuid(ctx, 0),
+        secret_id: secret.clone(),
+        name: format!("{} {}", role.word(), args.name),
+        kind: if is_management { "management" } else { "client" }.to_owned(),
+        policies: (!is_management).then_some(policies),
+        create_time: go_time(ctx.wall.unix_nanos()),
+        ..AclToken::default()
+    })
+}
+
+/// Holdfast.EnrolmentRenew. It is a read, so that any server can answer while there is no leader.
+pub(super) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: RenewRequest = arguments(request)?;
+    let authorities = own_authorities(state, ctx)?;
+    let key = requesting_key(&args.signing_request.0).ok_or_else(|| coded(400, BAD_SIGNING_REQUEST))?;
+    let enrolment = state.enrolment_in_force(&enrolment_id(&key)).map_err(|why| stored(&why))?;
+    let (region, now, random) = (&ctx.server.region, ctx.wall.unix_seconds(), secret_bits(ctx, 0));
+    let order = Order { enrolment, region, hosts: &args.hosts, now, random };
+    let (issued, expires) = signing_authority(state, ctx)?.issue(&order, &key)?;
+
+    let is_server = enrolment.role == EnrolledRole::Server;
+    // A revocation removes the member with this ID, so it must not be another server's.
+    let is_free = |id: &str| state.enrolments().all(|row| row.machine_id != id || row.revoked_at.is_some());
+    let is_own = |id: &String| is_server && is_uuid(id) && (*id == enrolment.machine_id || is_free(id));
+    let server_id = Some(args.server_id).filter(is_own).unwrap_or_default();
+    // A holder that asks again and again must not fill the log.
+    let is_news = enrolment.generation != issued.generation
+        || (!server_id.is_empty() && server_id != enrolment.machine_id)
+        || expires.abs_diff(enrolment.expires) > authorities.lifetime_secs.unsigned_abs() / 10;
+    let record = Renewal { id: enrolment.id.clone(), expires, generation: issued.generation, server_id };
+    let effects = (ctx.is_leader && is_news).then_some(Effect::Propose(Command::EnrolmentRenew(record)));
+    let issued = IssuedCertificate { servers: server_addresses(ctx), is_from_leader: ctx.is_leader, ..issued };
+    Ok(body_with(&issued, effects.into_iter().collect()))
+}

@@ -1,0 +1,182 @@
+//! The commands that create a cluster with its own CA, join it and manage it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use crate::base::time;
+
+/// The flags that describe this machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct MachineArgs {
+    /// Keep all files in this directory, and leave systemd alone; needs no root
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Name of this machine in the cluster [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Address at which the others reach this server; HTTP uses the port below. An agent takes a loopback address to
+    /// listen on [default: that of the default route, and port 4647]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub advertise: Option<String>,
+    /// Set this server's data aside, and start anew
+    #[arg(long)]
+    pub reset: bool,
+}
+
+/// Arguments of `holdfast init`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct InitArgs {
+    /// The machine.
+    #[command(flatten)]
+    pub machine: MachineArgs,
+    /// Lifetime of the certificates that the cluster issues [default: 90d]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub certificate_lifetime: Option<Duration>,
+    /// Rebuild a lost cluster from this snapshot
+    #[arg(long, value_name = "SNAPSHOT", requires = "keyring")]
+    pub restore: Option<PathBuf>,
+    /// A copy of the lost cluster's key ring: a tar archive or a directory
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub keyring: Option<PathBuf>,
+    /// File with the key that encrypts that key ring
+    #[arg(long, value_name = "FILE", requires = "keyring")]
+    pub wrapping_key: Option<PathBuf>,
+    /// Rebuild although a server of the snapshot's cluster still answers
+    #[arg(long, requires = "restore")]
+    pub force: bool,
+}
+
+/// Arguments of `holdfast join`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct JoinArgs {
+    /// The machine.
+    #[command(flatten)]
+    pub machine: MachineArgs,
+    /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
+    #[arg(value_name = "TOKEN")]
+    pub token: Option<String>,
+}
+
+/// Arguments of `holdfast join-token`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(subcommand_negates_reqs = true, group = ArgGroup::new("role").required(true))]
+#[non_exhaustive]
+pub struct JoinTokenArgs {
+    /// Make a token for one server
+    #[arg(long, group = "role")]
+    pub server: bool,
+    /// Make a token for an agent
+    #[arg(long, group = "role")]
+    pub agent: bool,
+    /// Let any number of agents use the token, as machine images need
+    #[arg(long, conflicts_with = "server")]
+    pub reusable: bool,
+    /// Namespace in which the agent may publish services [default: default]
+    #[arg(long, value_name = "NAME", conflicts_with = "server")]
+    pub namespace: Option<String>,
+    /// A service that the agent may publish, with "*" as a wildcard; can be given more than once [default: all]
+    #[arg(long, value_name = "PATTERN", conflicts_with = "server")]
+    pub service: Vec<String>,
+    /// Time after which the token is refused [default: 24h]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub ttl: Option<Duration>,
+    /// The subcommand, if no token is to be made.
+    #[command(subcommand)]
+    pub command: Option<JoinTokenCommand>,
+}
+
+/// The subcommands of `holdfast join-token`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[non_exhaustive]
+pub enum JoinTokenCommand {
+    /// List the join tokens
+    #[command(visible_alias = "ls", after_help = "Example: holdfast join-token list")]
+    List,
+    /// Refuse a join token from now on; the machines that have used it stay
+    #[command(after_help = "Example: holdfast join-token revoke 3f9a1c0e")]
+    Revoke {
+        /// The token's ID, the start of that, or the token itself
+        #[arg(value_name = "ID")]
+        id: String,
+    },
+}
+
+/// The subcommands of `holdfast enrolment`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[non_exhaustive]
+pub enum EnrolmentCommand {
+    /// List the enrolled servers, agents and profiles
+    #[command(visible_alias = "ls", after_help = "Example: holdfast enrolment list")]
+    List,
+    /// Shut a machine or a profile out at once
+    #[command(after_help = "Example: holdfast enrolment revoke web3")]
+    Revoke {
+        /// Its name, its ID, or the start of that
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+}
+
+/// The subcommands of `holdfast ca`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[non_exhaustive]
+pub enum CaCommand {
+    /// Print the certificates of the trusted CAs, for browsers and other HTTPS clients
+    #[command(after_help = "Example: holdfast ca show > holdfast-ca.pem")]
+    Show,
+    /// Replace the CA; machines and profiles follow by themselves
+    #[command(after_help = "Example: holdfast ca rotate")]
+    Rotate {
+        /// Stop trusting the old CA as soon as the running machines have followed; the others must join again
+        #[arg(long)]
+        compromised: bool,
+        /// Stop trusting it although some running machines have not followed
+        #[arg(long, requires = "compromised")]
+        force: bool,
+        /// Lifetime of certificates from now on [default: unchanged]
+        #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+        certificate_lifetime: Option<Duration>,
+    },
+}
+
+/// The subcommands of `holdfast profile`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[non_exhaustive]
+pub enum ProfileCommand {
+    /// Make an administrator's profile for the caller, as root on a server
+    #[command(after_help = "Example: sudo holdfast profile admin")]
+    Admin {
+        /// The directory that the server was set up in
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
+    /// Make a profile for a colleague or a job
+    #[command(after_help = "Example: holdfast profile create --policy backup --out backup.json backup-job")]
+    #[command(group = ArgGroup::new("permissions").required(true))]
+    Create {
+        /// A policy of its token; can be given more than once
+        #[arg(long, value_name = "NAME", group = "permissions")]
+        policy: Vec<String>,
+        /// Give it a management token
+        #[arg(long, group = "permissions")]
+        admin: bool,
+        /// The file to create
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+        /// Name of the profile
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Show the profile in use, without its secrets
+    #[command(after_help = "Example: holdfast profile show")]
+    Show {
+        /// Print only the secret of its token, for the web page and other HTTPS clients
+        #[arg(long)]
+        token: bool,
+    },
+}

@@ -1,0 +1,272 @@
+//! `holdfast join-token`, `holdfast enrolment` and `holdfast ca`.
+
+use std::io::Write;
+
+use serde_json::json;
+
+use crate::base::time::format_rfc3339;
+use crate::cli::args::{CaCommand, EnrolmentCommand, Global, JoinTokenArgs, JoinTokenCommand};
+use crate::cli::server::yes_no;
+use crate::cli::{Context, Exit, Failure, output};
+use crate::console::log_line;
+use crate::edge::enrolment::found::JOIN_TOKEN_SECS;
+use crate::edge::sys::entropy;
+use crate::state::enrolment::JoinTokenStatus;
+use crate::wire::body::operator::RaftPeerByIdRequest;
+use crate::wire::body::query::{GenericRequest, GenericResponse, WriteRequest};
+use crate::wire::certificate::inspect_first;
+use crate::wire::enrolment::{
+    AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
+    JoinTokenStub, RevokeRequest,
+};
+use crate::wire::entry::enrolment::{EnrolledRole, JoinTokenRecord};
+use crate::wire::join_token::JoinToken;
+use crate::wire::msgpack::{Msg, Raw};
+
+use super::{lifetime_secs, profile_use, wait_for};
+
+/// The advice after a server's enrolment has been revoked.
+const SERVER_KNEW: &str = "\
+That server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
+
+  1. holdfast ca rotate --compromised
+  2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
+  3. holdfast operator secret rotate
+  4. holdfast operator keyring rotate --full
+  5. holdfast ca rotate --compromised, again, since the first new key was stored under the old key ring.
+  6. Replace the secrets in variables.";
+/// Least number of digits of an ID that select an enrolment, so that short names are not taken for them.
+const PREFIX_DIGITS_MIN: usize = 8;
+/// Maximum number of enrolments that an error names.
+const LISTED_MAX: usize = 10;
+
+fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
+    Ok(context.client().call(method, &GenericRequest { query: context.fresh_query() })?)
+}
+
+pub(super) fn read_authority(context: &Context) -> Result<AuthorityResponse, Failure> {
+    read(context, "Holdfast.CARead")
+}
+
+fn write(context: &Context, method: &str, request: &impl Msg) -> Result<u64, Failure> {
+    Ok(context.client().call::<_, GenericResponse>(method, request)?.meta.index)
+}
+
+/// Returns the only item of `found`. `typed` is not repeated, since it may be a secret.
+fn only<T>(mut found: Vec<T>, what: &str) -> Result<T, Failure> {
+    match found.len() {
+        1 => Ok(found.remove(0)),
+        0 => Err(Failure::Other(format!("there is no such {what}; see \"holdfast {what} list\""))),
+        count => Err(Failure::Other(format!("{count} match; give the whole ID from \"holdfast {what} list\""))),
+    }
+}
+
+/// Makes a join token. Its secret never leaves this process.
+pub(super) fn make_join_token(context: &Context, mut request: JoinTokenRequest) -> Result<JoinToken, Failure> {
+    let cluster = read_authority(context)?;
+    let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;
+    let (region, secret) = (context.region.clone(), entropy::bytes().map_err(Failure::Other)?);
+    let token = JoinToken { role: request.role, region, servers: cluster.servers, authority, secret };
+    request.digest = token.digest();
+    request.write = WriteRequest { namespace: request.write.namespace, ..context.write() };
+    write(context, "Holdfast.JoinTokenCreate", &request).map(|_| token)
+}
+
+/// Runs `join-token`.
+///
+/// # Errors
+/// A call fails, or no token has the ID.
+pub(in crate::cli) fn join_token(
+    context: &Context,
+    out: &mut dyn Write,
+    args: &JoinTokenArgs,
+) -> Result<Exit, Failure> {
+    let list = || read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList").map(|reply| reply.tokens);
+    match &args.command {
+        None => {
+            let request = JoinTokenRequest {
+                role: if args.server { EnrolledRole::Server } else { EnrolledRole::Agent },
+                is_reusable: args.reusable,
+                ttl_secs: args.ttl.map_or(JOIN_TOKEN_SECS, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
+                services: args.service.clone(),
+                write: WriteRequest {
+                    namespace: args.namespace.clone().unwrap_or_default(),
+                    ..WriteRequest::default()
+                },
+                ..JoinTokenRequest::default()
+            };
+            let token = make_join_token(context, request)?;
+            let (text, digest) = (token.to_text(), token.digest());
+            if let Some(name) = args.namespace.as_deref().filter(|name| !["default", "*"].contains(name)) {
+                log_line(&format!(
+                    "the agents' files in services.d need namespace = {name:?}; Consul's API and DNS serve only the \
+                     servers' consul.namespace"
+                ));
+            }
+            context.print(out, &json!({ "id": JoinTokenRecord::id_of(&digest), "token": text }), &text)
+        }
+        Some(JoinTokenCommand::List) => {
+            let to_json = |token: &JoinTokenStub| {
+                json!({
+                    "id": token.id, "role": token.role.word(), "reusable": token.is_reusable, "policy": token.policy,
+                    "uses": token.uses, "status": token.status, "expires": format_rfc3339(token.expires, 0),
+                })
+            };
+            let head = ["ID", "Role", "Reusable", "Policy", "Uses", "Status", "Expires"];
+            context.print_list(out, &list()?, to_json, head, |token| {
+                let [id, policy, status] = [&token.id, &token.policy, &token.status].map(|text| output::or_dash(text));
+                let (role, expires) = (token.role.word().to_owned(), format_rfc3339(token.expires, 0));
+                [id, role, yes_no(token.is_reusable), policy, token.uses.to_string(), status, expires]
+            })
+        }
+        Some(JoinTokenCommand::Revoke { id }) => {
+            let start = JoinToken::parse(id)
+                .map_or_else(|_| id.clone(), |token| JoinTokenRecord::id_of(&token.digest()).to_owned());
+            let found = list()?.into_iter().filter(|token| !start.is_empty() && token.id.starts_with(&start));
+            let id = only(found.collect(), "join-token")?.id;
+            let index =
+                write(context, "Holdfast.JoinTokenRevoke", &RevokeRequest { id: id.clone(), write: context.write() })?;
+            context.done(out, "Revoked join token", &id, index)
+        }
+    }
+}
+
+fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
+    let mut all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
+    all.sort_by(|one, other| (other.role.word(), &one.name).cmp(&(one.role.word(), &other.name)));
+    Ok(all)
+}
+
+fn status(row: &EnrolmentStub) -> &'static str {
+    match row.role {
+        _ if row.is_revoked => "revoked",
+        EnrolledRole::Profile => "valid",
+        _ if row.is_running => "running",
+        _ => "away",
+    }
+}
+
+/// Runs an `enrolment` subcommand.
+///
+/// # Errors
+/// A call fails, or no enrolment has the name.
+pub(in crate::cli) fn enrolment(
+    context: &Context,
+    out: &mut dyn Write,
+    command: &EnrolmentCommand,
+) -> Result<Exit, Failure> {
+    let mut all = enrolments(context)?;
+    let EnrolmentCommand::Revoke { name } = command else {
+        let expires = |row: &EnrolmentStub| (row.expires != 0).then(|| format_rfc3339(row.expires, 0));
+        let to_json = |row: &EnrolmentStub| {
+            json!({
+                "id": row.id, "role": row.role.word(), "name": row.name, "machine_id": row.machine_id, "status": status(row),
+                "accessor_id": row.accessor_id, "join_token": row.join_token, "expires": expires(row),
+                "present_ca": row.has_present_ca,
+            })
+        };
+        let head = ["ID", "Role", "Name", "Status", "Join token", "Present CA", "Certificate expires"];
+        return context.print_list(out, &all, to_json, head, |row| {
+            let (ca, expires) = (yes_no(row.has_present_ca), expires(row).unwrap_or_default());
+            [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires].map(output::or_dash)
+        });
+    };
+    all.retain(|row| !row.is_revoked);
+    // A holder chooses its name, which must not hide another's ID.
+    let is_id = all.iter().any(|row| row.id == *name);
+    all.retain(|row| (row.name == *name && !is_id) || (name.len() >= PREFIX_DIGITS_MIN && row.id.starts_with(name)));
+    if all.len() > 1 {
+        let each = all.iter().take(LISTED_MAX).map(|row| format!("{} ({}, {})", row.id, row.role.word(), status(row)));
+        return Err(Failure::Other(output::clean(&format!(
+            "give one of the IDs {}",
+            each.collect::<Vec<_>>().join(", ")
+        ))));
+    }
+    let row = only(all, "enrolment")?;
+    if row.is_member {
+        let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
+        context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
+        wait_for(|| {
+            enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))
+        });
+    }
+    let index = write(context, "Holdfast.EnrolmentRevoke", &RevokeRequest { id: row.id, write: context.write() })?;
+    if row.role == EnrolledRole::Server {
+        log_line(SERVER_KNEW);
+    }
+    let tokens = read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList").unwrap_or_default().tokens;
+    if tokens.iter().any(|token| token.id == row.join_token && token.status == JoinTokenStatus::Valid.word()) {
+        let id = output::clean(&row.join_token);
+        log_line(&format!("warning: it can join again with its token until \"holdfast join-token revoke {id}\""));
+    }
+    context.done(out, &format!("Revoked {}", row.role.word()), &row.name, index)
+}
+
+/// Runs a `ca` subcommand.
+///
+/// # Errors
+/// A call fails, or a running server does not follow the new CA.
+pub(in crate::cli) fn ca(
+    context: &mut Context,
+    global: &Global,
+    out: &mut dyn Write,
+    command: &CaCommand,
+) -> Result<Exit, Failure> {
+    let CaCommand::Rotate { compromised, force, certificate_lifetime } = command else {
+        let authorities = read_authority(context)?.authorities;
+        let lines: Vec<String> = authorities.lines().map(output::clean).collect();
+        return context.print(out, &json!({ "certificates": authorities }), &lines.join("\n"));
+    };
+    let request =
+        AuthorityRequest { lifetime_secs: lifetime_secs(*certificate_lifetime)?.unwrap_or(0), write: context.write() };
+    let mut index = write(context, "Holdfast.CARotate", &request)?;
+    // The caller's own profile must follow while it still can.
+    profile_use::apply(global, true, context)?;
+    if *compromised {
+        let behind = await_followers(context, *force)?;
+        index = write(context, "Holdfast.CARetire", &request)?;
+        // A server trusts the old CA until it has renewed again.
+        profile_use::apply(global, true, context)?;
+        let is_done = |row: &EnrolmentStub| row.has_present_ca || !(row.is_member && row.is_running);
+        let late =
+            || Failure::Other("the old CA is retired, but a running server still trusts it; see its log".to_owned());
+        wait_for(|| enrolments(context).ok().filter(|all| all.iter().all(is_done))).ok_or_else(late)?;
+        log_line("the old CA is no longer trusted, and all join tokens are revoked");
+        for row in behind {
+            let remedy = if row.role == EnrolledRole::Profile {
+                "a new one"
+            } else {
+                "\"holdfast join --reset\" with a new token"
+            };
+            log_line(&format!("{} {} has not followed, and needs {remedy}", row.role.word(), output::clean(&row.name)));
+        }
+    }
+    log_line(
+        "keep a new snapshot off these machines, since a cluster that is rebuilt from an older one has the old CA",
+    );
+    context.print(out, &json!({ "index": index }), &format!("Replaced the CA, index {index}"))
+}
+
+/// Waits for the running machines to follow the present CA, as long as some do. Returns all who have not.
+///
+/// # Errors
+/// No majority of the servers has followed or, without `force`, a running machine has not.
+fn await_followers(context: &Context, force: bool) -> Result<Vec<EnrolmentStub>, Failure> {
+    let is_behind = |row: &EnrolmentStub| !row.is_revoked && !row.has_present_ca;
+    let count = |all: &[EnrolmentStub]| all.iter().filter(|row| is_behind(row) && row.is_running).count();
+    let mut all = enrolments(context)?;
+    while let left @ 1.. = count(&all) {
+        let Some(newer) = wait_for(|| enrolments(context).ok().filter(|newer| count(newer) < left)) else { break };
+        all = newer;
+    }
+    let (late, followed): (Vec<_>, Vec<_>) = all.iter().filter(|row| row.is_member).partition(|row| is_behind(row));
+    let obstacle = match count(&all) {
+        _ if followed.len() <= late.len() => "no majority of the servers has followed".to_owned(),
+        left @ 1.. if !force => format!("{left} of the running machines would be shut out, which needs --force"),
+        _ => return Ok(all.into_iter().filter(is_behind).collect()),
+    };
+    Err(Failure::Other(format!(
+        "the CA is replaced, but the old one is still trusted, because {obstacle}; see \"holdfast enrolment list\" and \
+         their logs, and repeat this command"
+    )))
+}

@@ -1,0 +1,154 @@
+//! The configuration that `init` and `join` write, and the test of whether a file may be replaced.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use crate::base::crc32c::crc32c;
+use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
+
+/// The start of the last line, which has a checksum of the others.
+const SEAL: &str = "# holdfast replaces this file only while it is unedited: ";
+/// The settings that the package's configuration has.
+const PACKAGED: [&str; 2] = ["data_dir = \"/var/lib/holdfast\"", "purge_after = \"72h\""];
+
+/// Whether a file has nothing that an operator has written: it is the package's, or one from here.
+pub(super) fn is_replaceable(text: &str) -> bool {
+    let mut settings = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let is_packaged = settings.all(|line| line.is_empty() || line.starts_with('[') || PACKAGED.contains(&line));
+    is_packaged || text.rsplit_once(SEAL).is_some_and(|(body, _)| sealed(body) == text)
+}
+
+fn sealed(body: &str) -> String {
+    format!("{body}{SEAL}{:08x}\n", crc32c(body.as_bytes()))
+}
+
+/// Returns a TOML string.
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+fn path(path: &Path) -> String {
+    quoted(&path.to_string_lossy())
+}
+
+/// The settings that servers and agents share.
+pub(super) struct Common<'a> {
+    pub(super) name: &'a str,
+    pub(super) region: &'a str,
+    /// A server's data directory, or an agent's state directory.
+    pub(super) data_dir: &'a Path,
+    pub(super) enrolment_dir: &'a Path,
+}
+
+impl Common<'_> {
+    fn head(&self, role: &str) -> String {
+        format!(
+            "# The configuration of {role}, written by holdfast. Edit it as you like; all keys are in\n\
+             # holdfastd.toml(5), and \"holdfastd -t -c FILE\" checks the result.\n\n\
+             name = {}\nregion = {}\n",
+            quoted(self.name),
+            quoted(self.region)
+        )
+    }
+
+    /// Returns the table `[enrolment]`, and the start of `[tls]`.
+    fn certificates(&self) -> String {
+        let [ca, certificate, key] = [AUTHORITIES, CERTIFICATE, KEY].map(|name| path(&self.enrolment_dir.join(name)));
+        format!(
+            "# The certificate is from the cluster's own CA, and is renewed automatically. The directory\n\
+             # also remembers the servers: holdfast-cluster(7).\n\
+             [enrolment]\ndir = {}\n\n\
+             [tls]\nca_file = {ca}\ncert_file = {certificate}\nkey_file = {key}\n",
+            path(self.enrolment_dir)
+        )
+    }
+
+    /// Returns a server's configuration. The pairs are for RPC and for HTTP.
+    pub(super) fn server(
+        &self,
+        listen: [SocketAddr; 2],
+        advertise: &[String; 2],
+        audit: &Path,
+        backups: &Path,
+    ) -> String {
+        sealed(&format!(
+            "{head}data_dir = {data_dir}\n\n\
+             [listen]\nrpc = \"{}\"\nhttp = \"{}\"\n\n\
+             # The addresses at which the other machines reach this one.\n\
+             [advertise]\nrpc = {}\nhttp = {}\n\n\
+             {certificates}\
+             rpc = true                 # RPC needs a certificate, except to enrol\n\
+             http = true                # HTTPS needs only a token\n\n\
+             [acl]\nenabled = true\n\n\
+             [heartbeat]\npurge_after = \"72h\"        # removes nodes that are down, and keeps their enrolments\n\n\
+             [audit]\nfile = {audit}\n\n\
+             # The leader takes the backups. Copy them and the key ring elsewhere: holdfast-backup(7).\n\
+             [backup]\nevery = \"24h\"\ndir = {backups}\n\n",
+            listen[0],
+            listen[1],
+            quoted(&advertise[0]),
+            quoted(&advertise[1]),
+            head = self.head("a server"),
+            data_dir = path(self.data_dir),
+            certificates = self.certificates(),
+            audit = path(audit),
+            backups = path(backups),
+        ))
+    }
+
+    /// Returns an agent's configuration.
+    pub(super) fn agent(
+        &self,
+        [rpc, http, consul, dns]: [SocketAddr; 4],
+        servers: &[String],
+        services: &Path,
+    ) -> String {
+        let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
+        sealed(&format!(
+            "{head}role = \"relay\"\n\n\
+             # These ports have no TLS, so keep them on loopback.\n\
+             [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = \"{consul}\"\ndns = \"{dns}\"\n\n\
+             [relay]\nservers = [{servers}]\ntoken_file = {token}\n\n\
+             {certificates}\n\
+             # This machine's node, and the services that it publishes: holdfast-services(7).\n\
+             [node]\nenabled = true\nstate_dir = {state_dir}\nservices_dir = {services}\ntoken_file = {token}\n\n\
+             # Every local program may look up services, and register those that the agent may publish.\n\
+             [dns]\ntoken_file = {token}\n\n\
+             [consul]\ntoken_file = {token}\n\n",
+            head = self.head("an agent"),
+            servers = servers.join(", "),
+            token = path(&self.enrolment_dir.join(TOKEN)),
+            certificates = self.certificates(),
+            state_dir = path(self.data_dir),
+            services = path(services),
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Overrides};
+
+    #[test]
+    fn only_the_packaged_and_the_unedited_configuration_may_be_replaced() {
+        let dir = Path::new("/a \"b\"\\#");
+        let common = Common { name: "hf1", region: "global", data_dir: dir, enrolment_dir: dir };
+        let ports = [4647, 4646, 4650, 4653].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let advertised = ["a:4647".to_owned(), "a:4646".to_owned()];
+        let packaged = include_str!("../../../packaging/holdfastd.toml");
+        let written =
+            [common.server([ports[0], ports[1]], &advertised, dir, dir), common.agent(ports, &advertised, dir)];
+        for text in &written {
+            let config = Config::parse("", text, &Overrides::default(), "host").unwrap();
+            assert_eq!((config.tls.enrolment_dir.as_deref(), config.warnings()), (Some(dir), Vec::new()));
+            assert!(is_replaceable(text) && !is_replaceable(&text.replace("hf1", "hf2")));
+            assert!(!is_replaceable(&format!("{text}# a note\n")));
+        }
+        assert!(is_replaceable(packaged) && is_replaceable(&packaged.replace("purge_after", "#purge_after")));
+        assert!(!is_replaceable(&packaged.replace("#ui = true", "ui = false")));
+        let open = written[0].replace("enabled = true", "enabled = false");
+        let errors = Config::parse("", &open, &Overrides::default(), "host").unwrap_err();
+        assert!(errors[0].to_string().contains("acl.enabled: must be true, since enrolment.dir is set"), "{errors:?}");
+    }
+}

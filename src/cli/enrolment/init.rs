@@ -1,0 +1,230 @@
+//! `holdfast init`: makes this machine the first server of a new cluster, or of one that is rebuilt from a backup.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::base::host::split_address;
+use crate::base::suggest::shell_path;
+use crate::cli::args::InitArgs;
+use crate::cli::{Context, Exit, Failure, output};
+use crate::edge::enrolment::call::EnrolmentClient;
+use crate::edge::enrolment::found::{Backup, Founding, JOIN_TOKEN_SECS, found};
+use crate::edge::enrolment::store::{Credentials, Record};
+use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::sys::service_user;
+use crate::server::io::RenewalErrorKind;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::certificate::new_key;
+use crate::wire::enrolment::{JoinTokenRequest, RenewRequest};
+use crate::wire::entry::enrolment::EnrolledRole::{Agent, Server};
+use crate::wire::join_token::JoinToken;
+
+use super::machine::{Machine, Plan};
+use super::profile::{self, Profile};
+use super::{admin, lifetime_secs, profile_use, wait_for};
+
+/// Runs `init`.
+///
+/// # Errors
+/// The machine has data or an edited configuration, a file cannot be written, or the server does not start.
+pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &InitArgs) -> Result<Exit, Failure> {
+    let lifetime_secs = lifetime_secs(args.certificate_lifetime)?;
+    let machine = Machine::find(true, args.machine.dir.as_deref())?;
+    let held = machine.credentials()?;
+    let region =
+        held.as_ref().filter(|_| !args.machine.reset).map_or(&context.region, |held| &held.record.region).clone();
+    let plan = machine.plan(&args.machine, &region)?;
+    let has_cluster = machine.has_cluster();
+    if held.is_some() && !args.machine.reset {
+        match (has_cluster, &args.restore) {
+            (true, None) => return repeat(context, out, args, &machine, &plan),
+            (true, Some(_)) => return Err(Failure::Other(HAS_CLUSTER.to_owned())),
+            (false, None) => return Err(Failure::Other(LOST_DATA.to_owned())),
+            (false, Some(_)) => {}
+        }
+    }
+    let backup = read_backup(args)?;
+    if let Some(backup) = backup.as_ref().filter(|_| !args.force) {
+        // This server answers too while it waits without data.
+        let own = (held.is_some() && !has_cluster).then_some(&plan.advertised[0]);
+        check_cluster_is_gone(backup, held.unwrap_or_default(), &region, own)?;
+    }
+    let profile_file = profile::file_for(&machine, args.machine.dir.as_deref())?;
+    machine.make_directories()?;
+    machine.clear_data(&plan, args.machine.reset)?;
+    machine.withdraw()?;
+    machine.write_config(&plan, &region, &[])?;
+    let hosts = plan.advertised.iter().filter_map(|address| Some(split_address(address).ok()?.0));
+    let hosts: Vec<String> = hosts.chain([plan.name.as_str()]).map(str::to_owned).collect();
+    let founding = Founding {
+        data_dir: &machine.data_dir,
+        name: &plan.name,
+        region: &region,
+        address: &plan.advertised[0],
+        hosts: &hosts,
+        administrator: &profile::administrator(&plan.name),
+        lifetime_secs,
+        backup,
+    };
+    let founded = machine.as_user(|| found(founding))?;
+    machine.install(&founded.server, None)?;
+    let (credentials, token) = founded.administrator;
+    let profile = Profile { credentials, token, enrolment_dir: Some(machine.enrolment_dir.clone()) };
+    profile.replace(&profile_file)?;
+    let command = machine.start()?;
+    if command.is_none() {
+        profile_use::adopt(profile, &profile_file, context)?;
+        await_leader(context, &machine)?;
+    }
+    let head = if args.restore.is_some() { "Rebuilt the cluster" } else { "Created a cluster" };
+    let head = format!("{head} with the server {} at {}.", plan.name, plan.advertised[0]);
+    print(context, out, &head, (&machine, &plan, &profile_file), command.as_deref(), &founded.join_tokens)
+}
+
+const HAS_CLUSTER: &str = "this server has a cluster's data, which is never overwritten. Restore into a running cluster with \
+                           \"holdfast operator snapshot restore\"; to rebuild a lost one here, add --reset. \
+    After an interrupted rebuild, \"holdfast init\" without --restore completes it";
+const LOST_DATA: &str = "this machine is enrolled in a cluster but has none of its data, and never founds a second one. Start \
+                         the server, and it rejoins the others. If they are lost too, rebuild with --restore; to begin an \
+                         unrelated cluster, use --reset";
+
+/// Reads the files of `--restore`.
+fn read_backup(args: &InitArgs) -> Result<Option<Backup>, Failure> {
+    let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
+    let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
+    Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map(Some).map_err(Failure::Usage)
+}
+
+/// Checks that nothing answers at the addresses that the backup and this machine's enrolment have, apart from `own`.
+fn check_cluster_is_gone(
+    backup: &Backup,
+    held: Credentials,
+    region: &str,
+    own: Option<&String>,
+) -> Result<(), Failure> {
+    let Some(present) = backup.state.authorities() else { return Ok(()) };
+    let servers: BTreeSet<&String> =
+        backup.servers.iter().chain(&held.record.servers).filter(|one| Some(*one) != own).collect();
+    let servers: Vec<String> = servers.into_iter().cloned().collect();
+    let (record, authorities) = (Record::new(Server, "", region, &[]), present.trusted(0) + &held.authorities);
+    let mut stranger =
+        Credentials { record, authorities, key: new_key().map_err(Failure::Other)?, ..Credentials::default() };
+    let client = EnrolmentClient::trusting(&stranger, &servers).map_err(Failure::Other)?;
+    let sign_of_life = match client.renew(&mut stranger, RenewRequest::default()) {
+        Err(error) if error.kind == RenewalErrorKind::Unreachable => return Ok(()),
+        // Only a leader says that a key is not enrolled.
+        Err(error) if error.kind != RenewalErrorKind::NotEnrolled => {
+            format!("may still run ({})", output::clean(&error.text))
+        }
+        _ => "still has a leader".to_owned(),
+    };
+    Err(Failure::Other(format!(
+        "the snapshot's cluster {sign_of_life}, and a rebuilt one would grant the same locks to the same machines. Join \
+         it instead, or stop its servers; --force rebuilds all the same"
+    )))
+}
+
+/// Completes an earlier `init`, and prints new join tokens.
+fn repeat(
+    context: &mut Context,
+    out: &mut dyn Write,
+    args: &InitArgs,
+    machine: &Machine,
+    plan: &Plan,
+) -> Result<Exit, Failure> {
+    if args.certificate_lifetime.is_some() {
+        crate::console::log_line(
+            "the cluster exists, so its certificates keep their lifetime; see \"holdfast ca rotate\"",
+        );
+    }
+    let region = machine.credentials()?.unwrap_or_default().record.region;
+    let has_changed = machine.write_config(plan, &region, &[])?;
+    if has_changed {
+        machine.stop()?;
+    }
+    let (file, head) =
+        (profile::file_for(machine, args.machine.dir.as_deref())?, "This machine is a server of a cluster already.");
+    let command = machine.start()?;
+    if command.is_some() && (has_changed || !service_user::is_in_use(&machine.data_dir)) {
+        let head = format!("{head} Once it runs with this configuration, repeat this command for join tokens.");
+        return print(context, out, &head, (machine, plan, &file), command.as_deref(), &[]);
+    }
+    let profile = match Profile::read(&file)?.filter(|profile| profile.is_of(machine)) {
+        Some(profile) => profile,
+        None => {
+            let mut made = Err(machine.is_late("the server has not answered"));
+            wait_for(|| {
+                made = profile::make_administrator(machine, &file);
+                (!matches!(made, Err(Failure::Lost(_)))).then_some(())
+            });
+            made?
+        }
+    };
+    profile_use::adopt(profile, &file, context)?;
+    await_leader(context, machine)?;
+    let request = |role| JoinTokenRequest {
+        role,
+        is_reusable: role == Agent,
+        ttl_secs: JOIN_TOKEN_SECS,
+        ..JoinTokenRequest::default()
+    };
+    let tokens = [Server, Server, Agent].into_iter().map(|role| admin::make_join_token(context, request(role)));
+    let tokens: Vec<JoinToken> = tokens.collect::<Result<_, _>>()?;
+    print(context, out, head, (machine, plan, &file), None, &tokens)
+}
+
+fn await_leader(context: &Context, machine: &Machine) -> Result<(), Failure> {
+    let request = GenericRequest { query: context.fresh_query() };
+    let serves = || context.client().call::<_, crate::wire::msgpack::Raw>("Holdfast.CARead", &request).ok().map(drop);
+    wait_for(serves).ok_or_else(|| machine.is_late("the server has not found a leader"))
+}
+
+fn print(
+    context: &Context,
+    out: &mut dyn Write,
+    head: &str,
+    (machine, plan, profile_file): (&Machine, &Plan, &Path),
+    command: Option<&str>,
+    tokens: &[JoinToken],
+) -> Result<Exit, Failure> {
+    let of_role = |role| tokens.iter().filter(|token| token.role == role).map(JoinToken::to_text).collect::<Vec<_>>();
+    let (servers, agents, page) = (of_role(Server), of_role(Agent), format!("https://{}/ui/", plan.advertised[1]));
+    if context.json {
+        let value = json!({
+            "name": plan.name, "address": plan.advertised[0], "config": machine.config_file.to_string_lossy(),
+            "profile": profile_file.to_string_lossy(), "page": page, "start": command, "server_tokens": servers,
+            "agent_token": agents.first(),
+        });
+        return context.print(out, &value, "");
+    }
+    writeln!(out, "{head}\n")?;
+    let [config, profile, key_ring, backups] =
+        [&machine.config_file, profile_file, &machine.data_dir.join("keyring"), &machine.backup_dir()].map(shell_path);
+    output::pairs(out, &[("Configuration", config), ("Your profile", profile.clone()), ("Web page", page)])?;
+    if !profile::is_default(profile_file) {
+        writeln!(out, "\nSelect the profile with:\n\n  export {}={profile}", profile::VARIABLE)?;
+    }
+    if let Some(command) = command {
+        writeln!(out, "\nStart the server with:\n\n  {command}")?;
+    }
+    for (text, tokens) in [
+        ("Within 24 hours, run one of these on each of two more servers", servers),
+        ("and this on any other machine", agents),
+    ] {
+        if !tokens.is_empty() {
+            writeln!(out, "\n{text}:\n")?;
+        }
+        tokens.iter().try_for_each(|token| writeln!(out, "  holdfast join {token}"))?;
+    }
+    writeln!(
+        out,
+        "\nTo rebuild a lost cluster you need two things that must be kept off these machines:\n\
+         the key ring, {key_ring}, and a snapshot from after they have joined.\n\
+         \"holdfast operator snapshot save\" takes one, and so does the leader daily, in {backups}.\n\
+         Together they open every secret. See holdfast-backup(7)."
+    )?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,456 @@
+//! The server or the agent on this machine: its files, its user and its unit.
+//!
+//! All files but the configuration are handled as the service's user. No file of an operator's is ever overwritten:
+//! data is set aside, and an edited configuration stays.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::process::geteuid;
+
+use crate::base::host::Host;
+use crate::base::suggest::shell_path;
+use crate::cli::args::MachineArgs;
+use crate::cli::{Failure, config_source};
+use crate::config::{Config, Overrides};
+use crate::console::log_line;
+use crate::edge::daemon::host_name;
+use crate::edge::daemon::recover::holds_data;
+use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, Credentials, KEY, RECORD, TOKEN, read_text, write_text};
+use crate::edge::net::own_address::Advertised;
+use crate::edge::storage::cluster_file;
+use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
+use crate::edge::sys::as_user::as_user;
+use crate::edge::sys::{clock, service_user};
+
+use super::config_file::{Common, is_replaceable};
+
+/// The enrolment of the package's server. It is outside the data directory, so that it outlasts a loss of the data.
+const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
+/// A file among the enrolment's, which exists while the data directory is being replaced and holds nothing of value.
+const UNFINISHED: &str = "unfinished";
+/// The start of the name of a folder with data that was set aside.
+const SET_ASIDE: &str = "set-aside-";
+const RPC_PORT: u16 = 4647;
+
+/// A server or an agent, whether it is set up or not.
+pub(super) struct Machine {
+    is_server: bool,
+    /// The value of `--dir`, made absolute; `None` for the package's paths.
+    dir: Option<PathBuf>,
+    pub(super) config_file: PathBuf,
+    /// A server's data directory, or an agent's state directory.
+    pub(super) data_dir: PathBuf,
+    pub(super) enrolment_dir: PathBuf,
+    /// The configuration, if it is that of an enrolled process.
+    config: Option<Config>,
+    /// Whether an operator has written in the configuration.
+    is_edited: bool,
+    /// The service's user and group, if they are not the caller's.
+    user: Option<(u32, u32)>,
+    unit: Option<&'static str>,
+}
+
+/// The name and the addresses that a machine is to have.
+pub(super) struct Plan {
+    pub(super) name: String,
+    /// A server's advertised addresses for RPC and HTTP.
+    pub(super) advertised: [String; 2],
+    /// The addresses to listen on: RPC and HTTP, and for an agent Consul and DNS.
+    pub(super) listen: Vec<SocketAddr>,
+}
+
+impl Machine {
+    /// Finds the files of the server or the agent. Changes nothing.
+    pub(super) fn find(is_server: bool, dir: Option<&Path>) -> Result<Machine, Failure> {
+        let dir = dir.map(|dir| std::path::absolute(dir).map_err(|error| Failure::in_file(dir, error))).transpose()?;
+        if dir.is_none() && !geteuid().is_root() {
+            return Err(Failure::Usage("this command needs root, or a directory of your own in --dir".to_owned()));
+        }
+        dir.as_deref().map_or(Ok(()), check_is_own)?;
+        let paths = match (&dir, is_server) {
+            (Some(dir), true) => ["holdfastd.toml", "data", "enrolment"].map(|name| dir.join(name)),
+            (Some(dir), false) => ["relay.toml", "agent", "agent/enrolment"].map(|name| dir.join(name)),
+            (None, true) => ["/etc/holdfast/holdfastd.toml", "/var/lib/holdfast", SERVER_ENROLMENT].map(PathBuf::from),
+            (None, false) => {
+                ["/etc/holdfast/relay.toml", "/var/lib/holdfast-relay", "/var/lib/holdfast-relay/enrolment"]
+                    .map(PathBuf::from)
+            }
+        };
+        let [config_file, mut data_dir, mut enrolment_dir] = paths;
+        let text = read_text(&config_file).map_err(Failure::Usage)?.unwrap_or_default();
+        let config = Config::parse("", &text, &Overrides::default(), &host_name()).ok();
+        let config = config.filter(|config| config.tls.enrolment_dir.is_some() && config.relay.is_none() == is_server);
+        if let Some(config) = &config {
+            data_dir =
+                if is_server { config.data_dir.clone().unwrap_or(data_dir) } else { config.node.state_dir.clone() };
+            enrolment_dir = config.tls.enrolment_dir.clone().unwrap_or(enrolment_dir);
+        }
+        let (user, unit) =
+            if is_server { ("holdfast", "holdfastd.service") } else { ("holdfast-relay", "holdfast-relay.service") };
+        let user = dir.is_none().then(|| service_user::by_name(user)).flatten();
+        let has_unit = user.is_some() && Path::new("/run/systemd/system").exists() && systemctl(&["cat", unit]).is_ok();
+        let (user, is_edited) = (user.and_then(|user| Some((user.uid, *user.gids.first()?))), !is_replaceable(&text));
+        Ok(Machine {
+            is_server,
+            dir,
+            config_file,
+            data_dir,
+            enrolment_dir,
+            config,
+            is_edited,
+            user,
+            unit: has_unit.then_some(unit),
+        })
+    }
+
+    /// Runs file operations as the service's user.
+    pub(super) fn as_user<T: Send>(&self, work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, Failure> {
+        as_user(self.user, work).map_err(Failure::Other)
+    }
+
+    /// Returns the enrolment, if the machine has one.
+    pub(super) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
+        self.as_user(|| {
+            self.enrolment_dir.join(RECORD).exists().then(|| Credentials::read(&self.enrolment_dir)).transpose()
+        })
+    }
+
+    /// Whether the configuration is that of an enrolled process.
+    pub(super) fn is_configured(&self) -> bool {
+        self.config.is_some()
+    }
+
+    /// Whether the data directory belongs to a cluster.
+    pub(super) fn has_cluster(&self) -> bool {
+        self.as_user(|| cluster_file::read(&self.data_dir)).is_ok_and(|file| !file.cluster_id.is_empty())
+    }
+
+    /// Whether an earlier run was interrupted while it replaced the data directory, and no server can have run since.
+    fn is_unfinished(&self) -> bool {
+        self.is_configured()
+            && self.enrolment_dir.join(UNFINISHED).exists()
+            && !self.enrolment_dir.join(RECORD).exists()
+    }
+
+    /// Chooses the name and the addresses: those of the flags, else those of the configuration, else the defaults.
+    pub(super) fn plan(&self, args: &MachineArgs, region: &str) -> Result<Plan, Failure> {
+        let file = shell_path(&self.config_file);
+        if self.is_edited && self.config.is_none() {
+            let faults = config_source(&self.config_file, &[]).read().err().unwrap_or_default();
+            let faults = faults.first().map(|fault| format!(" ({fault})")).unwrap_or_default();
+            return Err(Failure::Other(format!(
+                "{file} has been edited{faults}, and is never overwritten; move it away, or use --dir"
+            )));
+        }
+        let old = self.config.as_ref();
+        let name = args.name.clone().or(old.map(|old| old.name.clone())).unwrap_or_else(host_name);
+        let parse = |text: &str| Host::parse(text).map(|host| (host, None)).or_else(|| Host::parse_with_port(text));
+        let given = args.advertise.as_deref().map(|text| {
+            let parsed = parse(text).filter(|(_, port)| port.is_none_or(|port| (2..=u16::MAX - 6).contains(&port)));
+            let parsed = parsed.filter(|(host, _)| !matches!(host, Host::Address(ip) if ip.is_unspecified()));
+            parsed.ok_or_else(|| {
+                Failure::Usage("--advertise needs this machine's name or address, and may have a port".to_owned())
+            })
+        });
+        let plan = match (given.transpose()?, old) {
+            (None, Some(old)) => {
+                let listen =
+                    [old.listen_rpc, old.listen_http].into_iter().chain(old.listen_consul).chain(old.listen_dns);
+                let advertised = [&old.advertise_rpc, &old.advertise_http].map(|one| one.clone().unwrap_or_default());
+                Plan { name, advertised, listen: listen.collect() }
+            }
+            (given, _) if self.is_server => server_plan(name, given)?,
+            (given, _) => Plan { name, advertised: Default::default(), listen: agent_ports(given) },
+        };
+        if self.is_edited
+            && old.is_some_and(|old| old.name != plan.name || old.listen_rpc != plan.listen[0] || old.region != region)
+        {
+            return Err(Failure::Other(format!(
+                "{file} has been edited, and is never overwritten; change its name, region or addresses there"
+            )));
+        }
+        if !self.is_edited {
+            let text = self.config_text(&plan, region, &["server.invalid:4647".to_owned()]);
+            let parsed = Config::parse("the new configuration", &text, &Overrides::default(), &plan.name);
+            parsed.map_err(|errors| {
+                Failure::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+            })?;
+        }
+        Ok(plan)
+    }
+
+    /// Returns a path below `--dir`, or else the package's.
+    fn path(&self, below_dir: &str, packaged: &str) -> PathBuf {
+        self.dir.as_ref().map_or_else(|| packaged.into(), |dir| dir.join(below_dir))
+    }
+
+    pub(super) fn backup_dir(&self) -> PathBuf {
+        let configured = self.config.as_ref().and_then(|config| config.backup_dir.clone());
+        configured.unwrap_or_else(|| self.path("backups", "/var/backups/holdfast"))
+    }
+
+    fn audit_file(&self) -> PathBuf {
+        self.path("audit.json", "/var/log/holdfast/audit.json")
+    }
+
+    pub(super) fn services_dir(&self) -> PathBuf {
+        self.path("services.d", "/etc/holdfast/services.d")
+    }
+
+    fn config_text(&self, plan: &Plan, region: &str, servers: &[String]) -> String {
+        let common = Common { name: &plan.name, region, data_dir: &self.data_dir, enrolment_dir: &self.enrolment_dir };
+        match plan.listen[..] {
+            [rpc, http, consul, dns] if !self.is_server => {
+                common.agent([rpc, http, consul, dns], servers, &self.services_dir())
+            }
+            _ => common.server(
+                [plan.listen[0], plan.listen[1]],
+                &plan.advertised,
+                &self.audit_file(),
+                &self.backup_dir(),
+            ),
+        }
+    }
+
+    /// Creates the directories that are missing.
+    pub(super) fn make_directories(&self) -> Result<(), Failure> {
+        let failed = |path: &Path, error| Failure::Other(unusable("making the directory", path, &error));
+        let shared = [self.config_file.parent().map(Path::to_owned), (!self.is_server).then(|| self.services_dir())];
+        for path in shared.into_iter().flatten().filter(|path| !path.exists()) {
+            let made =
+                fs::create_dir_all(&path).and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));
+            made.map_err(|error| failed(&path, error))?;
+        }
+        let mut own = vec![self.data_dir.clone()];
+        if self.is_server {
+            own.extend([self.enrolment_dir.clone(), self.backup_dir()]);
+            own.extend(self.audit_file().parent().map(Path::to_owned));
+        }
+        for path in own.into_iter().filter(|path| !path.exists()) {
+            // The directory gets its name only once it has its owner.
+            let (part, (uid, gid)) = (path.with_extension("part"), self.user.unzip());
+            let made = make_private_folder(&part).and_then(|()| std::os::unix::fs::lchown(&part, uid, gid));
+            made.and_then(|()| fs::rename(&part, &path)).map_err(|error| failed(&path, error))?;
+        }
+        self.as_user(|| {
+            make_private_folder(&self.enrolment_dir)
+                .map_err(|error| unusable("making the directory", &self.enrolment_dir, &error))
+        })
+    }
+
+    /// Writes the configuration, unless it has been edited. Returns whether it has changed.
+    pub(super) fn write_config(&self, plan: &Plan, region: &str, servers: &[String]) -> Result<bool, Failure> {
+        let (path, text) = (&self.config_file, self.config_text(plan, region, servers));
+        let is_written = read_text(path).map_err(Failure::Other)?.as_ref() == Some(&text);
+        if !self.is_edited && !is_written {
+            write_text(path, &text).map_err(Failure::Other)?;
+        }
+        if !self.is_edited {
+            let shared = chown(path, None, self.user.map(|(_, gid)| gid));
+            let shared = shared.and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o640)));
+            shared.map_err(|error| Failure::Other(unusable("writing", path, &error)))?;
+        }
+        Ok(!self.is_edited && !is_written)
+    }
+
+    /// Stops the server and empties its data directory, by setting the contents and the enrolment aside.
+    ///
+    /// Unless `is_reset`, refuses a directory that has data, and starts the server again.
+    pub(super) fn clear_data(&self, plan: &Plan, is_reset: bool) -> Result<(), Failure> {
+        let (data_dir, was_running) = (shell_path(&self.data_dir), self.stop()?);
+        if service_user::is_in_use(&self.data_dir) {
+            return Err(Failure::Other(format!("a server is running on {data_dir}; stop it first")));
+        }
+        let has_data = self.as_user(|| holds_data(&self.data_dir)).unwrap_or(true);
+        let is_busy = |address: &&SocketAddr| TcpListener::bind(address).is_err();
+        let refusal = match plan.listen.iter().find(is_busy) {
+            _ if has_data && !is_reset && !self.is_unfinished() => {
+                format!("{data_dir} has a server's data, which is never overwritten; --reset sets it aside")
+            }
+            Some(busy) => format!(
+                "this server cannot listen on {busy}; stop the program that does, or choose another port with --advertise"
+            ),
+            None => return self.set_aside(has_data),
+        };
+        if was_running {
+            self.start()?;
+        }
+        Err(Failure::Other(refusal))
+    }
+
+    fn set_aside(&self, is_worth_telling: bool) -> Result<(), Failure> {
+        let aside = self.data_dir.join(format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id()));
+        self.as_user(|| {
+            let failed = |path: &Path, error| unusable("setting aside", path, &error);
+            write_text(&self.enrolment_dir.join(UNFINISHED), "")?;
+            let stays = |name: &str| name.starts_with(SET_ASIDE) || ["lost+found", "backups"].contains(&name);
+            let entries = fs::read_dir(&self.data_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            let mut entries = entries.map_err(|error| failed(&self.data_dir, error))?;
+            entries.retain(|entry| {
+                !stays(&entry.file_name().to_string_lossy()) && !self.enrolment_dir.starts_with(entry.path())
+            });
+            let record = self.enrolment_dir.join(RECORD);
+            if entries.is_empty() && !record.exists() {
+                return Ok(());
+            }
+            make_private_folder(&aside).map_err(|error| failed(&aside, error))?;
+            for entry in entries {
+                fs::rename(entry.path(), aside.join(entry.file_name()))
+                    .map_err(|error| failed(&entry.path(), error))?;
+            }
+            for name in [KEY, CERTIFICATE, AUTHORITIES, RECORD] {
+                read_text(&self.enrolment_dir.join(name))?
+                    .map_or(Ok(()), |text| write_text(&aside.join(name), &text))?;
+            }
+            sync_folder(&self.data_dir)
+        })?;
+        if is_worth_telling {
+            log_line(&format!("the former data is in {}; delete it once it is not needed", shell_path(&aside)));
+        }
+        Ok(())
+    }
+
+    /// Removes the enrolment's record, so that the process cannot start before [`Machine::install`].
+    pub(super) fn withdraw(&self) -> Result<(), Failure> {
+        self.as_user(|| remove(&self.enrolment_dir.join(RECORD)))
+    }
+
+    /// Stores an enrolment, with the secret of its token if it is an agent's.
+    pub(super) fn install(&self, new: &Credentials, token: Option<&str>) -> Result<(), Failure> {
+        let dir = &self.enrolment_dir;
+        if self.credentials().ok().flatten().is_none_or(|old| old.key != new.key) {
+            self.withdraw()?;
+        }
+        self.as_user(|| {
+            token.map_or(Ok(()), |token| write_text(&dir.join(TOKEN), &format!("{token}\n")))?;
+            write_text(&dir.join(KEY), &new.key).and_then(|()| new.write(dir))?;
+            if dir == Path::new(SERVER_ENROLMENT) {
+                // Every file in it has mode 0600. See `has_enrolled_server`.
+                let opened = fs::set_permissions(dir, fs::Permissions::from_mode(0o711));
+                opened.map_err(|error| unusable("changing the mode of", dir, &error))?;
+            }
+            remove(&dir.join(UNFINISHED))
+        })
+    }
+
+    /// Stops the unit. Returns whether it was running.
+    pub(super) fn stop(&self) -> Result<bool, Failure> {
+        let was_running = self.unit.is_some_and(|unit| systemctl(&["is-active", unit]).is_ok());
+        self.unit.map_or(Ok(()), |unit| systemctl(&["stop", unit]))?;
+        Ok(was_running)
+    }
+
+    /// Stops the package's server for good, if it is untouched and empty.
+    pub(super) fn retire_if_unused(&self) -> Result<(), Failure> {
+        let Some(unit) = self.unit.filter(|_| !self.is_edited && self.config.is_none()) else { return Ok(()) };
+        let was_running = self.stop()?;
+        match self.as_user(|| holds_data(&self.data_dir)) {
+            Ok(false) => systemctl(&["disable", unit]),
+            _ if was_running => systemctl(&["start", unit]),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts the unit, now and at every boot. Without one, returns the command that starts the process.
+    pub(super) fn start(&self) -> Result<Option<String>, Failure> {
+        let Some(unit) = self.unit else { return Ok(Some(format!("holdfastd -c {}", shell_path(&self.config_file)))) };
+        systemctl(&["enable", unit]).and_then(|()| systemctl(&["--no-block", "start", unit])).map(|()| None)
+    }
+
+    /// Returns the failure of a process that has not come up in time.
+    pub(super) fn is_late(&self, what: &str) -> Failure {
+        let unit = self.unit.unwrap_or_default();
+        Failure::Other(format!("{what} within a minute, and goes on trying; see \"journalctl -u {unit}\""))
+    }
+}
+
+/// Whether the package's server is enrolled. Every user can tell.
+pub(super) fn has_enrolled_server() -> bool {
+    Path::new(SERVER_ENROLMENT).join(RECORD).exists()
+}
+
+/// Refuses a `--dir` in which somebody else could plant links or a configuration.
+fn check_is_own(dir: &Path) -> Result<(), Failure> {
+    let others_write = if geteuid().is_root() { 0o022 } else { 0o002 };
+    if fs::metadata(dir).is_ok_and(|meta| meta.uid() != geteuid().as_raw() || meta.mode() & others_write != 0) {
+        return Err(Failure::in_file(dir, "another user can write here; run this as the owner of a private directory"));
+    }
+    Ok(())
+}
+
+/// Removes a file durably, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), String> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(unusable("removing", path, &error)),
+        Ok(()) => path.parent().map_or(Ok(()), sync_folder),
+    }
+}
+
+/// Runs `systemctl`, whose jobs have the time limits of their units.
+fn systemctl(words: &[&str]) -> Result<(), Failure> {
+    let failed = |why: &str| Failure::Other(format!("\"systemctl {}\" has failed: {}", words.join(" "), why.trim()));
+    let output = Command::new("systemctl").arg("--no-pager").args(words).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| failed(&error.to_string()))?;
+    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
+}
+
+fn loopback_of(host: &Host) -> Option<IpAddr> {
+    match host {
+        Host::Address(ip) => Some(*ip).filter(IpAddr::is_loopback),
+        Host::Name(name) => (name == "localhost").then_some(Ipv4Addr::LOCALHOST.into()),
+    }
+}
+
+fn server_plan(name: String, given: Option<(Host, Option<u16>)>) -> Result<Plan, Failure> {
+    let (host, port) = match given {
+        Some(given) => given,
+        None => {
+            let any: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+            let found = any.into_iter().filter_map(|any| Advertised::instead_of(SocketAddr::new(any, RPC_PORT)));
+            let chosen = found.min_by_key(|chosen| chosen.address.ip().is_loopback());
+            let chosen =
+                chosen.ok_or_else(|| Failure::Usage("name this machine's address with --advertise".to_owned()))?;
+            if chosen.is_doubtful() {
+                log_line(&format!("warning: advertising {chosen}; --advertise names another"));
+            }
+            (Host::Address(chosen.address.ip()), None)
+        }
+    };
+    let ports = [0, 1].map(|below| port.unwrap_or(RPC_PORT) - below);
+    let takes_v6 = || TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+    let ip = loopback_of(&host).unwrap_or_else(|| match &host {
+        Host::Address(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        Host::Name(_) if takes_v6() => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    });
+    let advertised = ports.map(|port| match &host {
+        Host::Address(ip) => SocketAddr::new(*ip, port).to_string(),
+        Host::Name(name) => format!("{name}:{port}"),
+    });
+    Ok(Plan { name, advertised, listen: ports.map(|port| SocketAddr::new(ip, port)).to_vec() })
+}
+
+/// Returns an agent's addresses for RPC, HTTP, Consul and DNS. Without a given port, each is the first of the usual one
+/// and those 1000, 2000 and so on above it that is free.
+fn agent_ports(given: Option<(Host, Option<u16>)>) -> Vec<SocketAddr> {
+    let (host, port) = given.unzip();
+    let ip = host.as_ref().and_then(loopback_of);
+    if host.is_some() && ip.is_none() {
+        log_line("warning: an agent listens only on loopback, so the host of --advertise is ignored");
+    }
+    let (ip, rpc) = (ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port.flatten().unwrap_or(RPC_PORT));
+    // A server of this machine keeps its ports while it is stopped.
+    let has_server = has_enrolled_server();
+    let free = |(usual, is_servers): (u16, bool)| {
+        let steps = (u16::from(is_servers && has_server)..10).filter(|_| port.flatten().is_none());
+        let mut candidates = steps.map(|step| SocketAddr::new(ip, usual + 1000 * step));
+        candidates.find(|address| TcpListener::bind(address).is_ok()).unwrap_or(SocketAddr::new(ip, usual))
+    };
+    [(rpc, true), (rpc - 1, true), (rpc + 3, false), (rpc + 6, false)].map(free).to_vec()
+}

@@ -1,0 +1,208 @@
+//! The file of a profile, and `holdfast profile`.
+//!
+//! A profile is an enrolment with an ACL token, as one JSON file with mode 0600.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::base::suggest::shell_path;
+use crate::base::time::format_rfc3339;
+use crate::cli::args::ProfileCommand;
+use crate::cli::private_file::PrivateFile;
+use crate::cli::{Context, Exit, Failure, environment, output};
+use crate::console::log_line;
+use crate::edge::enrolment::call::EnrolmentClient;
+use crate::edge::enrolment::store::{Credentials, Record, parse, read_text};
+use crate::edge::storage::files::make_private_folder;
+use crate::edge::sys::entropy;
+use crate::wire::certificate::{new_key, sponsorship};
+use crate::wire::enrolment::EnrolRequest;
+use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::msgpack::Bytes;
+
+use super::machine::Machine;
+use super::{admin, explained};
+
+/// Environment variable that names the profile's file.
+pub(super) const VARIABLE: &str = "HOLDFAST_PROFILE";
+const FILE: &str = "profile.json";
+
+/// The contents of a profile's file.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Profile {
+    #[serde(flatten)]
+    pub(super) credentials: Credentials,
+    /// The secret of the ACL token.
+    pub(super) token: String,
+    /// The enrolment of the server on which the profile was made, whose list of servers is always current.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) enrolment_dir: Option<PathBuf>,
+}
+
+/// Returns the file that commands read: the one that the environment names, or else the user's.
+pub(super) fn file() -> Option<PathBuf> {
+    let absolute = |name| environment(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let of_user = || absolute("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
+    environment(VARIABLE).map(PathBuf::from).or_else(|| Some(of_user()?.join("holdfast").join(FILE)))
+}
+
+pub(super) fn is_default(path: &Path) -> bool {
+    file().as_deref() == Some(path)
+}
+
+/// Returns the file for the administrator's profile of a server. One in `--dir` does not displace another cluster's.
+pub(super) fn file_for(machine: &Machine, dir: Option<&Path>) -> Result<PathBuf, Failure> {
+    let is_free =
+        |path: &PathBuf| Profile::read(path).is_ok_and(|profile| profile.is_none_or(|profile| profile.is_of(machine)));
+    let beside = dir.map(|_| machine.config_file.with_file_name(FILE));
+    let usual = file().filter(|path| beside.as_ref().is_none_or(|beside| !beside.exists() && is_free(path)));
+    usual
+        .or(beside)
+        .ok_or_else(|| Failure::Usage(format!("there is no home directory for the profile; set {VARIABLE}")))
+}
+
+/// Returns the name of the administrator's profile on a server.
+pub(super) fn administrator(server: &str) -> String {
+    format!("admin@{server}")
+}
+
+impl Profile {
+    /// Reads a profile; `None` if the file does not exist.
+    pub(super) fn read(path: &Path) -> Result<Option<Profile>, Failure> {
+        let check = |profile: Profile| profile.credentials.record.check_format(path).map(|()| profile);
+        read_text(path)
+            .and_then(|text| text.map(|text| parse(path, &text).and_then(check)).transpose())
+            .map_err(Failure::Usage)
+    }
+
+    /// Whether the profile was made on this server.
+    pub(super) fn is_of(&self, machine: &Machine) -> bool {
+        self.enrolment_dir.as_ref() == Some(&machine.enrolment_dir)
+    }
+
+    pub(super) fn write(&self, file: PrivateFile) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(self).map_err(|error| Failure::Other(error.to_string()))?;
+        file.write_and_keep(format!("{text}\n").as_bytes())
+    }
+
+    /// Stores a new profile. One that is there already is kept under another name.
+    pub(super) fn replace(&self, path: &Path) -> Result<(), Failure> {
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty() && !folder.exists());
+        folder.map_or(Ok(()), make_private_folder).map_err(|error| Failure::in_file(path, error))?;
+        if path.exists() {
+            let old = (1..)
+                .map(|nth| path.with_extension(format!("json.{nth}")))
+                .find(|old| !old.exists())
+                .unwrap_or_default();
+            fs::rename(path, &old).map_err(|error| Failure::in_file(path, error))?;
+            log_line(&format!("the former profile is now {}", shell_path(&old)));
+        }
+        self.write(PrivateFile::create(path)?)
+    }
+
+    /// Enrols a new key with the cluster of `like`. `authorize` completes the request, given the key's ID.
+    fn enrol(
+        name: &str,
+        like: &Credentials,
+        authorize: impl FnOnce(&str) -> Result<EnrolRequest, String>,
+    ) -> Result<Profile, Failure> {
+        let record = Record::new(EnrolledRole::Profile, name, &like.record.region, &like.record.servers);
+        let mut credentials = Credentials { record, key: new_key().map_err(Failure::Other)?, ..Credentials::default() };
+        let token = entropy::secret_uuid().map_err(Failure::Other)?;
+        let request = credentials.id().and_then(|id| authorize(&id)).map_err(Failure::Other)?;
+        let client = EnrolmentClient::trusting(like, &like.record.servers).map_err(Failure::Other)?;
+        let enrolled = client.enrol(&mut credentials, EnrolRequest { token_secret: token.clone(), ..request });
+        enrolled.map_err(|error| explained(&error, "use a server that is a member of the cluster"))?;
+        Ok(Profile { credentials, token, enrolment_dir: None })
+    }
+}
+
+/// Makes an administrator's profile with the key of a server, and stores it in `path`.
+pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profile, Failure> {
+    let not_enrolled = || {
+        Failure::Other("this machine is no server that \"holdfast init\" or \"holdfast join\" has set up".to_owned())
+    };
+    let server = machine.credentials()?.ok_or_else(not_enrolled)?;
+    let authorize = |id: &str| {
+        Ok(EnrolRequest {
+            sponsorship: Bytes(sponsorship(&server.key, id)?),
+            is_management: true,
+            ..EnrolRequest::default()
+        })
+    };
+    let mut profile = Profile::enrol(&administrator(&server.record.name), &server, authorize)?;
+    profile.enrolment_dir = Some(machine.enrolment_dir.clone());
+    profile.replace(path).map(|()| profile)
+}
+
+/// Runs a `profile` subcommand.
+///
+/// # Errors
+/// A call fails, or a file cannot be read or written.
+pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &ProfileCommand) -> Result<Exit, Failure> {
+    let (path, profile) = match command {
+        ProfileCommand::Admin { dir } => {
+            let machine = Machine::find(true, dir.as_deref())?;
+            let path = file_for(&machine, dir.as_deref())?;
+            (path.clone(), make_administrator(&machine, &path)?)
+        }
+        ProfileCommand::Create { policy, admin, out: path, name } => {
+            if path.is_file() {
+                return Err(Failure::in_file(path, "the file exists already"));
+            }
+            let (file, cluster) = (PrivateFile::create(path)?, admin::read_authority(context)?);
+            let record = Record::new(EnrolledRole::Profile, name, &context.region, &cluster.servers);
+            let like = Credentials { record, authorities: cluster.authorities, ..Credentials::default() };
+            let request = EnrolRequest {
+                policies: policy.clone(),
+                is_management: *admin,
+                write: context.write(),
+                ..EnrolRequest::default()
+            };
+            let profile = Profile::enrol(name, &like, |_| Ok(request))?;
+            profile.write(file)?;
+            (path.clone(), profile)
+        }
+        ProfileCommand::Show { token } => {
+            let missing = || Failure::Other("there is no profile; see \"holdfast profile --help\"".to_owned());
+            let path = file().ok_or_else(missing)?;
+            let profile = Profile::read(&path)?.ok_or_else(missing)?;
+            if *token {
+                return context.print(out, &json!({ "token": profile.token }), &output::clean(&profile.token));
+            }
+            (path, profile)
+        }
+    };
+    if !is_default(&path) {
+        log_line(&format!("to use this profile, name it in {VARIABLE}, or move it to ~/.config/holdfast/{FILE}"));
+    }
+    let (record, id) =
+        (&profile.credentials.record, profile.credentials.id().map_err(|why| Failure::in_file(&path, why))?);
+    let expires = format_rfc3339(profile.credentials.validity().ends, 0);
+    let value = json!({
+        "file": path.to_string_lossy(), "id": id, "name": record.name, "region": record.region, "servers": record.servers,
+        "expires": expires,
+    });
+    let pairs =
+        [("File", shell_path(&path)), ("ID", id), ("Name", record.name.clone()), ("Region", record.region.clone())];
+    let pairs = pairs.into_iter().chain([("Servers", record.servers.join(" ")), ("Certificate expires", expires)]);
+    context.print_pairs(out, &value, &pairs.map(|(name, text)| (name, output::clean(&text))).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/enrolment/profile.json");
+        let Profile { credentials, token, enrolment_dir } = Profile::read(&path).unwrap().unwrap();
+        let texts = [credentials.authorities, credentials.chain, credentials.key, token, credentials.record.name];
+        assert_eq!(texts, ["CA", "CERTIFICATE", "KEY", "TOKEN", "admin@hf1"]);
+        assert_eq!((credentials.record.generation, enrolment_dir), (3, Some("/var/lib/holdfast-enrolment".into())));
+    }
+}

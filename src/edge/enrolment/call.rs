@@ -1,0 +1,294 @@
+//! Calls a server's enrolment methods without a client certificate, and blocks until it has answered.
+//!
+//! **Invariant:** no request is sent before the peer has proved that it is a server, and no relay, of the region and
+//! under the trusted CA.
+
+use std::io::{self, ErrorKind as IoKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::base::time::format_rfc3339;
+use crate::edge::tls::members::MembersOnly;
+use crate::edge::tls::trust::provider;
+use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
+use crate::wire::body::query::GenericResponse;
+use crate::wire::certificate::{Fingerprint, inspect, signing_request};
+use crate::wire::class::{ErrorKind, split_status, without_hops};
+use crate::wire::enrolment::{ENROL, EnrolRequest, IssuedCertificate, RENEW, RenewRequest};
+use crate::wire::first_byte::{ENROLMENT, FirstByte};
+use crate::wire::msgpack::{Bytes, Decoder, Msg, owned};
+use crate::wire::{pem, rpc};
+
+use super::store::Credentials;
+
+/// Time limits for connecting to one address, for the handshake, and for the reply.
+const CONNECT_WAIT: Duration = Duration::from_secs(3);
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
+const REPLY_WAIT: Duration = Duration::from_secs(15);
+/// Maximum number of addresses of one name that are tried, and of servers that are asked.
+const ADDRESSES_MAX: usize = 16;
+const REPLY_BYTES_MAX: usize = 256 * 1024;
+
+/// The CA under which a server must be.
+#[derive(Debug)]
+pub(crate) enum Anchor {
+    /// The one whose key has this fingerprint. The server presents its certificate.
+    Pinned(Fingerprint),
+    /// One of these.
+    Certificates(Vec<CertificateDer<'static>>),
+}
+
+#[derive(Debug)]
+struct UnderAnchor(Anchor, Arc<CryptoProvider>);
+
+impl ServerCertVerifier for UnderAnchor {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut roots = RootCertStore::empty();
+        match &self.0 {
+            Anchor::Certificates(all) => roots.add_parsable_certificates(all.iter().cloned()),
+            Anchor::Pinned(pin) => roots.add_parsable_certificates(
+                chain.iter().filter(|one| inspect(one).is_some_and(|(key, _)| key == *pin)).cloned(),
+            ),
+        };
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.1)).build();
+        let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
+        MembersOnly(verifier).verify_server_cert(own, chain, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.1.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.1.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+        self.1.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// A caller of the servers of one cluster.
+pub(crate) struct EnrolmentClient {
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+    servers: Vec<String>,
+}
+
+impl EnrolmentClient {
+    /// Creates a client that asks these servers in turn.
+    ///
+    /// # Errors
+    /// The region is no part of a host name.
+    pub(crate) fn new(anchor: Anchor, region: &str, servers: &[String]) -> Result<EnrolmentClient, String> {
+        let builder =
+            ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
+        let builder = builder.map_err(|error| error.to_string())?.dangerous();
+        let config = builder.with_custom_certificate_verifier(Arc::new(UnderAnchor(anchor, provider())));
+        let name = ServerName::try_from(format!("server.{region}.nomad")).map_err(|_| "the region is malformed")?;
+        let servers = servers.iter().take(ADDRESSES_MAX).cloned().collect();
+        Ok(EnrolmentClient { config: Arc::new(config.with_no_client_auth()), name, servers })
+    }
+
+    /// Creates a client that trusts the CAs of an enrolment.
+    ///
+    /// # Errors
+    /// Their certificates cannot be read.
+    pub(crate) fn trusting(held: &Credentials, servers: &[String]) -> Result<EnrolmentClient, String> {
+        let all =
+            pem::authorities(held.authorities.as_bytes()).map_err(|error| format!("the CA: {}", error.cause()))?;
+        EnrolmentClient::new(Anchor::Certificates(all), &held.record.region, servers)
+    }
+
+    /// Enrols the key of `new` with the credentials in `request`, and gets its first certificate.
+    ///
+    /// # Errors
+    /// No server has done so.
+    pub(crate) fn enrol(&self, new: &mut Credentials, mut request: EnrolRequest) -> Result<(), RenewalError> {
+        (request.signing_request, request.name) = (Bytes(signing_request(&new.key)?), new.record.name.clone());
+        request.time = crate::edge::sys::clock::wall().unix_seconds();
+        request.write.region.clone_from(&new.record.region);
+        self.ask_each(|address| self.call::<GenericResponse>(address, ENROL, &request).map_err(|(error, _)| error))?;
+        self.renew(new, RenewRequest::default()).map(drop)
+    }
+
+    /// Gets a new certificate for `held`. Returns whether the leader has issued it.
+    ///
+    /// # Errors
+    /// No server has issued one.
+    pub(crate) fn renew(&self, held: &mut Credentials, mut request: RenewRequest) -> Result<bool, RenewalError> {
+        (request.signing_request, request.name) = (Bytes(signing_request(&held.key)?), held.record.name.clone());
+        (request.id, request.query.region) = (held.id()?, held.record.region.clone());
+        let mut stale = request.clone();
+        stale.query.allow_stale = true;
+        self.ask_each(|address| {
+            let issued: IssuedCertificate = match self.call(address, RENEW, &request) {
+                // Only the leader can tell for certain that a key is not enrolled.
+                Err((_, ErrorKind::NoLeader)) => {
+                    self.call(address, RENEW, &stale).map_err(|(error, _)| RenewalError {
+                        kind: error.kind.min(Kind::Failed),
+                        text: format!("the cluster has no leader, and {}", error.text),
+                    })?
+                }
+                result => result.map_err(|(error, _)| error)?,
+            };
+            let is_from_leader = issued.is_from_leader;
+            held.adopt(issued)?;
+            Ok(is_from_leader)
+        })
+    }
+
+    /// Asks one server after the other, until one succeeds or refuses for good.
+    fn ask_each<T>(&self, mut ask: impl FnMut(&str) -> Result<T, RenewalError>) -> Result<T, RenewalError> {
+        let (mut kind, mut texts) = (Kind::Unreachable, Vec::new());
+        for address in &self.servers {
+            match ask(address) {
+                Err(error) if error.kind < Kind::Refused => {
+                    kind = kind.max(error.kind);
+                    texts.push(format!("{address}: {}", error.text));
+                }
+                result => return result,
+            }
+        }
+        Err(RenewalError {
+            kind,
+            text: if texts.is_empty() { "no other server is known".into() } else { texts.join("; ") },
+        })
+    }
+
+    /// Makes one call. An error comes with the kind that the server has given it.
+    fn call<R: Msg>(&self, address: &str, method: &str, request: &impl Msg) -> Result<R, (RenewalError, ErrorKind)> {
+        let message = owned(|e| {
+            e.raw(&[FirstByte::Rpc.byte()]);
+            rpc::encode_request_head(e, 1, method);
+            request.encode(e);
+        });
+        let reply = self.exchange(address, &message).map_err(|error| (transport_error(&error), ErrorKind::Other))?;
+        let malformed = |_| (RenewalError::from("the reply is malformed".to_owned()), ErrorKind::Other);
+        let mut d = Decoder::new(&reply).within_own_size();
+        let head = d.raw().and_then(rpc::decode_reply_head).map_err(malformed)?;
+        if head.error.is_empty() {
+            return R::decode(&mut d).map_err(malformed);
+        }
+        let (status, text) = split_status(without_hops(&head.error)).unwrap_or((500, without_hops(&head.error)));
+        let of_server = ErrorKind::of_foreign(&head.error);
+        let kind = match of_server {
+            ErrorKind::NotEnrolled => Kind::NotEnrolled,
+            ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::ExpiredToken => Kind::Refused,
+            _ if status < 500 => Kind::Refused,
+            _ => Kind::Failed,
+        };
+        Err((RenewalError { kind, text: text.to_owned() }, of_server))
+    }
+
+    /// Sends a message over a new connection, and returns the two values of the reply.
+    fn exchange(&self, address: &str, message: &[u8]) -> io::Result<Vec<u8>> {
+        let mut socket = TimedSocket { socket: connect(address)?, deadline: Instant::now() + HANDSHAKE_WAIT };
+        socket.write_all(&[ENROLMENT])?;
+        let mut tls = ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)?;
+        while tls.is_handshaking() {
+            tls.complete_io(&mut socket)?;
+        }
+        socket.deadline = Instant::now() + REPLY_WAIT;
+        let mut stream = rustls::Stream::new(&mut tls, &mut socket);
+        stream.write_all(message).and_then(|()| stream.flush())?;
+        let (mut reply, mut piece) = (Vec::new(), [0; 16 * 1024]);
+        while reply.len() < REPLY_BYTES_MAX {
+            match stream.read(&mut piece)? {
+                0 => return Err(IoKind::UnexpectedEof.into()),
+                count => reply.extend(&piece[..count]),
+            }
+            let mut d = Decoder::new(&reply);
+            if d.raw().is_ok() && d.raw().is_ok() {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+}
+
+fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut result = Err(io::Error::other("the name has no address"));
+    for one in address.to_socket_addrs()?.take(ADDRESSES_MAX) {
+        result = result.or_else(|_| TcpStream::connect_timeout(&one, CONNECT_WAIT));
+    }
+    result.and_then(|socket| socket.set_nodelay(true).map(|()| socket))
+}
+
+/// A socket whose reads and writes fail after a deadline, however slowly the peer sends.
+struct TimedSocket {
+    socket: TcpStream,
+    deadline: Instant,
+}
+
+impl TimedSocket {
+    fn within<T>(&mut self, act: impl FnOnce(&mut TcpStream) -> io::Result<T>) -> io::Result<T> {
+        let left = Some(self.deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero());
+        self.socket.set_read_timeout(Some(left.ok_or(IoKind::TimedOut)?)).and(self.socket.set_write_timeout(left))?;
+        act(&mut self.socket)
+            .map_err(|error| if error.kind() == IoKind::WouldBlock { IoKind::TimedOut.into() } else { error })
+    }
+}
+
+impl Read for TimedSocket {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.within(|socket| socket.read(bytes))
+    }
+}
+
+impl Write for TimedSocket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.within(|socket| socket.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn transport_error(error: &io::Error) -> RenewalError {
+    let date = |time: &UnixTime| format_rfc3339(i64::try_from(time.as_secs()).unwrap_or(0), 0);
+    let clock = |time, what, limit| {
+        format!("this machine's clock says {}, and the server's certificate {what} {}", date(time), date(limit))
+    };
+    let (kind, text) = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
+            (Kind::Clock, clock(time, "has expired at", not_after))
+        }
+        Some(Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
+            (Kind::Clock, clock(time, "is valid from", not_before))
+        }
+        Some(fault @ (Error::InvalidCertificate(_) | Error::General(_))) => {
+            (Kind::Untrusted, format!("the peer is not a server of this cluster ({fault})"))
+        }
+        _ if matches!(error.kind(), IoKind::UnexpectedEof | IoKind::ConnectionReset | IoKind::InvalidData) => {
+            (Kind::Unreachable, "the peer has closed the connection, or does not offer enrolment".to_owned())
+        }
+        _ => (Kind::Unreachable, error.to_string()),
+    };
+    RenewalError { kind, text }
+}

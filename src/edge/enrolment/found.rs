@@ -1,0 +1,222 @@
+//! Writes the data directory with which a cluster that has its own CA begins, empty or from a backup.
+//!
+//! The server starts as the only voter of a cluster that exists already, with its CA and its first management token.
+//! So an enrolled server needs no way to bootstrap a cluster, and there is no moment at which anybody could take one.
+
+use std::path::Path;
+
+use crate::api::enrolment::admin::agent_policy;
+use crate::api::enrolment::authority::{DEFAULT_LIFETIME, new_authority};
+use crate::api::var::encryption::VariableCipher;
+use crate::base::id::{Index, Term};
+use crate::base::time::WallTime;
+use crate::consensus::SnapshotMeta;
+use crate::consensus::raft::{HardState, Log, Persist};
+use crate::edge::daemon::replica_id;
+use crate::edge::storage::cluster_file;
+use crate::edge::storage::data_dir::DataDir;
+use crate::edge::storage::files::{DataFolder, read_start, unusable};
+use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::sys::{clock, entropy};
+use crate::edge::workers::keyring::{self, Keyring};
+use crate::server::io::ClusterFile;
+use crate::state::first_index::first_index;
+use crate::state::secret::commands::{Source, with_digests};
+use crate::state::{ApplyResult, State, snapshot};
+use crate::wire::archive;
+use crate::wire::body::acl::AclToken;
+use crate::wire::body::node::go_time;
+use crate::wire::certificate::{inspect_first, new_key};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Renewal};
+use crate::wire::entry::{Command, Entry};
+use crate::wire::join_token::JoinToken;
+
+use super::renew::{sign, signing_authority};
+use super::store::{Credentials, Record};
+
+/// The lifetime of a join token for which none was chosen, in seconds.
+pub(crate) const JOIN_TOKEN_SECS: i64 = 86_400;
+/// The term of the first snapshot.
+const TERM: Term = Term(1);
+
+/// The contents of a snapshot and of the key ring that belongs to it.
+pub(crate) struct Backup {
+    pub(crate) state: State,
+    /// The RPC addresses of the servers at the time of the snapshot.
+    pub(crate) servers: Vec<String>,
+    keys: Vec<(String, Vec<u8>)>,
+}
+
+impl Backup {
+    /// Reads a snapshot, and a key ring that is a directory or a tar archive.
+    ///
+    /// # Errors
+    /// One of them is damaged, or the key ring lacks a key that the snapshot needs. The message names the file.
+    pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
+        let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
+        let bytes = read_start(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
+        let (_, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
+        let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
+        let keys = keyring::read_keys(key_ring, wrapping)?;
+        let used = state.signing_keys().iter().map(|key| key.key_id.as_str()).filter(|id| state.is_key_used(id));
+        let missing: Vec<&str> = used.filter(|id| keys.iter().all(|(known, _)| known != id)).collect();
+        if !missing.is_empty() {
+            let (ring, missing) = (key_ring.display(), missing.join(", "));
+            return Err(format!(
+                "{ring} lacks the keys {missing}, which the snapshot needs; use a newer copy of the key ring"
+            ));
+        }
+        let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
+        Ok(Backup { state, servers, keys })
+    }
+}
+
+/// The facts about a new cluster and its first server.
+pub(crate) struct Founding<'a> {
+    pub(crate) data_dir: &'a Path,
+    pub(crate) name: &'a str,
+    pub(crate) region: &'a str,
+    /// The server's RPC address.
+    pub(crate) address: &'a str,
+    /// The hosts at which the server is reached.
+    pub(crate) hosts: &'a [String],
+    /// The name of the administrator's profile.
+    pub(crate) administrator: &'a str,
+    /// The lifetime of certificates in seconds, unless the default or that of the backup is wanted.
+    pub(crate) lifetime_secs: Option<i64>,
+    pub(crate) backup: Option<Backup>,
+}
+
+/// The credentials of a new cluster.
+pub(crate) struct Founded {
+    pub(crate) server: Credentials,
+    /// The administrator's enrolment, and the secret of its management token.
+    pub(crate) administrator: (Credentials, String),
+    /// Two tokens for one server each, and one for any number of agents.
+    pub(crate) join_tokens: Vec<JoinToken>,
+}
+
+/// A state to which commands are applied directly.
+struct Builder {
+    state: State,
+    now: WallTime,
+    cipher: VariableCipher,
+}
+
+impl Builder {
+    fn apply(&mut self, command: Command) -> Result<(), String> {
+        let encrypt = |digest: &str, secret: &str| self.cipher.encrypt_secret(digest, secret.as_bytes()).ok();
+        let command = with_digests(command, Source::Caller, encrypt);
+        let entry = Entry { time_unix_nanos: self.now.unix_nanos(), session: None, command };
+        match self.state.apply(Index(self.state.index().0 + 1), TERM, &entry).result {
+            ApplyResult::Refused(why) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// Enrols a new key, and gives it a certificate.
+    fn enrol(
+        &mut self,
+        (row, token): (Enrolment, Option<AclToken>),
+        founding: &Founding<'_>,
+        keyring: &Keyring,
+    ) -> Result<Credentials, String> {
+        let record = Record::new(row.role, &row.name, founding.region, &[founding.address.to_owned()]);
+        let mut held = Credentials { record, key: new_key()?, ..Credentials::default() };
+        let id = held.id()?;
+        self.apply(Command::Enrol { enrolment: Box::new(Enrolment { id: id.clone(), ..row }), token })?;
+        sign(&mut held, founding.hosts, &self.state, keyring)?;
+        let (expires, generation) = (held.validity().ends, held.record.generation);
+        self.apply(Command::EnrolmentRenew(Renewal { id, expires, generation, ..Renewal::default() }))?;
+        Ok(held)
+    }
+}
+
+/// Creates the cluster in a data directory that holds no server's data.
+///
+/// # Errors
+/// A file cannot be written, or the backup cannot be used. The message names the cause.
+pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
+    let (now, data_dir) = (clock::wall(), founding.data_dir);
+    let server_id = DataFolder::open(data_dir)?.server_id()?;
+    let mut dir = DataDir::open(data_dir)?;
+    let keyring = Keyring::new(data_dir);
+    let mut state = State::new();
+    if let Some(backup) = founding.backup.take() {
+        backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
+        let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
+        state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
+    }
+    let signer = keyring.load_or_make(state.signing_keys().last().map(|key| key.key_id.as_str()))?;
+    let mut new = Builder { state, now, cipher: keyring.cipher(signer.key_id())? };
+    if !new.state.stores_digests() {
+        new.apply(Command::SecretsConvert)?;
+    }
+    if !new.state.is_key_listed(signer.key_id()) {
+        let (key_id, public_key) = (signer.key_id().to_owned(), signer.public_key().to_vec());
+        new.apply(Command::SigningKeyAdd { key_id, public_key, create_time: now.unix_nanos() })?;
+    }
+    let kept = new.state.authorities().map(|present| present.lifetime_secs);
+    let lifetime = founding.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
+    if kept != Some(lifetime) {
+        let replaced = kept.map(|_| signing_authority(&new.state, &keyring)).transpose()?;
+        let authority = new_authority(replaced.as_ref(), lifetime, now.unix_seconds(), entropy::number()?)?;
+        new.apply(Command::AuthorityReplace(authority))?;
+    }
+
+    let (role, name) = (EnrolledRole::Server, founding.name.to_owned());
+    let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };
+    let server = new.enrol((row, None), &founding, &keyring)?;
+    let administrator = enrol_administrator(&mut new, &founding, &keyring)?;
+    let roles = [EnrolledRole::Server, EnrolledRole::Server, EnrolledRole::Agent];
+    let join_tokens =
+        roles.into_iter().map(|role| add_join_token(&mut new, role, &server)).collect::<Result<_, _>>()?;
+
+    let index = new.state.index();
+    cluster_file::keep(data_dir, &ClusterFile { cluster_id: entropy::uuid()?, ..ClusterFile::default() })?;
+    let hard_state = Some(HardState { term: TERM, commit: index, ..HardState::default() });
+    let persisted = dir.log.persist(&Persist { ticket: 0, entries: Vec::new(), hard_state });
+    persisted.map_err(|error| unusable("writing the log in", data_dir, &std::io::Error::other(error.to_string())))?;
+    let meta = SnapshotMeta { index, term: TERM, voters: vec![replica_id(&server_id)], ..SnapshotMeta::default() };
+    dir.snapshots.write(&meta, &new.state)?;
+    Ok(Founded { server, administrator, join_tokens })
+}
+
+fn enrol_administrator(
+    new: &mut Builder,
+    founding: &Founding<'_>,
+    keyring: &Keyring,
+) -> Result<(Credentials, String), String> {
+    let (name, secret) = (founding.administrator.to_owned(), entropy::secret_uuid()?);
+    let token = AclToken {
+        accessor_id: entropy::secret_uuid()?,
+        secret_id: secret.clone(),
+        name: format!("{} {name}", EnrolledRole::Profile.word()),
+        kind: "management".to_owned(),
+        create_time: go_time(new.now.unix_nanos()),
+        ..AclToken::default()
+    };
+    let row = Enrolment { name, accessor_id: token.accessor_id.clone(), ..Enrolment::default() };
+    let is_first = new.state.acl_bootstrap_index().0 == 0;
+    if is_first {
+        new.apply(Command::AclBootstrap { token: Box::new(token.clone()), reset_index: 0 })?;
+    }
+    Ok((new.enrol((row, (!is_first).then_some(token)), founding, keyring)?, secret))
+}
+
+fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -> Result<JoinToken, String> {
+    let (region, servers) = (server.record.region.clone(), server.record.servers.clone());
+    let (authority, _) = inspect_first(&server.authorities)?;
+    let token = JoinToken { role, region, servers, authority, secret: entropy::bytes()? };
+    let is_reusable = role == EnrolledRole::Agent;
+    let policy = is_reusable.then(|| agent_policy("default", &[], "default")).transpose()?;
+    let record = JoinTokenRecord {
+        digest: token.digest(),
+        role,
+        is_reusable,
+        policy: policy.as_ref().map(|policy| policy.name.clone()).unwrap_or_default(),
+        expires: new.now.unix_seconds() + JOIN_TOKEN_SECS,
+        ..JoinTokenRecord::default()
+    };
+    new.apply(Command::JoinTokenAdd { token: record, policy }).map(|()| token)
+}

@@ -1,0 +1,160 @@
+//! Drives the renewal of this process's certificate, and guards a server against callers that enrol or were revoked.
+
+use std::collections::BTreeSet;
+
+use log::Level;
+
+use crate::api::auth::certificates::Role;
+use crate::base::host::split_address;
+use crate::base::id::ConnId;
+use crate::base::time::{Instant, format_rfc3339};
+use crate::conn::report::Cause;
+use crate::conn::{Answer, Protocol, RpcCall};
+use crate::server::Server;
+use crate::server::conns::ConnOrigin;
+use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::context;
+use crate::server::enrolment::is_revoked;
+use crate::server::enrolment::renewal::{ClusterView, Source};
+use crate::server::io::{Output, RenewalError, RenewalOrder, Renewed};
+use crate::wire::class::PERMISSION_DENIED;
+use crate::wire::enrolment::{ENROL, RENEW};
+use crate::wire::entry::Command;
+use crate::wire::first_byte::FirstByte;
+use crate::wire::patch::text_at;
+
+impl Server {
+    /// Starts a renewal if there is a reason for one.
+    pub(super) fn drive_renewal(&mut self, now: Instant) {
+        let Some(mut view) = self.enrolled.is_some().then(|| self.cluster_view(now)) else { return };
+        let Some(renewer) = self.enrolled.as_mut().map(|enrolled| &mut enrolled.renewer) else { return };
+        let Some(source) = renewer.step(now, self.ctx.wall, &view) else { return };
+        let settings = &self.settings;
+        // The handshakes of a fleet are spread over the servers.
+        let first = settings.seed.checked_rem(view.servers.len() as u64).unwrap_or(0);
+        view.servers.rotate_left(usize::try_from(first).unwrap_or(0));
+        let known = [&view.servers, &renewer.held.servers, settings.relay_servers(), &settings.join];
+        let mut seen = BTreeSet::new();
+        let mut servers: Vec<String> = known.into_iter().flatten().cloned().collect();
+        // A server that is cut off would give itself the same CA again.
+        seen.extend(view.is_cut_off.then(|| settings.advertise_rpc.clone()));
+        servers.retain(|address| seen.insert(address.clone()));
+        let mut order = RenewalOrder { servers, server_id: String::new(), hosts: Vec::new(), own_state: None };
+        if self.relay.is_none() {
+            let advertised = [&settings.advertise_rpc, &settings.advertise_http];
+            let hosts = advertised.into_iter().filter_map(|address| Some(split_address(address).ok()?.0));
+            order.hosts = hosts.chain([settings.name.as_str()]).map(str::to_owned).collect();
+            order.server_id.clone_from(&settings.server_id);
+            order.own_state = (source == Source::OwnState).then(|| self.current_state.load_full());
+        }
+        self.outputs.output(Output::Renew(Box::new(order)));
+    }
+
+    fn cluster_view(&mut self, now: Instant) -> ClusterView {
+        let mut view = if let Some(relay) = &self.relay {
+            let is_cut_off = !relay.discovery.reaches_a_server(&self.forwarding.servers);
+            let has_leader = !is_cut_off && !relay.discovery.lacks_leader();
+            ClusterView {
+                generation: relay.discovery.generation,
+                servers: relay.discovery.addresses(),
+                has_leader,
+                is_cut_off,
+            }
+        } else {
+            let cx = context!(self, now);
+            let has_leader = cx.leader.serves() || self.peers.is_linked_to_leader(cx);
+            let members = self.ctx.servers.iter().filter(|server| server.is_member && !server.rpc_addr.is_empty());
+            ClusterView {
+                generation: self.current_state.load().authorities().map_or(0, |present| present.generation),
+                servers: members.map(|server| server.rpc_addr.clone()).collect(),
+                has_leader,
+                is_cut_off: !has_leader,
+            }
+        };
+        view.servers.sort();
+        view
+    }
+
+    /// Puts a new certificate to use. Open connections stay, unless the CA has changed.
+    pub(super) fn on_renewed(&mut self, now: Instant, result: Result<Renewed, RenewalError>) {
+        let Some(renewer) = self.enrolled.as_mut().map(|enrolled| &mut enrolled.renewer) else { return };
+        let renewed = match result {
+            Ok(renewed) => renewed,
+            Err(error) => {
+                let level = if renewer.on_failed(now, self.ctx.wall, &error) { Level::Warn } else { Level::Debug };
+                return self
+                    .outputs
+                    .log(level, format!("certificate not renewed, trying again: error={:?}", error.text));
+            }
+        };
+        let expires = format_rfc3339(renewed.held.validity.ends, 0);
+        self.outputs.log(Level::Info, format!("certificate renewed: expires={expires}"));
+        let has_new_authority = renewed.held.generation != renewer.held.generation;
+        renewer.on_renewed(now, self.ctx.wall, renewed.held, renewed.is_recorded);
+        (self.settings.rpc_security, self.settings.http_security) = (renewed.rpc_security, renewed.http_security);
+        self.settings.dial_tls = renewed.dial_tls;
+        if renewed.drops_authority {
+            self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, false);
+        }
+        // Connections with certificates of the old CA end gracefully now, rather than abruptly when that is dropped.
+        for id in self.conns.conn_ids().into_iter().filter(|_| has_new_authority) {
+            let is_link =
+                self.conns.table.get(id).is_some_and(|(conn, _)| conn.protocol() == Protocol::Rpc(FirstByte::Raft));
+            if is_link || !matches!(self.conns.via(id), Some(ConnOrigin::Accepted(_))) {
+                self.conns.with(now, id, |now, conn| conn.drain(now));
+            }
+        }
+    }
+
+    /// Takes a step of the scan of enrolments, if this server leads.
+    pub(super) fn scan_enrolments(&mut self) {
+        let Some(enrolled) = &mut self.enrolled else { return };
+        if !self.leader.serves() {
+            return enrolled.scan = Default::default();
+        }
+        let node_ids = enrolled.scan.step(&self.current_state.load(), self.ctx.wall);
+        if !node_ids.is_empty() {
+            self.writes.propose_own(Command::NodeDeregister { node_ids }, OwnProposal::Other);
+        }
+    }
+
+    /// Returns whether a call to an enrolled server may go on. If not, the call is answered.
+    pub(super) fn guard_enrolment(&mut self, now: Instant, id: ConnId, call: &RpcCall) -> bool {
+        let Some(enrolled) = &mut self.enrolled else { return true };
+        let is_enrolling = self.conns.table.get(id).is_some_and(|(conn, _)| conn.is_enrolling());
+        let Some(caller) = self.conns.caller_of(id) else { return false };
+        let refusal = if call.method == ENROL || call.method == RENEW {
+            // A server has counted the calls that it forwards.
+            let is_server = Role::of(&caller, &self.settings.region) == Role::Server;
+            let is_known = |id: &&str| call.method == RENEW && self.current_state.load().enrolment_in_force(id).is_ok();
+            if is_server || enrolled.admit(now, caller.peer.ip(), text_at(&call.body, &["ID"]).filter(is_known)) {
+                return true;
+            }
+            let fields = format_args!(" error=\"too many calls to enrol or renew\"");
+            self.outputs.refuse_client(now, caller.peer, Cause::OverLimit, ENROL, fields);
+            "server is overloaded: this address enrols or renews too often; try again shortly"
+        } else if is_enrolling {
+            let fields = format_args!(" error=\"a connection without a certificate is only for enrolment\"");
+            self.outputs.refuse_client(now, caller.peer, Cause::Certificate, ENROL, fields);
+            PERMISSION_DENIED
+        } else {
+            return true;
+        };
+        self.conns
+            .with(now, id, |now, c| c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(refusal)));
+        false
+    }
+
+    /// Closes those of these connections whose peer's enrolment is revoked.
+    pub(super) fn close_revoked(&mut self, now: Instant, ids: &[ConnId]) {
+        let state = self.current_state.load();
+        for id in ids {
+            let Some(caller) = self.conns.caller_of(*id) else { continue };
+            if is_revoked(&state, caller.tls_names.as_deref().unwrap_or_default()) {
+                let fields = format_args!(" error=\"its enrolment is revoked\"");
+                self.outputs.refuse_client(now, caller.peer, Cause::Certificate, "revoked", fields);
+                self.conns.with(now, *id, |now, conn| conn.close(now));
+            }
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Decides when an enrolled process renews its certificate.
+//!
+//! It does so when the certificate is due, when the CA or the set of servers has changed, and when it is cut off, since
+//! the cause may be a CA that it has missed. It also asks the leader once after every start and every certificate that
+//! it got elsewhere, so that the cluster's record is current and a revoked machine learns of that.
+
+use std::time::Duration;
+
+use crate::base::backoff::Backoff;
+use crate::base::health::Condition;
+use crate::base::rng::Rng;
+use crate::base::time::{Instant, WallTime};
+use crate::server::io::{HeldCertificate, RenewalError, RenewalErrorKind};
+
+/// Bounds of the delay between two attempts. Short-lived certificates lower the upper one.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Upper bound of that delay after the leader has refused the key.
+const REFUSED_RETRY_MAX: Duration = Duration::from_secs(600);
+/// Time without contact after which the process asks whether its certificate is the cause.
+const CUT_OFF: Duration = Duration::from_secs(5);
+/// The times over which the agents of a fleet spread their renewals after a change of the CA, and of the servers.
+const NEW_AUTHORITY_SPREAD: Duration = Duration::from_secs(5);
+const NEW_SERVERS_SPREAD: Duration = Duration::from_secs(30);
+/// Longest sleep, which bounds the effect of a change of the wall clock.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
+
+/// The cluster as this process sees it.
+#[derive(Clone, Debug, Default)]
+pub(in crate::server) struct ClusterView {
+    /// Generation of the CA; 0 if unknown.
+    pub(in crate::server) generation: u64,
+    /// RPC addresses of the members, sorted.
+    pub(in crate::server) servers: Vec<String>,
+    pub(in crate::server) has_leader: bool,
+    /// Whether a server reaches no leader, or an agent no server.
+    pub(in crate::server) is_cut_off: bool,
+}
+
+/// The source of a new certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Source {
+    /// The CA in this server's own state, which needs no other machine.
+    OwnState,
+    Servers,
+}
+
+/// The state machine of renewal.
+#[derive(Debug)]
+pub(in crate::server) struct Renewer {
+    pub(in crate::server) held: HeldCertificate,
+    is_server: bool,
+    rng: Rng,
+    /// Chooses this process's time within the period for renewals.
+    jitter: u64,
+    /// Whether the leader has issued the certificate to this process.
+    is_recorded: bool,
+    is_in_flight: bool,
+    backoff: Backoff,
+    /// Earliest time of the next attempt.
+    retry_at: Instant,
+    /// The times of the renewals for a new CA, for new servers, and for being cut off, while each of these holds.
+    planned: [Option<Instant>; 3],
+    next: Option<Instant>,
+    /// The error of the last attempt, while there is a reason for another.
+    error: Option<RenewalErrorKind>,
+}
+
+impl Renewer {
+    pub(super) fn new(held: HeldCertificate, seed: u64, is_server: bool) -> Renewer {
+        Renewer {
+            held,
+            is_server,
+            rng: Rng::from_seed(!seed),
+            jitter: seed,
+            is_recorded: false,
+            is_in_flight: false,
+            backoff: Backoff::default(),
+            retry_at: Instant::ZERO,
+            planned: [None; 3],
+            next: Some(Instant::ZERO),
+            error: None,
+        }
+    }
+
+    /// Returns the time at which [`Renewer::step`] must next be called.
+    pub(in crate::server) fn next(&self) -> Option<Instant> {
+        self.next
+    }
+
+    /// Returns the source to get a certificate from, if an attempt is to start now.
+    pub(in crate::server) fn step(&mut self, now: Instant, wall: WallTime, view: &ClusterView) -> Option<Source> {
+        self.next = None;
+        if self.is_in_flight {
+            return None;
+        }
+        let has_new_authority = view.generation > self.held.generation;
+        let has_new_servers = view.has_leader && !view.servers.is_empty() && view.servers != self.held.servers;
+        let mut spread = |over| if self.is_server { Duration::ZERO } else { self.rng.jitter(over) };
+        let delays = [
+            has_new_authority.then(|| spread(NEW_AUTHORITY_SPREAD)),
+            has_new_servers.then(|| spread(NEW_SERVERS_SPREAD)),
+            view.is_cut_off.then_some(CUT_OFF),
+        ];
+        for (planned, delay) in self.planned.iter_mut().zip(delays) {
+            *planned = delay.map(|delay| planned.unwrap_or(now + delay));
+        }
+        let (validity, seconds) = (self.held.validity, wall.unix_seconds());
+        let is_due = validity.is_due(seconds, self.jitter);
+        let left = if is_due { 0 } else { (validity.renewal_time(self.jitter) - seconds).unsigned_abs() };
+        let check_in = (!self.is_recorded && view.has_leader).then_some(now);
+        let due_at = now + Duration::from_secs(left).min(SLEEP_MAX);
+        let wanted_at = self.planned.into_iter().flatten().chain(check_in).fold(due_at, Instant::min);
+        if wanted_at > now {
+            (self.backoff, self.error) = (Backoff::default(), None);
+            self.retry_at = self.retry_at.min(now + RETRY_MIN);
+        }
+        let start_at = wanted_at.max(self.retry_at);
+        if start_at > now {
+            self.next = Some(start_at);
+            return None;
+        }
+        self.is_in_flight = true;
+        // A state that is older than the certificate has a CA that may no longer be trusted.
+        let can_sign = self.is_server && view.generation >= self.held.generation;
+        Some(if can_sign && (is_due || has_new_authority) { Source::OwnState } else { Source::Servers })
+    }
+
+    /// Records a new certificate. If it is due already, this machine's clock differs from the issuer's.
+    pub(in crate::server) fn on_renewed(
+        &mut self,
+        now: Instant,
+        wall: WallTime,
+        held: HeldCertificate,
+        is_recorded: bool,
+    ) {
+        let error = held.validity.is_due(wall.unix_seconds(), 0).then_some(RenewalErrorKind::Clock);
+        (self.held, self.is_recorded, self.error) = (held, is_recorded, error);
+        self.end_attempt(now);
+    }
+
+    /// Records a failed attempt. Returns whether the error is new, and more than an outage that others report.
+    pub(in crate::server) fn on_failed(&mut self, now: Instant, wall: WallTime, error: &RenewalError) -> bool {
+        let matters = error.kind != RenewalErrorKind::Unreachable || self.held.validity.is_due(wall.unix_seconds(), 0);
+        let former = std::mem::replace(&mut self.error, matters.then_some(error.kind));
+        self.end_attempt(now);
+        matters && former != self.error
+    }
+
+    fn end_attempt(&mut self, now: Instant) {
+        let longest = match self.error {
+            Some(RenewalErrorKind::NotEnrolled) => REFUSED_RETRY_MAX,
+            _ => (Duration::from_secs(self.held.validity.seconds().unsigned_abs()) / 20).clamp(RETRY_MIN, RETRY_MAX),
+        };
+        self.retry_at = now + self.backoff.next_delay(RETRY_MIN..=longest, &mut self.rng);
+        (self.is_in_flight, self.next) = (false, Some(now));
+    }
+
+    /// Returns the condition of a machine that cannot return without an operator.
+    pub(in crate::server) fn condition(&self) -> Option<Condition> {
+        let cause = match self.error? {
+            RenewalErrorKind::NotEnrolled => "the cluster has revoked this machine's enrolment, or does not know it",
+            RenewalErrorKind::Untrusted => "no server has a certificate from a CA that this machine trusts",
+            RenewalErrorKind::Clock => {
+                let cause = "the servers' certificates, or new ones from them, are not valid by this machine's clock";
+                return Some(Condition::degraded("certificate_clock", cause, "set the clock here or on the servers"));
+            }
+            _ => return None,
+        };
+        Some(Condition::degraded("enrolment_refused", cause, "run \"holdfast join --reset\" with a new join token"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::certificate::Validity;
+
+    const DAY: i64 = 86_400;
+
+    fn held(begins: i64, generation: u64) -> HeldCertificate {
+        HeldCertificate {
+            validity: Validity { begins, ends: begins + 90 * DAY },
+            generation,
+            servers: vec!["a:1".into()],
+        }
+    }
+
+    fn calm() -> ClusterView {
+        ClusterView { generation: 5, servers: vec!["a:1".into()], has_leader: true, is_cut_off: false }
+    }
+
+    fn at(seconds: i64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds.unsigned_abs())
+    }
+
+    fn wall(seconds: i64) -> WallTime {
+        WallTime::from_unix_nanos(seconds * 1_000_000_000)
+    }
+
+    /// Follows the deadlines from `from` on, and returns the time and the source of the next attempt.
+    fn attempt(renewer: &mut Renewer, from: i64, view: &ClusterView) -> (i64, Source) {
+        let mut now = at(from);
+        loop {
+            let wall = WallTime::from_unix_nanos(i64::try_from(now.as_nanos()).unwrap());
+            if let Some(source) = renewer.step(now, wall, view) {
+                return (wall.unix_seconds(), source);
+            }
+            assert!(renewer.next().unwrap() > now);
+            now = renewer.next().unwrap();
+        }
+    }
+
+    fn checked_in(seed: u64, is_server: bool) -> Renewer {
+        let mut renewer = Renewer::new(held(0, 5), seed, is_server);
+        assert_eq!(attempt(&mut renewer, 0, &calm()), (0, Source::Servers));
+        renewer.on_renewed(at(0), wall(0), held(0, 5), true);
+        renewer
+    }
+
+    #[test]
+    fn a_fleet_renews_spread_before_two_thirds_of_the_lifetime() {
+        let days = [0, 100_000, 250_000].map(|seed| attempt(&mut checked_in(seed, false), 1, &calm()).0 / DAY);
+        assert_eq!(days, [60, 58, 57]);
+    }
+
+    #[test]
+    fn an_expired_server_signs_at_once_and_asks_the_leader_once_there_is_one() {
+        let alone = ClusterView { has_leader: false, ..calm() };
+        let mut renewer = Renewer::new(held(0, 5), 0, true);
+        assert_eq!(attempt(&mut renewer, 100 * DAY, &alone), (100 * DAY, Source::OwnState));
+        renewer.on_renewed(at(100 * DAY), wall(100 * DAY), held(100 * DAY, 5), false);
+        assert_eq!(attempt(&mut renewer, 100 * DAY + 9, &calm()), (100 * DAY + 9, Source::Servers));
+        let behind = ClusterView { generation: 4, ..alone };
+        assert_eq!(attempt(&mut Renewer::new(held(0, 5), 0, true), 100 * DAY, &behind).1, Source::Servers);
+    }
+
+    #[test]
+    fn a_new_ca_new_servers_and_a_lost_connection_each_cause_a_renewal() {
+        let views = [
+            (ClusterView { generation: 6, ..calm() }, 10..=15),
+            (ClusterView { servers: vec!["b:1".into()], ..calm() }, 10..=40),
+            (ClusterView { is_cut_off: true, ..calm() }, 15..=15),
+        ];
+        for (view, times) in views {
+            assert!(times.contains(&attempt(&mut checked_in(1, false), 10, &view).0), "{view:?}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_is_blamed_on_the_clock() {
+        let mut renewer = checked_in(1, false);
+        renewer.on_renewed(at(1), wall(1), held(DAY, 5), true);
+        assert_eq!(renewer.condition().unwrap().name, "certificate_clock");
+    }
+
+    #[test]
+    fn a_refused_machine_says_so_and_asks_seldom() {
+        let (mut renewer, view) = (checked_in(1, false), ClusterView { is_cut_off: true, ..calm() });
+        let error = RenewalError { kind: RenewalErrorKind::NotEnrolled, text: String::new() };
+        let (mut now, mut lines) = (0, 0);
+        for _ in 0..20 {
+            now = attempt(&mut renewer, now + 1, &view).0;
+            lines += usize::from(renewer.on_failed(at(now), wall(0), &error));
+        }
+        assert_eq!((now > 2000, lines, renewer.condition().unwrap().name), (true, 1, "enrolment_refused"));
+    }
+}

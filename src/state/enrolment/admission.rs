@@ -1,0 +1,211 @@
+//! The rules for new enrolments, and for what a certificate of an enrolment may be used as.
+
+use std::sync::Arc;
+
+use crate::state::node::{Node, NodeStatus};
+use crate::state::table::EntryPosition;
+use crate::state::{Applied, State, refused};
+use crate::wire::body::acl::AclToken;
+use crate::wire::class::NOT_ENROLLED;
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
+
+use super::{absorb, seconds};
+
+/// Number of enrolments in force from which agents are refused. Twice as many rows, revoked ones included, do the same.
+const ENROLMENTS_MAX: usize = 200_000;
+/// Time for which an agent's name is reserved before its node has registered, in seconds.
+const NAME_RESERVED: i64 = 600;
+/// The end of the common name of an enrolment's certificates.
+const NAME_SUFFIX: &str = ".holdfast";
+
+const NEW_TOKEN: &str = "get a new one from \"holdfast join-token\" on a server";
+
+/// Returns the common name of an enrolment's certificates. It has no text that the holder has chosen.
+pub(crate) fn common_name(row: &Enrolment) -> String {
+    format!("{}.{}{NAME_SUFFIX}", row.id, row.role.word())
+}
+
+/// Whether a join token can be used, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JoinTokenStatus {
+    Valid,
+    Used,
+    Expired,
+    Revoked,
+}
+
+impl JoinTokenStatus {
+    pub(crate) fn of(token: &JoinTokenRecord, now: i64) -> JoinTokenStatus {
+        if token.uses > 0 && !token.is_reusable {
+            JoinTokenStatus::Used
+        } else if token.is_revoked {
+            JoinTokenStatus::Revoked
+        } else if now >= token.expires {
+            JoinTokenStatus::Expired
+        } else {
+            JoinTokenStatus::Valid
+        }
+    }
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            JoinTokenStatus::Valid => "valid",
+            JoinTokenStatus::Used => "used",
+            JoinTokenStatus::Expired => "expired",
+            JoinTokenStatus::Revoked => "revoked",
+        }
+    }
+
+    /// Returns the error for the user of a token with this status; `None` stands for an unknown token.
+    pub(crate) fn refusal(status: Option<JoinTokenStatus>) -> Option<String> {
+        let fault = match status {
+            Some(JoinTokenStatus::Valid) => return None,
+            Some(JoinTokenStatus::Used) => "has been used, and is good for one machine only",
+            Some(JoinTokenStatus::Expired) => "has expired",
+            Some(JoinTokenStatus::Revoked) => "has been revoked",
+            None => "is unknown to this cluster",
+        };
+        Some(format!("the join token {fault}; {NEW_TOKEN}"))
+    }
+}
+
+impl State {
+    /// Returns the enrolment with this ID, if it may have a certificate.
+    ///
+    /// # Errors
+    /// The enrolment is unknown or revoked.
+    pub(crate) fn enrolment_in_force(&self, id: &str) -> Result<&Enrolment, String> {
+        match self.enrolment(id) {
+            Some(row) if row.revoked_at.is_none() => Ok(row),
+            Some(_) => Err(format!("{NOT_ENROLLED}: the enrolment of this key has been revoked")),
+            None => Err(format!("{NOT_ENROLLED}: the cluster does not know this key")),
+        }
+    }
+
+    /// Returns the enrolment that a certificate was issued to, given its names. The common name is the first.
+    pub(crate) fn enrolment_named(&self, names: &[String]) -> Option<&Enrolment> {
+        self.enrolment(names.first()?.strip_suffix(NAME_SUFFIX)?.split_once('.')?.0)
+    }
+
+    /// Whether an enrolment is in force, and is that of an agent whose node is not down.
+    pub(crate) fn is_running_agent(&self, row: &Enrolment) -> bool {
+        let is_up = || self.node(&row.machine_id).is_some_and(|node| node.status != NodeStatus::Down);
+        row.role == EnrolledRole::Agent && row.revoked_at.is_none() && is_up()
+    }
+
+    /// Whether an enrolment is that of a revoked agent whose node exists, as it does after an older snapshot is restored.
+    pub(crate) fn has_revoked_node(&self, row: &Enrolment) -> bool {
+        row.role == EnrolledRole::Agent && row.revoked_at.is_some() && self.node(&row.machine_id).is_some()
+    }
+
+    /// Checks that the holder of a certificate may register a node with this ID and name. Only agents are limited.
+    ///
+    /// # Errors
+    /// The certificate is bound to another node, or the name is that of another live node.
+    pub(crate) fn check_node_binding(&self, names: &[String], node_id: &str, name: &str) -> Result<(), String> {
+        let role = names.first().and_then(|first| first.strip_suffix(NAME_SUFFIX)?.split_once('.'));
+        let Some((id, _)) = role.filter(|(_, role)| *role == EnrolledRole::Agent.word()) else { return Ok(()) };
+        let row = self.enrolment_in_force(id)?;
+        if row.machine_id != node_id {
+            return Err(format!(
+                "the certificate is bound to node {}; if this machine is a copy of that one, run \"holdfast join\" with \
+                 a new token",
+                row.machine_id
+            ));
+        }
+        if self.node(node_id).is_some_and(|node| *node.name == *name) {
+            return Ok(());
+        }
+        self.check_name_is_free(node_id, name, row.name == name)
+    }
+
+    /// Checks that no other node has a name. With `may_succeed`, a node that is down does not count.
+    fn check_name_is_free(&self, node_id: &str, name: &str, may_succeed: bool) -> Result<(), String> {
+        let is_rival = |node: &&Arc<Node>| {
+            node.name.eq_ignore_ascii_case(name)
+                && *node.id != *node_id
+                && !(may_succeed && node.status == NodeStatus::Down)
+        };
+        self.nodes_from("").find(is_rival).map_or(Ok(()), |_| Err(name_is_taken(name)))
+    }
+
+    /// Checks an enrolment of a key that is not enrolled yet. The handler and the command both do.
+    ///
+    /// # Errors
+    /// The reason why it is refused, with the remedy.
+    pub(crate) fn check_new_enrolment(&self, new: &Enrolment, now: i64) -> Result<(), String> {
+        if !new.join_token.is_empty() {
+            let token = self.enrolments.join_tokens.row(&new.join_token);
+            JoinTokenStatus::refusal(token.map(|token| JoinTokenStatus::of(token, now))).map_or(Ok(()), Err)?;
+        }
+        if new.role != EnrolledRole::Agent {
+            return Ok(());
+        }
+        let (rows, in_force) =
+            (self.enrolments.rows.len(), || self.enrolments().filter(|row| row.revoked_at.is_none()));
+        if rows >= 2 * ENROLMENTS_MAX || (rows >= ENROLMENTS_MAX && in_force().count() >= ENROLMENTS_MAX) {
+            return Err("the cluster has too many enrolments; revoke those of machines that are gone".to_owned());
+        }
+        let is_held = self.node(&new.machine_id).is_some_and(|node| *node.secret_id != *new.node_digest);
+        let former = self.agent_of(&new.machine_id).filter(|row| row.revoked_at.is_none());
+        if is_held || former.is_some_and(|row| row.node_digest != new.node_digest) {
+            return Err(format!("the node ID {} belongs to another machine", new.machine_id));
+        }
+        if let Some(Enrolment { name, .. }) = former.filter(|row| self.is_running_agent(row)) {
+            return Err(format!(
+                "this is the node of the running agent {name}; on a copy of that machine, add --reset and another \
+                 --name; otherwise stop the agent, and wait until its node is down"
+            ));
+        }
+        let is_starting = |row: &Enrolment| {
+            row.role == EnrolledRole::Agent
+                && row.revoked_at.is_none()
+                && row.name.eq_ignore_ascii_case(&new.name)
+                && row.machine_id != new.machine_id
+                && now < row.enrolled_at + NAME_RESERVED
+                && self.node(&row.machine_id).is_none()
+        };
+        if self.enrolments().any(is_starting) {
+            return Err(name_is_taken(&new.name));
+        }
+        self.check_name_is_free(&new.machine_id, &new.name, true)
+    }
+
+    /// Returns the enrolment that is bound to a node. There is at most one.
+    fn agent_of(&self, node_id: &str) -> Option<&Enrolment> {
+        self.enrolments().find(|row| row.role == EnrolledRole::Agent && row.machine_id == node_id)
+    }
+
+    /// Applies `Enrol`. A repetition changes nothing. A new key replaces the one that an agent's node, or a server of
+    /// that name, had before.
+    pub(in crate::state) fn enrol(&mut self, at: EntryPosition, new: &Enrolment, token: Option<&AclToken>) -> Applied {
+        if self.enrolment(&new.id).is_some() {
+            return self.enrolment_in_force(&new.id).map_or_else(refused, |_| Applied::default());
+        }
+        if let Err(why) = self.check_new_enrolment(new, seconds(at)) {
+            return refused(why);
+        }
+        let mut applied = self.acl.upsert_tokens(at, token.map_or(&[], std::slice::from_ref));
+        if applied.result.is_refusal() {
+            return applied;
+        }
+        let is_namesake = |row: &&Enrolment| row.role == new.role && row.revoked_at.is_none() && row.name == new.name;
+        let former = match new.role {
+            EnrolledRole::Agent => self.agent_of(&new.machine_id),
+            EnrolledRole::Server => self.enrolments().find(is_namesake),
+            EnrolledRole::Profile => None,
+        };
+        if let Some(former) = former.cloned() {
+            absorb(&mut applied, self.end_enrolment(at, &Enrolment { machine_id: String::new(), ..former }));
+        }
+        if let Some(used) = self.enrolments.join_tokens.row(&new.join_token).map(Arc::as_ref) {
+            self.enrolments.put_join_token(at.index, JoinTokenRecord { uses: used.uses + 1, ..used.clone() });
+        }
+        self.enrolments.put(at.index, Enrolment { enrolled_at: seconds(at), ..new.clone() });
+        applied
+    }
+}
+
+fn name_is_taken(name: &str) -> String {
+    format!("another node is called {name:?} already; choose another name with --name, or revoke that node's enrolment")
+}

@@ -1,0 +1,167 @@
+//! Bodies of the methods for enrolments, join tokens and the cluster's own CA. Times are in seconds since the Unix
+//! epoch, and certificates are PEM.
+
+use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
+use crate::wire::body::status::ServersResponse;
+use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::msgpack::Bytes;
+use crate::wire_structs;
+
+/// The two methods that a caller without a certificate may call.
+pub(crate) const ENROL: &str = "Holdfast.Enrol";
+pub(crate) const RENEW: &str = "Holdfast.EnrolmentRenew";
+
+wire_structs! {
+    /// Argument of Holdfast.Enrol.
+    pub struct EnrolRequest {
+        /// A certificate signing request in DER. Only its key and its signature count.
+        signing_request: Bytes = "SigningRequest",
+        /// Name of the machine or the profile.
+        name: String = "Name",
+        /// The secret of a join token, which decides the role. Without one, the enrolment is a profile's.
+        join_secret: String = "JoinSecret",
+        /// The ID of an agent's node.
+        node_id: String = "NodeID",
+        /// That node's SecretID.
+        node_secret: String = "SecretID",
+        /// The secret for the ACL token of an agent or a profile. The caller chooses it, so that no reply has one.
+        token_secret: String = "TokenSecret",
+        /// For a profile that root on a server makes: a signing request by that server's key, with the new key's ID as
+        /// its common name. It takes the place of a management token.
+        sponsorship: Bytes = "Sponsorship",
+        /// The policies of a profile's token.
+        policies: Vec<String> = "PolicyNames",
+        /// Whether a profile's token is a management token.
+        is_management: bool = "Management",
+        /// The time by the caller's clock.
+        time: i64 = "Time",
+        ..write: WriteRequest,
+    }
+    /// Argument of Holdfast.EnrolmentRenew.
+    pub struct RenewRequest {
+        /// As in [`EnrolRequest`].
+        signing_request: Bytes = "SigningRequest",
+        /// ID of the caller's enrolment, by which the rate of its calls is limited.
+        id: String = "ID",
+        /// Name of the caller's enrolment, for the audit log only.
+        name: String = "Name",
+        /// A server's ID.
+        server_id: String = "ServerID",
+        /// The host names and IP addresses at which a server is reached.
+        hosts: Vec<String> = "Hosts",
+        ..query: QueryOptions,
+    }
+    /// Reply of Holdfast.EnrolmentRenew.
+    pub struct IssuedCertificate {
+        /// The certificate, followed by those that link it to the earlier CAs.
+        chain: String = "Chain",
+        /// The certificates of the CAs to trust.
+        authorities: String = "Authorities",
+        /// Generation of the CA.
+        generation: u64 = "Generation",
+        /// RPC addresses of the servers, sorted.
+        servers: Vec<String> = "Servers",
+        /// The node ID to which an agent's certificate is bound.
+        node_id: String = "NodeID",
+        /// Whether the leader has answered, so that the reply is current and the certificate is recorded.
+        is_from_leader: bool = "FromLeader",
+    }
+    /// Argument of Holdfast.JoinTokenCreate.
+    pub struct JoinTokenRequest {
+        /// SHA-256 of the secret, in hexadecimal digits.
+        digest: String = "Digest",
+        /// The role that the token grants.
+        role: EnrolledRole = "Role",
+        /// Whether more than one agent may use the token.
+        is_reusable: bool = "Reusable",
+        /// Lifetime of the token, in seconds.
+        ttl_secs: i64 = "TTL",
+        /// Patterns of the names of the services that an agent may publish in the request's namespace; empty for all.
+        services: Vec<String> = "Services",
+        ..write: WriteRequest,
+    }
+    /// Argument of Holdfast.JoinTokenRevoke and Holdfast.EnrolmentRevoke.
+    pub struct RevokeRequest {
+        /// The whole ID.
+        id: String = "ID",
+        ..write: WriteRequest,
+    }
+    /// Argument of Holdfast.CARotate and Holdfast.CARetire.
+    pub struct AuthorityRequest {
+        /// New lifetime of certificates, in seconds; 0 keeps the present one. Only a rotation reads it.
+        lifetime_secs: i64 = "Lifetime",
+        ..write: WriteRequest,
+    }
+    /// Reply of Holdfast.CARead.
+    pub struct AuthorityResponse {
+        /// The certificates of the trusted CAs, the present one first.
+        authorities: String = "Authorities",
+        /// Generation of the present CA.
+        generation: u64 = "Generation",
+        /// RPC addresses of the servers, sorted.
+        servers: Vec<String> = "Servers",
+        ..meta: QueryMeta,
+    }
+    /// A join token, as Holdfast.JoinTokenList shows it.
+    pub struct JoinTokenStub {
+        /// The token's ID.
+        id: String = "ID",
+        /// The role that the token grants.
+        role: EnrolledRole = "Role",
+        /// Whether more than one agent may use the token.
+        is_reusable: bool = "Reusable",
+        /// Name of the ACL policy that an agent gets.
+        policy: String = "Policy",
+        /// Time from which the token is refused.
+        expires: i64 = "Expires",
+        /// Number of machines that have used the token.
+        uses: u64 = "Uses",
+        /// `valid`, `used`, `expired` or `revoked`.
+        status: String = "Status",
+    }
+    /// Reply of Holdfast.JoinTokenList.
+    pub struct JoinTokenListResponse {
+        /// The tokens, in the order of their IDs.
+        tokens: Vec<JoinTokenStub> = "Tokens",
+        ..meta: QueryMeta,
+    }
+    /// An enrolment, as Holdfast.EnrolmentList shows it.
+    pub struct EnrolmentStub {
+        /// The enrolment's ID.
+        id: String = "ID",
+        /// The kind of the holder.
+        role: EnrolledRole = "Role",
+        /// The holder's name.
+        name: String = "Name",
+        /// An agent's node ID, or a server's ID.
+        machine_id: String = "MachineID",
+        /// Accessor of the holder's ACL token.
+        accessor_id: String = "AccessorID",
+        /// ID of the join token that was used.
+        join_token: String = "JoinToken",
+        /// Expiry time of a recent certificate; 0 before the first.
+        expires: i64 = "Expires",
+        /// Whether that certificate is from the present CA.
+        has_present_ca: bool = "PresentCA",
+        /// Whether the holder is a server that is a member of the cluster.
+        is_member: bool = "Member",
+        /// Whether the holder is a server that is alive, or an agent whose node is not down.
+        is_running: bool = "Running",
+        /// Whether the enrolment is revoked.
+        is_revoked: bool = "Revoked",
+    }
+    /// Reply of Holdfast.EnrolmentList.
+    pub struct EnrolmentListResponse {
+        /// The enrolments, in the order of their IDs.
+        enrolments: Vec<EnrolmentStub> = "Enrolments",
+        ..meta: QueryMeta,
+    }
+    /// Reply of Holdfast.Servers, with the fields that a cluster with its own CA adds.
+    pub struct EnrolledServers {
+        /// Generation of the CA; 0 from any other cluster.
+        generation: u64 = "CAGeneration",
+        /// RPC addresses of the servers that have a vote.
+        voters: Vec<String> = "Voters",
+        ..table: ServersResponse,
+    }
+}

@@ -1,0 +1,131 @@
+//! Log representation of the cluster's own CA, of join tokens and of enrolments. Times are in seconds since the Unix
+//! epoch, and certificates are PEM.
+
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
+use crate::wire_structs;
+
+/// The kind of an enrolment's holder, which decides the names and uses of its certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EnrolledRole {
+    /// A person or a program that uses the command line.
+    #[default]
+    Profile,
+    /// A node agent.
+    Agent,
+    /// A server.
+    Server,
+}
+
+impl EnrolledRole {
+    /// Returns the role's name, which is also its encoding.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            EnrolledRole::Profile => "profile",
+            EnrolledRole::Agent => "agent",
+            EnrolledRole::Server => "server",
+        }
+    }
+}
+
+impl Msg for EnrolledRole {
+    fn encode(&self, e: &mut Encoder) {
+        e.str(self.word());
+    }
+
+    fn decode(d: &mut Decoder<'_>) -> Result<Self> {
+        let (unknown, word) = (d.error("unknown role of an enrolment"), d.str()?);
+        let all = [EnrolledRole::Profile, EnrolledRole::Agent, EnrolledRole::Server];
+        all.into_iter().find(|role| role.word() == word).ok_or(unknown)
+    }
+}
+
+wire_structs! {
+    /// A CA that replaces the cluster's present one, or is its first.
+    #[non_exhaustive]
+    pub struct NewAuthority {
+        /// The self-signed certificate.
+        certificate: String = "c",
+        /// The same name and key, signed by the CA that is replaced; empty for the first.
+        cross_certificate: String = "x",
+        /// The private key. The log has its digest instead.
+        key: String = "k",
+        /// Lifetime of the certificates that the CA issues, in seconds.
+        lifetime_secs: i64 = "l",
+        /// Generation of the CA that is replaced; 0 for none.
+        replaces: u64 = "g",
+    }
+
+    /// The servers' record of a join token.
+    #[non_exhaustive]
+    pub struct JoinTokenRecord {
+        /// SHA-256 of the secret, in hexadecimal digits.
+        digest: String = "d",
+        /// The role that the token grants.
+        role: EnrolledRole = "r",
+        /// Whether more than one machine may use the token.
+        is_reusable: bool = "m",
+        /// Name of the ACL policy that an agent gets.
+        policy: String = "p",
+        /// Time from which the token is refused.
+        expires: i64 = "e",
+        /// Number of machines that have used the token.
+        uses: u64 = "u",
+        /// Whether the token is revoked.
+        is_revoked: bool = "v",
+    }
+
+    /// A key to which the cluster issues certificates.
+    #[non_exhaustive]
+    pub struct Enrolment {
+        /// The first half of the SHA-256 of the public key, in hexadecimal digits.
+        id: String = "i",
+        /// The kind of the holder.
+        role: EnrolledRole = "r",
+        /// The holder's name.
+        name: String = "n",
+        /// An agent's node ID, or the server ID that a server last reported.
+        machine_id: String = "m",
+        /// Digest of the SecretID of an agent's node.
+        node_digest: String = "s",
+        /// Accessor of the holder's ACL token; empty for a server.
+        accessor_id: String = "a",
+        /// ID of the join token that was used; empty for none.
+        join_token: String = "j",
+        /// Time of the enrolment.
+        enrolled_at: i64 = "t",
+        /// Expiry time of a recent certificate; 0 before the first.
+        expires: i64 = "e",
+        /// Generation of the CA that issued that certificate.
+        generation: u64 = "g",
+        /// Time of the revocation, if there was one.
+        revoked_at: Option<i64> = "v",
+    }
+
+    /// The record of a certificate that was issued to an enrolment.
+    #[non_exhaustive]
+    pub struct Renewal {
+        /// ID of the enrolment.
+        id: String = "i",
+        /// Expiry time of the certificate.
+        expires: i64 = "e",
+        /// Generation of the CA that issued it.
+        generation: u64 = "g",
+        /// The ID that a server has reported for itself; empty for other holders.
+        server_id: String = "s",
+    }
+}
+
+impl JoinTokenRecord {
+    /// Number of digits of a digest that make the token's ID.
+    const ID_DIGITS: usize = 16;
+
+    /// Returns the ID of the token with this digest.
+    pub(crate) fn id_of(digest: &str) -> &str {
+        digest.get(..Self::ID_DIGITS).unwrap_or(digest)
+    }
+
+    pub(crate) fn id(&self) -> &str {
+        Self::id_of(&self.digest)
+    }
+}

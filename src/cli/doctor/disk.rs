@@ -10,13 +10,16 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{Access, access};
+use rustix::process::geteuid;
+
 use crate::base::suggest::shell_word;
 use crate::base::time::format_duration;
 use crate::config::Config;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::log_store;
 use crate::edge::storage::snapshots::parse_name;
-use crate::edge::sys::advice::for_directory;
+use crate::edge::sys::advice::{for_directory, give_to};
 use crate::edge::sys::service_user::ServiceUser;
 use crate::wire::raft::DiskStatus;
 
@@ -38,7 +41,10 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
     let Some(dir) = config.data_dir.as_deref() else { return Vec::new() };
     let meta = match fs::metadata(dir) {
         Ok(meta) => meta,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return vec![missing(dir)],
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let is_other_user = user.is_some_and(|user| user.uid != geteuid().as_raw());
+            return vec![missing(dir, |above| is_other_user || access(above, Access::WRITE_OK).is_ok())];
+        }
         Err(error) => return vec![Finding::unseen("data_dir", &error)],
     };
     if !meta.is_dir() {
@@ -53,20 +59,37 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Finding::note(
             "sync",
             format!("this user cannot measure it: {error}"),
-            format!("run it as the server's user, with the same options: {}", user_hint(&meta)),
+            user_hint(dir, meta.uid(), meta.gid()),
         ),
         Err(error) => Finding::fail("sync", format!("{}: {error}", dir.display()), "the server could not write either"),
     });
     found
 }
 
-fn user_hint(meta: &fs::Metadata) -> String {
-    format!("setpriv --reuid {} --regid {} --clear-groups holdfast doctor", meta.uid(), meta.gid())
+/// Returns the advice for a user who may not write to a data folder with this owner and group.
+fn user_hint(dir: &Path, uid: u32, gid: u32) -> String {
+    if uid == 0 {
+        return format!("run it as root; {}", for_this_user(dir));
+    }
+    format!(
+        "as root, run it as the server's user, with the same options: setpriv --reuid {uid} --regid {gid} \
+         --clear-groups holdfast doctor"
+    )
 }
 
-/// Reports a missing data folder as a note, because the server creates it and its parents.
-fn missing(dir: &Path) -> Finding {
-    let above = dir.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
+fn for_this_user(dir: &Path) -> String {
+    let user = geteuid().as_raw().to_string();
+    format!("if the server is to run as user {user}, have root {}", give_to(&user, dir))
+}
+
+/// Reports a missing data folder as a note if the server may be able to create it and its parents.
+fn missing(dir: &Path, may_create_in: impl FnOnce(&Path) -> bool) -> Finding {
+    let above = dir.ancestors().skip(1).find(|folder| folder.is_dir());
+    let above = above.unwrap_or(Path::new(if dir.is_absolute() { "/" } else { "." }));
+    if !may_create_in(above) {
+        let detail = format!("{} does not exist, and this user cannot write to {}", dir.display(), above.display());
+        return Finding::warn("data_dir", detail, for_this_user(dir));
+    }
     let hint = format!("the server creates it if it can write to {}", above.display());
     Finding::note("data_dir", format!("{} does not exist", dir.display()), hint)
 }
@@ -274,8 +297,11 @@ mod tests {
         for (mode, verdict) in verdicts {
             assert_eq!(owner(Path::new("/data"), 7, mode).verdict, verdict, "{mode:o}");
         }
-        assert_eq!(missing(Path::new("/tmp/data-that-is-not-there")).verdict, Verdict::Note);
-        let deep = missing(Path::new("/tmp/not-there/nor/this"));
+        assert_eq!(missing(Path::new("/tmp/data-that-is-not-there"), |_| true).verdict, Verdict::Note);
+        let closed = missing(Path::new("/hfdata-none"), |_| false);
+        assert!(closed.verdict == Verdict::Warn && closed.hint.contains("install -d"), "{closed:?}");
+        assert_eq!([0, 7].map(|uid| user_hint(Path::new("/data"), uid, uid).contains("setpriv")), [false, true]);
+        let deep = missing(Path::new("/tmp/not-there/nor/this"), |_| true);
         assert_eq!(
             (deep.verdict, deep.hint.as_str()),
             (Verdict::Note, "the server creates it if it can write to /tmp")

@@ -5,22 +5,27 @@
 pub(super) mod access;
 mod target;
 
-use std::fs::{self, File, OpenOptions};
+use std::ffi::OsString;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
+
+use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::io::Errno;
 
 use crate::cli::Failure;
+use crate::console::log_line;
 
 use self::target::Target;
 
 /// A file that is being written. Dropped before [`PrivateFile::keep`], it leaves nothing.
 pub(crate) struct PrivateFile {
     file: File,
-    /// The temporary path. `None` if the target is not a regular file, such as a pipe, and is written directly.
-    part: Option<PathBuf>,
-    /// The final path, to which `name` leads.
-    path: PathBuf,
+    /// The temporary name. `None` if the target is not a regular file, such as a pipe, and is written directly.
+    part: Option<OsString>,
+    /// The place to which `name` leads.
+    target: Target,
     name: PathBuf,
 }
 
@@ -42,24 +47,31 @@ impl PrivateFile {
     }
 
     fn create_for(name: &Path, mode: u32) -> Result<PrivateFile, Failure> {
-        PrivateFile::create_at(name, &Target::of(name).map_err(|error| Failure::in_file(name, error))?, mode)
-    }
-
-    fn create_at(name: &Path, target: &Target, mode: u32) -> Result<PrivateFile, Failure> {
-        let (failed, path) = (|error: io::Error| Failure::in_file(name, error), target.path.clone());
-        if target.is_special() {
-            // /dev/stdout may be a file that the shell has opened for appending.
-            let file = OpenOptions::new().append(true).open(&path).map_err(failed)?;
-            return Ok(PrivateFile { file, part: None, path, name: name.to_owned() });
+        let failed = |error: io::Error| Failure::in_file(name, error);
+        if name.as_os_str() == "-" {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| log_line("warning: --out - writes a file named \"-\", not standard output"));
         }
-        let mut part = path.as_os_str().to_owned();
+        let target = Target::of(name).map_err(failed)?;
+        let open = |entry: &OsString, flags: OFlags| {
+            let file = openat(&target.folder, entry, flags | OFlags::WRONLY | OFlags::CLOEXEC, Mode::from(mode));
+            file.map(File::from).map_err(|error| failed(error.into()))
+        };
+        if target.meta.as_ref().is_some_and(Metadata::is_dir) {
+            return Err(failed(Errno::ISDIR.into()));
+        }
+        if target.is_special() {
+            // /dev/fd/3 may be a file that the shell has opened for appending.
+            let file = target.own_stream().map_or_else(|| open(&target.entry, OFlags::APPEND), Ok)?;
+            return Ok(PrivateFile { file, part: None, target, name: name.to_owned() });
+        }
+        let mut part = target.entry.clone();
         part.push(format!(".{}.part", std::process::id()));
-        let part = PathBuf::from(part);
         // A killed process may have left the file, and in a container every start has the same process ID.
-        let _ = fs::remove_file(&part);
-        // `create_new` ensures that no other process has the file open, and follows no symbolic link.
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&part).map_err(failed)?;
-        Ok(PrivateFile { file, part: Some(part), path, name: name.to_owned() })
+        let _ = unlinkat(&target.folder, &part, AtFlags::empty());
+        // `EXCL` ensures that no other process has the file open, and follows no symbolic link.
+        let file = open(&part, OFlags::CREATE | OFlags::EXCL)?;
+        Ok(PrivateFile { file, part: Some(part), target, name: name.to_owned() })
     }
 
     /// Appends bytes.
@@ -76,7 +88,8 @@ impl PrivateFile {
     /// As [`PrivateFile::write_all`].
     pub(crate) fn keep(mut self) -> Result<(), Failure> {
         if let Some(part) = &self.part {
-            let kept = self.file.sync_all().and_then(|()| fs::rename(part, &self.path));
+            let Target { folder, entry, .. } = &self.target;
+            let kept = self.file.sync_all().and_then(|()| Ok(renameat(folder, part, folder, entry)?));
             kept.map_err(|error| self.failed(&error))?;
             self.part = None;
         }
@@ -98,16 +111,42 @@ impl Drop for PrivateFile {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
             // A leftover file is harmless.
-            let _ = fs::remove_file(part);
+            let _ = unlinkat(&self.target.folder, part, AtFlags::empty());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::fs;
+    use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
 
     use super::*;
+
+    #[test]
+    fn a_link_on_the_way_is_refused_if_another_user_has_planted_it() {
+        assert!(rustix::process::geteuid().is_root(), "SKIP: only root can give a file away");
+        let folder = tempfile::tempdir().unwrap();
+        let [app, other, link] = ["app", "other", "app/conf"].map(|name| folder.path().join(name));
+        fs::create_dir(&app).and_then(|()| fs::create_dir(&other)).and_then(|()| symlink(&other, &link)).unwrap();
+        for (of_folder, of_link, is_followed) in [(0, 54_321, true), (54_321, 0, true), (54_321, 54_321, false)] {
+            chown(&app, Some(of_folder), None).and_then(|()| lchown(&link, Some(of_link), None)).unwrap();
+            let written = PrivateFile::create(&link.join("env.sh")).and_then(PrivateFile::keep);
+            assert_eq!((written.is_ok(), fs::remove_file(other.join("env.sh")).is_ok()), (is_followed, is_followed));
+        }
+    }
+
+    #[test]
+    fn a_directory_that_is_exchanged_after_the_check_does_not_redirect_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let [conf, moved, other] = ["conf", "moved", "other"].map(|name| folder.path().join(name));
+        fs::create_dir(&conf).and_then(|()| fs::create_dir(&other)).unwrap();
+        let file = PrivateFile::create(&conf.join("env.sh")).unwrap();
+        fs::rename(&conf, &moved).and_then(|()| symlink(&other, &conf)).unwrap();
+        file.write_and_keep(b"new").unwrap();
+        assert_eq!(fs::read(moved.join("env.sh")).unwrap(), b"new");
+        assert_eq!(fs::read_dir(&other).unwrap().count(), 0);
+    }
 
     #[test]
     fn private_file_is_written_atomically_with_mode_0600() {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags, XattrFlags, fremovexattr, fsetxattr, lgetxattr, open};
+use rustix::fs::{Mode, OFlags, XattrFlags, fremovexattr, fsetxattr, lgetxattr, openat};
 
 use crate::cli::Failure;
 use crate::cli::args::AccessArgs;
@@ -23,10 +23,9 @@ const ACL_BYTES_MAX: usize = 64 * 1024;
 /// Fails if the file cannot be written, or cannot be given what `args` demands.
 pub(in crate::cli) fn write(name: &Path, args: &AccessArgs, bytes: &[u8]) -> Result<Option<String>, Failure> {
     let failed = |error| Failure::in_file(name, error);
-    let target = Target::of(name).map_err(failed)?;
-    let mut new = PrivateFile::create_at(name, &target, 0o600)?;
+    let mut new = PrivateFile::create(name)?;
     new.write_all(bytes)?;
-    let warning = if target.is_special() { None } else { grant(&new.file, &target, args).map_err(failed)? };
+    let warning = if new.target.is_special() { None } else { grant(&new.file, &new.target, args).map_err(failed)? };
     new.keep()?;
     Ok(warning.map(|text| format!("warning: {}: {text}", name.display())))
 }
@@ -42,7 +41,7 @@ pub(in crate::cli) fn contains(name: &Path, bytes: &[u8]) -> Result<bool, Failur
     }
     // The file may have been replaced by a link or a pipe meanwhile.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let Ok(file) = open(&target.path, flags, Mode::empty()) else { return Ok(false) };
+    let Ok(file) = openat(&target.folder, &target.entry, flags, Mode::empty()) else { return Ok(false) };
     let mut content = Vec::new();
     Ok(File::from(file).take(bytes.len() as u64 + 1).read_to_end(&mut content).is_ok() && content == bytes)
 }

@@ -245,17 +245,22 @@ fn the_token_of_the_caller_decides() {
     assert_eq!(["(dns)", "Holdfast.AgentService"].map(refusals), [1, 6], "{top}");
     assert!(!top.to_string().contains("0.0.0.0"), "{top}");
 
-    fs::write(&dns, "5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9").unwrap();
-    agent.reload();
-    agent.log.until("refuse the new token of dns.token_file");
-    assert_eq!(dig(&agent, "db"), Ok(vec![1, 2]));
-    // A valid token takes effect, even if it may read less.
-    for (token, readable, hidden) in [(&other, ("vault", vec![3]), "db"), (&reader, ("db", vec![1, 2]), "vault")] {
+    let reload_with = |token: &str| {
         fs::write(&dns, token).unwrap();
         agent.reload();
-        until_dig(&agent, readable.0, Ok(readable.1));
-        assert_eq!(dig(&agent, hidden), SERVFAIL);
-    }
+    };
+    // A valid token that reads nothing in use does not replace the one that works.
+    reload_with(&other);
+    agent.log.until("refuse the new token of dns.token_file");
+    assert_eq!([dig(&agent, "db"), dig(&agent, "vault")], [Ok(vec![1, 2]), SERVFAIL]);
+    reload_with("5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9");
+    assert_eq!(dig(&agent, "db"), Ok(vec![1, 2]));
+    reload_with(&root);
+    until_dig(&agent, "vault", Ok(vec![3]));
+    // A narrower token takes effect, although it may not read the service that was found last.
+    reload_with(&reader);
+    until_dig(&agent, "vault", SERVFAIL);
+    assert_eq!(dig(&agent, "db"), Ok(vec![1, 2]));
 
     acl("DELETE", "policy/one", &root, json!({}));
     put(&with(&other), "service/deregister/i/3", json!({}), 200);

@@ -16,6 +16,7 @@ impl Server {
     pub(super) fn reload_dns_token(&mut self, now: Instant, token: Token) {
         if token.0.is_empty() || self.settings.dns_token.0.is_empty() {
             self.settings.dns_token = token.clone();
+            self.dns.found.clear();
         }
         if let Some(id) = self.dns.new_token.take().and_then(|new| new.call) {
             self.abandon(now, id);
@@ -26,7 +27,7 @@ impl Server {
 
     fn check_dns_token(&mut self, now: Instant) {
         let Some(new) = &mut self.dns.new_token else { return };
-        if let Some(id) = new.begin_check(context!(self, now)) {
+        if let Some(id) = new.begin_check(context!(self, now), &self.dns.found) {
             self.route_call(now, id);
         }
     }
@@ -52,9 +53,9 @@ impl Server {
     pub(super) fn on_dns_read(&mut self, now: Instant, id: CallId, result: &ReplyResult, kind: ErrorKind) {
         if let Some(new) = self.dns.new_token.as_mut().filter(|new| new.call == Some(id)) {
             if !matches!(result, ReplyResult::Body(_)) {
-                return new.on_failure(now, kind.rejects_token());
+                return new.on_failure(now, kind.rejects_token(), &self.dns.found);
             }
-            self.settings.dns_token = new.token.clone();
+            self.settings.dns_token = new.accept(&mut self.dns.found);
             self.dns.new_token = None;
             return;
         }
@@ -69,6 +70,10 @@ impl Server {
             }
             _ if kind.rejects_token() => {
                 query.iter().for_each(|query| self.dns_results.refuse(query));
+                // A token that has ended finds nothing, so any valid one is better.
+                if kind != ErrorKind::Denied {
+                    self.dns.found.clear();
+                }
                 return self.dns.finish(context!(self, now), id, None, true);
             }
             _ => self.old_dns_result(now, id),
@@ -77,6 +82,7 @@ impl Server {
     }
 
     pub(super) fn on_dns_due(&mut self, now: Instant, read_until: Instant) {
+        self.check_dns_token(now);
         self.dns.streams.close_idle(context!(self, now));
         while let Some((id, is_over)) = self.dns.pop_due(read_until) {
             let old = self.old_dns_result(now, id);

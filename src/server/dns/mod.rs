@@ -24,6 +24,7 @@ use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
 use crate::wire::body::query::{QueryOptions, RouteFields};
 
 use self::streams::Streams;
+use self::token::FoundServices;
 pub(super) use self::token::NewToken;
 use super::context::ServerContext;
 use super::io::{Output, Settings, Token};
@@ -66,6 +67,7 @@ struct Read {
 pub(super) struct Dns {
     pub(super) streams: Streams,
     pub(super) new_token: Option<NewToken>,
+    pub(super) found: FoundServices,
     reads: BTreeMap<CallId, Read>,
     by_service: BTreeMap<String, CallId>,
     timers: Timers<CallId>,
@@ -83,8 +85,8 @@ fn zone(settings: &Settings) -> Zone<'_> {
 }
 
 /// Returns the read of a service.
-fn query(settings: &Settings, name: String) -> Query {
-    let query = options(settings, &settings.dns_token);
+fn query(settings: &Settings, token: &Token, name: String) -> Query {
+    let query = options(settings, token);
     let body =
         CatalogRequest { view: view::ENDPOINTS.to_owned(), name, query, ..CatalogRequest::default() }.to_sparse();
     own_call(settings, CATALOG, body)
@@ -104,9 +106,10 @@ fn own_call(settings: &Settings, method: &str, body: Arc<[u8]>) -> Query {
 }
 
 impl Dns {
-    /// Returns the time at which to call [`Dns::pop_due`] and to close idle connections.
+    /// Returns the time at which to call [`Dns::pop_due`], to close idle connections and to check a new token.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.timers.next().into_iter().chain(self.streams.next()).min()
+        let check = self.new_token.as_ref().and_then(NewToken::next);
+        self.timers.next().into_iter().chain(self.streams.next()).chain(check).min()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -152,7 +155,7 @@ impl Dns {
             read.waiting.push(asked);
             return None;
         }
-        let query = query(cx.settings, service.clone());
+        let query = query(cx.settings, &cx.settings.dns_token, service.clone());
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
         let id = cx.calls.begin(cx.now, Origin::Dns, query.clone(), fields, None);
         self.timers.set(cx.now + OLD_AFTER, id);
@@ -183,7 +186,14 @@ impl Dns {
         self.timers.cancel(read.started_at + READ_LIMIT, id);
         self.answer_from(cx, &mut read, result);
         self.waiting -= read.waiting.len();
+        if result.is_some_and(|body| !Endpoints::is_empty_reply(body)) {
+            self.found.insert(&read.service);
+        }
         if is_denied {
+            // The token has lost permissions, so nothing is known to work.
+            if self.found.contains(&read.service) {
+                self.found.clear();
+            }
             self.denied_at = Some(cx.now);
         } else if !read.waiting.is_empty() {
             self.unconfirmed_at = Some(cx.now);

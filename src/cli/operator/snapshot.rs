@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ring::digest;
 use serde_json::json;
@@ -26,6 +26,11 @@ use crate::wire::streaming::{StreamErrWrapper, StreamError};
 const PACKING_TIME_MAX: Duration = Duration::from_secs(3600);
 /// Time without progress after which a transfer fails.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Time for which a save is repeated while the server is too busy for it.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(300);
+/// Bounds of the pause between those attempts. It doubles, because each attempt makes the server compress its state.
+const BUSY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Warning for a restore by a leader that checks nothing.
 const UNCHECKED: &str = "the leader runs an earlier version: it has not checked that it has the snapshot's keys, and \
                          has replaced locks and fences too";
@@ -48,11 +53,20 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     let mut query = context.query();
     query.allow_stale = stale;
     let progress = Progress::new(context, "Waiting for the server to compress the snapshot");
-    let mut stream = context.client().stream("Operator.SnapshotSave", &query)?;
-    let head = stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server sent no reply".to_owned()))?;
-    let head = SnapshotSaveResponse::from_bytes(&head)
-        .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
-    refused(&head)?;
+    let ask = || {
+        let mut stream = context.client().stream("Operator.SnapshotSave", &query)?;
+        let head =
+            stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server sent no reply".to_owned()))?;
+        let head = SnapshotSaveResponse::from_bytes(&head)
+            .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
+        Ok((head, stream))
+    };
+    let began = Instant::now();
+    let (head, mut stream) = ask_while_busy(ask, |pause| {
+        progress.begin("Waiting for the server, which is busy", None);
+        std::thread::sleep(pause);
+        began.elapsed()
+    })?;
     // The file gets its final name only after its checksum was verified.
     let mut to = if file.as_os_str() == "-" { None } else { Some(PrivateFile::create(file)?) };
     let mut sum = digest::Context::new(&digest::SHA256);
@@ -85,6 +99,24 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     Ok(Exit::Done)
 }
 
+/// Repeats `ask` until the server accepts the save, or for [`BUSY_TIME_MAX`]. `wait` pauses, and returns the time since
+/// the first attempt.
+fn ask_while_busy<S>(
+    mut ask: impl FnMut() -> Result<(SnapshotSaveResponse, S), Failure>,
+    mut wait: impl FnMut(Duration) -> Duration,
+) -> Result<(SnapshotSaveResponse, S), Failure> {
+    let (mut pause, mut elapsed) = (BUSY_PAUSE_MIN, Duration::ZERO);
+    loop {
+        let (head, stream) = ask()?;
+        if head.error_code != 429 || elapsed >= BUSY_TIME_MAX {
+            return refused(&head).map(|()| (head, stream));
+        }
+        drop(stream);
+        elapsed = wait(pause.min(BUSY_TIME_MAX.saturating_sub(elapsed)));
+        pause = BUSY_PAUSE_MAX.min(pause * 2);
+    }
+}
+
 fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     if head.error_code == 0 && head.error_msg.is_empty() {
         return Ok(());
@@ -105,7 +137,8 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         let reopen = || std::fs::File::open(file).map_err(|error| error.to_string());
         first_pass(source, |_| ()).and_then(|(figures, rest)| rest.finish(reopen).map(|()| figures))
     };
-    let (meta, held, archive_bytes) = checked.map_err(|why| Failure::in_file(file, why))?;
+    let (meta, held, archive_bytes) = checked
+        .map_err(|why| Failure::in_file(file, format!("damaged or not a snapshot that this version reads: {why}")))?;
     let figures = held.counts();
     let keys: Vec<&str> = held.keys().iter().map(|key| &*key.key_id).collect();
     let is_readable = held.has_readable_secrets();
@@ -193,6 +226,20 @@ fn restore_result(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_save_is_repeated_for_a_bounded_time_and_only_while_the_server_is_busy() {
+        for (codes, is_saved, seconds) in [(&[429, 429, 0][..], true, 3), (&[403], false, 0), (&[429; 99], false, 300)]
+        {
+            let (mut codes, mut elapsed) = (codes.iter(), Duration::ZERO);
+            let ask = || Ok((SnapshotSaveResponse { error_code: *codes.next().unwrap(), ..Default::default() }, ()));
+            let result = ask_while_busy(ask, |pause| {
+                elapsed += pause;
+                elapsed
+            });
+            assert_eq!((result.is_ok(), elapsed.as_secs()), (is_saved, seconds));
+        }
+    }
 
     #[test]
     fn a_restore_that_may_have_happened_is_not_reported_as_refused() {

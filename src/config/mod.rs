@@ -357,7 +357,18 @@ impl Config {
         .chain(self.placeholders.iter().cloned())
         .chain(relay::warnings(self))
         .chain(self.node.warning())
+        .chain(self.memory_warning())
         .collect()
+    }
+
+    fn memory_warning(&self) -> Option<String> {
+        (1..64 << 20).contains(&self.memory_bytes).then(|| {
+            format!(
+                "limits.memory is only {} bytes and counts as 64MiB, and the smallest server limits the data of the \
+                 whole cluster: write it with a unit, such as \"512MiB\"",
+                self.memory_bytes
+            )
+        })
     }
 }
 

@@ -694,3 +694,9 @@ proptest::proptest! {
         let _ = parse(&text);
     }
 }
+
+#[test]
+fn a_memory_limit_below_the_minimum_causes_a_warning() {
+    let warnings = |size| parse(&format!("limits.memory = {size}")).unwrap().warnings().len();
+    assert_eq!(["512", "'63MiB'", "'64MiB'", "0"].map(warnings), [1, 1, 0, 0]);
+}

@@ -41,9 +41,10 @@ impl StateMemory {
             ("", "delete variables or keys, or restart the servers with more memory")
         };
         let cause = format!(
-            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory at server {server}{note}, and \
-             must shrink to {} MiB",
+            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory ({} MiB) at server \
+             {server}{note}, and must shrink to {} MiB",
             bytes >> 20,
+            limit >> 20,
             resumes_at >> 20
         );
         let effect = if ctx.is_leader { "; only deletions, lock renewals and heartbeats go on" } else { "" };
@@ -88,7 +89,7 @@ mod tests {
             let other = ServerEntry { name: "tiny".to_owned(), is_member, memory_bytes, ..ServerEntry::default() };
             ctx.servers = Arc::from([other]);
             let refusal = memory.refusal(&state, &ctx, MEASURE_AFTER_BYTES);
-            assert_eq!(refusal.map(|text| text.contains("at server tiny")), is_refused.then_some(true));
+            assert_eq!(refusal.map(|text| text.contains("(0 MiB) at server tiny")), is_refused.then_some(true));
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::memory::smallest_limit;
 use crate::base::id::ReplicaId;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::report::Cause;
@@ -214,8 +215,8 @@ impl Peers {
     }
 
     /// Finds the joining servers whose memory would not hold the state.
-    fn note_too_small(&mut self, at: &MemberCheck<'_>) {
-        let needed_bytes = needed_to_join(at.state, self.machine.memory_bytes);
+    fn note_too_small(&mut self, at: &MemberCheck<'_>, smallest_bytes: u64) {
+        let needed_bytes = needed_to_join(at.state, smallest_bytes);
         let small = self.joining(at.settings).filter(|peer| is_too_small(peer, needed_bytes));
         self.changes.too_small = small.map(|peer| peer.server.replica).collect();
         self.changes.needed_memory_bytes = if self.changes.too_small.is_empty() { 0 } else { needed_bytes };
@@ -357,7 +358,7 @@ impl Peers {
         let state = cx.current_state.load_full();
         let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
         self.note_stability(&look);
-        self.note_too_small(&look);
+        self.note_too_small(&look, smallest_limit(cx.ctx).0 as u64);
         let change = self.next_change(&look);
         if let Some(peer) = self.joining(cx.settings).find(|peer| !can_read(peer, &state)) {
             let text = format!("a server is not added until it is upgraded to this version: name={}", peer.server.name);

@@ -17,10 +17,11 @@ const TOLERANCE_DIVISOR: u64 = 32;
 
 /// Returns the least `limits.memory` with which a server may join, in bytes.
 ///
-/// A server of the leader's size always may, so that a cluster whose data has reached the limit can replace a member.
-pub(super) fn needed_to_join(state: &State, own_bytes: u64) -> u64 {
+/// A server of the smallest member's size always may, whoever leads, so that a cluster whose data has reached the limit
+/// can replace a member.
+pub(super) fn needed_to_join(state: &State, smallest_bytes: u64) -> u64 {
     let data_bytes = (state_bytes(state) as u64).saturating_add(state.restore_bytes());
-    portions::DATA.limit_for(data_bytes).min(own_bytes - own_bytes / TOLERANCE_DIVISOR)
+    portions::DATA.limit_for(data_bytes).min(smallest_bytes - smallest_bytes / TOLERANCE_DIVISOR)
 }
 
 /// Whether a server has announced a limit below `needed_bytes`.

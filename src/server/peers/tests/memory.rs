@@ -87,3 +87,17 @@ fn a_full_cluster_takes_a_server_of_its_own_size() {
     world.run(5 * SECOND);
     assert!(world.server(leader).peers.is_member(103), "{:#?}", world.hosts[leader].lines);
 }
+
+#[test]
+fn a_large_leader_takes_a_server_of_the_smallest_members_size() {
+    let mut world = World::new(4, 3);
+    world.hosts[2..].iter_mut().for_each(|host| host.settings.memory_bytes = SMALL_BYTES);
+    world.elect(3, NO_SNAPSHOTS, 5 * SECOND);
+    (0..3).for_each(|n| world.kill(n));
+    let leader = world.elect(2, NO_SNAPSHOTS, 10 * SECOND);
+    world.start(2, NO_SNAPSHOTS);
+    fill(&mut world, leader);
+    world.join(leader, 3, NO_SNAPSHOTS);
+    world.run(5 * SECOND);
+    assert!(world.server(leader).peers.is_member(103), "{:#?}", world.hosts[leader].lines);
+}

@@ -22,7 +22,7 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_current_process_gro
 
 use self::guard::LOOK_PAUSE;
 use self::job::{Action, Foreground, Input, Job, STOP_SIGNALS};
-use self::run::{DYING_STEP, Run, has_members};
+use self::run::{DYING_STEP, Run, Survivor, has_members};
 pub(crate) use self::signals::end_on_signals_as_init;
 use self::terminal::Terminal;
 pub(crate) use self::terminal::say;
@@ -161,7 +161,17 @@ impl<M: Send + 'static> Supervisor<M> {
         guard.add_group(pid);
         let Program { is_main, kill_after, .. } = *program;
         let (job, groups) = (Job::default(), [guard.group(), pid]);
-        self.run = Some(Run { job, guard, pid, groups, is_main, kill_after, lock_ends: None, ended: None });
+        self.run = Some(Run {
+            job,
+            guard,
+            pid,
+            groups,
+            is_main,
+            kill_after,
+            lock_ends: None,
+            ended: None,
+            survivor: Survivor::default(),
+        });
         if let Some(deadlines) = deadlines {
             self.set_deadlines(deadlines);
         }

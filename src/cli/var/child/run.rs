@@ -1,7 +1,9 @@
 //! The processes of one run of a command, which lasts until those that the command leaves behind have ended too.
 
-use std::thread;
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, thread};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process_group, test_kill_process_group, wait};
@@ -30,6 +32,7 @@ pub(super) struct Run {
     pub(super) lock_ends: Option<(Instant, Instant)>,
     /// The end of the command itself, and the time at which its leftovers get KILL.
     pub(super) ended: Option<(End, Instant)>,
+    pub(super) survivor: Survivor,
 }
 
 impl Run {
@@ -66,7 +69,7 @@ impl Run {
     /// Returns the end of the command once its leftovers are gone or out of time.
     pub(super) fn final_end(&self) -> Option<End> {
         let (end, until) = self.ended?;
-        (now() >= until || self.job.is_killed() || is_empty(self.groups)).then_some(end)
+        (now() >= until || self.job.is_killed() || self.survivor.is_gone(self.groups)).then_some(end)
     }
 
     /// Kills whatever is left, and ends the guard.
@@ -74,17 +77,70 @@ impl Run {
         self.signal(Signal::KILL);
         self.guard.dismiss();
         let deadline = now() + DYING_TIME_MAX;
-        while !is_empty(self.groups) && now() < deadline {
+        while !self.survivor.is_gone(self.groups) && now() < deadline {
             thread::sleep(DYING_STEP);
         }
     }
 }
 
-fn is_empty(groups: [Pid; 2]) -> bool {
-    while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
-    !groups.into_iter().any(has_members)
+/// The directory in /proc of a process that was last seen alive in the groups. It spares most searches of /proc.
+#[derive(Default)]
+pub(super) struct Survivor(Cell<Option<PathBuf>>);
+
+impl Survivor {
+    /// Whether the groups have only zombies, which stay if the process that adopts orphans does not wait for them.
+    fn is_gone(&self, groups: [Pid; 2]) -> bool {
+        while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
+        if !groups.into_iter().any(has_members) {
+            return true;
+        }
+        let all = std::iter::once("/proc").flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+        let mut has_zombie = false;
+        for process in self.0.take().into_iter().chain(all) {
+            match is_zombie_in(&process, groups) {
+                Some(false) => {
+                    self.0.set(Some(process));
+                    return false;
+                }
+                Some(true) => has_zombie = true,
+                None => {}
+            }
+        }
+        // Without a zombie, the members are hidden from this user.
+        has_zombie
+    }
+}
+
+/// Whether all threads of a process have ended, or `None` if it is in neither group (`proc_pid_stat(5)`).
+fn is_zombie_in(process: &Path, groups: [Pid; 2]) -> Option<bool> {
+    let stat = fs::read(process.join("stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let (state, group, threads) = (fields.next()?, fields.nth(1)?.parse::<i32>().ok()?, fields.nth(14)?);
+    groups.iter().any(|it| it.as_raw_pid() == group).then_some(state == "Z" && threads == "1")
 }
 
 pub(super) fn has_members(group: Pid) -> bool {
     test_kill_process_group(group) != Err(Errno::SRCH)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
+
+    use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_zombie_is_not_waited_for() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).process_group(0).spawn().unwrap();
+        let (pid, survivor) = (Pid::from_child(&child), Survivor::default());
+        assert!(!survivor.is_gone([pid; 2]));
+        drop(child.stdin.take());
+        waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+        assert!(has_members(pid) && survivor.is_gone([pid; 2]));
+        child.wait().unwrap();
+    }
 }

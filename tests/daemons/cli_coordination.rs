@@ -61,6 +61,17 @@ fn variables_are_written_read_listed_and_removed() {
     daemon.holdfast(&["var", "purge", "app/db"]).ok();
     let missing = daemon.holdfast(&["var", "get", "app/db"]).failed(1);
     assert!(missing.contains("there is no variable \"app/db\"; see"), "{missing}");
+    let elsewhere = daemon.holdfast(&["var", "get", "--namespace", "nosuch", "app/db"]);
+    assert!(elsewhere.err.contains("var list --namespace nosuch"), "{elsewhere:?}");
+    assert!(
+        daemon.holdfast(&["var", "get", "--out", "f", "--owner", "a:b", "other"]).failed(2).contains("with --group")
+    );
+    // The command shares its position in a file with the shell that has redirected it.
+    let mut shared = tempfile::tempfile().unwrap();
+    let line = ["var", "get", "--out", "/dev/stdout", "other"];
+    assert!(daemon.cli().args(line).stdout(shared.try_clone().unwrap()).status().unwrap().success());
+    let position = std::io::Seek::stream_position(&mut shared).unwrap();
+    assert!(position > 0 && position == shared.metadata().unwrap().len());
     daemon.holdfast(&["var", "get", "--item", "nope", "other"]).failed(1);
     daemon.holdfast(&["var", "put", "with space", "k=v"]).failed(1);
 }
@@ -336,6 +347,7 @@ fn snapshot_restores_the_state_and_a_damaged_one_is_refused() {
         for command in ["inspect", "restore"] {
             let output = daemon.holdfast(&["operator", "snapshot", command, &damaged]).failed(2);
             assert!(output.contains(&damaged), "{output}");
+            assert!(command == "restore" || output.contains("damaged or not a snapshot"), "{output}");
         }
     }
     assert_eq!(index_of(&daemon, "app/x"), index);

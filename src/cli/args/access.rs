@@ -25,6 +25,9 @@ fn parse_mode(text: &str) -> Result<u32, String> {
 }
 
 fn parse_id(table: &str, text: &str) -> Result<u32, String> {
+    if text.contains(':') {
+        return Err("give the user with --owner, and the group with --group".to_owned());
+    }
     // The largest number means "unchanged" to chown(2).
     let id = id_of(table, text).or_else(|| text.parse().ok()).filter(|id| *id != u32::MAX);
     id.ok_or_else(|| format!("{table} has no such name; write the number if it is defined elsewhere"))

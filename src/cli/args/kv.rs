@@ -87,6 +87,9 @@ pub enum KvCommand {
         /// Cut each name after the first occurrence of this text behind the prefix
         #[arg(long, value_name = "TEXT")]
         separator: Option<String>,
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// List only keys that begin with this text
         #[arg(value_name = "PREFIX")]
         prefix: Option<String>,
@@ -117,6 +120,9 @@ pub enum KvCommand {
         /// Write to this file instead of standard output; only the owner can read it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// Export only keys that begin with this text
         #[arg(value_name = "PREFIX")]
         prefix: Option<String>,
@@ -137,6 +143,9 @@ pub enum KvCommand {
     /// List Consul sessions, or end one
     #[command(after_help = "Example: holdfast kv sessions")]
     Sessions {
+        /// Accept the answer of any server, even without a leader; it may be out of date
+        #[arg(long)]
+        stale: bool,
         /// End the session with this ID and free its keys, instead of listing
         #[arg(long, value_name = "ID")]
         destroy: Option<String>,

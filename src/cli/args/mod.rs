@@ -233,7 +233,12 @@ impl Command {
     pub(crate) fn allows_stale(&self) -> bool {
         match self {
             Command::Var(VarCommand::Get { stale, .. } | VarCommand::List { stale, .. })
-            | Command::Kv(KvCommand::Get { stale, .. }) => *stale,
+            | Command::Kv(
+                KvCommand::Get { stale, .. }
+                | KvCommand::List { stale, .. }
+                | KvCommand::Export { stale, .. }
+                | KvCommand::Sessions { stale, destroy: None, .. },
+            ) => *stale,
             Command::Var(VarCommand::Exec(args)) => args.follow.stale,
             Command::Var(VarCommand::Watch(args)) => args.follow.stale,
             _ => false,

@@ -7,6 +7,8 @@ use clap::error::ErrorKind;
 /// Consul's flags without a value, and those with one.
 const SWITCHES: [&str; 8] = ["acquire", "base64", "cas", "detailed", "keys", "recurse", "release", "stale"];
 const VALUED: [&str; 7] = ["ca-file", "flags", "modify-index", "separator", "session", "tls-server-name", "token-file"];
+/// The subcommands that have `--stale`.
+const READS: [&str; 5] = ["get", "list", "ls", "export", "sessions"];
 /// Consul's flags that cannot be taken, with their replacements.
 const REPLACED: [(&str, &str); 5] = [
     ("http-addr", "--address with the RPC port"),
@@ -32,7 +34,7 @@ fn word_of_command(line: &[OsString], mut at: usize) -> Option<(usize, &str)> {
 pub(in crate::cli) fn translate(line: &[OsString]) -> Result<Vec<OsString>, clap::Error> {
     let end = line.iter().position(|word| word == "--").unwrap_or(line.len());
     let flags = word_of_command(line, 1).filter(|(_, word)| *word == "kv").map_or(end, |(at, _)| at)..end;
-    let is_get = word_of_command(line, flags.start + 1).is_some_and(|(_, word)| word == "get");
+    let is_read = word_of_command(line, flags.start + 1).is_some_and(|(_, word)| READS.contains(&word));
     let mut translated = Vec::new();
     for (at, word) in line.iter().enumerate() {
         let flag = word.to_str().and_then(|word| word.strip_prefix('-')).filter(|_| flags.contains(&at));
@@ -43,7 +45,7 @@ pub(in crate::cli) fn translate(line: &[OsString]) -> Result<Vec<OsString>, clap
         }
         match (name, SWITCHES.contains(&name), value) {
             // Consul accepts the flag for writes too. A consistent read is a valid answer to a stale one.
-            ("stale", ..) if !is_get => {}
+            ("stale", ..) if !is_read => {}
             (_, true, "false") => {}
             (_, true, "true") => translated.push(format!("--{name}").into()),
             _ if VALUED.contains(&name) => translated.push(format!("--{flag}").into()),

@@ -61,7 +61,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
             let op = KvOperation { flags: *flags, session: session.clone().unwrap_or_default(), ..op };
             write::put(context, out, op, value, asks(context, *yes))
         }
-        KvCommand::List { separator, prefix } => {
+        KvCommand::List { separator, prefix, .. } => {
             read::list(context, out, &prefix_of(prefix)?, separator.as_deref().unwrap_or_default())
         }
         KvCommand::Delete { key, .. } if key.is_empty() => {
@@ -71,12 +71,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
         KvCommand::Delete { check_index, yes, key, .. } => {
             write::delete(context, out, &target_of(key, *yes)?, *check_index, asks(context, *yes))
         }
-        KvCommand::Export { out: file, prefix } => {
+        KvCommand::Export { out: file, prefix, .. } => {
             transfer::export(context, out, &prefix_of(prefix)?, named_file(file.as_deref()))
         }
         KvCommand::Import { dry_run, yes, file } => transfer::import(context, out, file, *dry_run, asks(context, *yes)),
         KvCommand::Sessions { destroy: None, .. } => sessions(context, out),
-        KvCommand::Sessions { destroy: Some(id), yes } => destroy(context, out, id, asks(context, *yes)),
+        KvCommand::Sessions { destroy: Some(id), yes, .. } => destroy(context, out, id, asks(context, *yes)),
     }
 }
 

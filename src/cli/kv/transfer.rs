@@ -22,7 +22,7 @@ use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
 
 use super::read::pages;
-use super::{confirm, keys, operation, warn};
+use super::{confirm, keys, operation, shows_hints, warn};
 
 /// Writes one entry per line. The list is closed last, so the output of a failed export is not valid JSON.
 pub(super) fn export(
@@ -52,7 +52,8 @@ pub(super) fn export(
     })?;
     drop(progress);
     write(if count == 0 { b"[]\n" } else { b"\n]\n" })?;
-    let nothing = format!("nothing was exported: no key that the token may read begins with {prefix:?}");
+    let hint = if shows_hints(context) && prefix.starts_with('/') { "; omit the leading slash" } else { "" };
+    let nothing = format!("nothing was exported: no key that the token may read begins with {prefix:?}{hint}");
     match (file, count) {
         // A wrong prefix or token must not replace a backup with an empty one.
         (Some(_), 0) => return Err(Failure::Other(nothing)),

@@ -280,7 +280,16 @@ fn stale_lets_a_server_without_a_leader_answer() {
         true => reply(&QueryMeta::default()),
         false => FakeAction::Refuse("No cluster leader"),
     });
-    for line in ["var get a", "var list", "var exec a -- true", "var watch --env --out none a", "kv get a"] {
+    for line in [
+        "var get a",
+        "var list",
+        "var exec a -- true",
+        "var watch --env --out none a",
+        "kv get a",
+        "kv list",
+        "kv export",
+        "kv sessions",
+    ] {
         let lacks_leader = |stale: &[&str]| {
             let words: Vec<&str> = line.split(' ').collect();
             let line = [&["--address", &address, "--region", "global"], &words[..2], stale, &words[2..]].concat();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::base::backoff::Delays;
 use crate::base::rng::Rng;
+use crate::base::suggest::shell_word;
 use crate::base::time::format_duration;
 use crate::cli::var::child::{Mailbox, say};
 use crate::cli::var::connection::Connection;
@@ -34,7 +35,7 @@ pub(super) type Reading = (usize, Result<Items, Failure>);
 /// # Errors
 /// Fails if the call fails or the variable does not exist.
 pub(super) fn read(context: &Context, namespace: &str, path: &str) -> Result<Items, Failure> {
-    let var = super::read(context, &context.client(), namespace, path)?.ok_or_else(|| missing(path))?;
+    let var = super::read(context, &context.client(), namespace, path)?.ok_or_else(|| missing(namespace, path))?;
     Ok(var.items.unwrap_or_default())
 }
 
@@ -48,8 +49,18 @@ pub(super) fn splay(max: Option<Duration>) -> Duration {
 }
 
 /// Returns the error for a variable that does not exist.
-pub(super) fn missing(path: &str) -> Failure {
-    Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\""))
+pub(super) fn missing(namespace: &str, path: &str) -> Failure {
+    Failure::Other(format!("there is no variable {path:?}; {}", see_list(namespace)))
+}
+
+/// Returns the pointer to the command that lists a namespace.
+pub(super) fn see_list(namespace: &str) -> String {
+    let option = if ["", "default"].contains(&namespace) {
+        String::new()
+    } else {
+        format!(" --namespace {}", shell_word(namespace))
+    };
+    format!("see \"holdfast var list{option}\"")
 }
 
 /// Starts a thread that reports the result of every query for `path`, changed or not, until the supervisor is gone.
@@ -67,7 +78,13 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
                 Ok(reply) => {
                     index = reply.meta.index.max(1);
                     pauses.reset();
-                    (reply.data.map(|var| var.items.unwrap_or_default()).ok_or_else(|| missing(&path)), QUERY_PAUSE)
+                    (
+                        reply
+                            .data
+                            .map(|var| var.items.unwrap_or_default())
+                            .ok_or_else(|| missing(connection.namespace(), &path)),
+                        QUERY_PAUSE,
+                    )
                 }
                 // The token expired during the wait, and its successor is there.
                 Err(_) if connection.reload() => continue,

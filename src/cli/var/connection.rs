@@ -26,6 +26,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    pub(super) fn namespace(&self) -> &str {
+        &self.scope.namespace
+    }
+
     pub(super) fn new(context: &Context, global: &Global, namespace: &str) -> Connection {
         let (region, token) = (context.region.clone(), context.token.clone());
         let scope = Scope { region, namespace: namespace.to_owned(), token };

@@ -131,9 +131,14 @@ fn bare<'a>(text: &'a str, is_exported: bool, doubt: &mut Doubt) -> Result<(Stri
         () if suffixes(value).any(is_expansion) => Some(NOT_EXPANDED),
         () if value.contains('\\') => Some(NOT_AN_ESCAPE),
         () if value == "~" || value.starts_with("~/") => Some("~ is not expanded; quotes avoid this warning"),
-        () if has_second || value.ends_with(';') || ["; ", " ;", "&&"].iter().any(|mark| value.contains(mark)) => {
+        () if has_second
+            || value.split(';').skip(1).any(is_assignment)
+            || value.ends_with(';')
+            || ["; ", " ;", "&&"].iter().any(|mark| value.contains(mark)) =>
+        {
             Some("all of its line counts, also a semicolon or another NAME=; quotes avoid this warning")
         }
+        () if value.contains(['"', '\'']) => Some("its quotes are kept; quotes around all of it avoid this warning"),
         () => None,
     };
     Ok((value.to_owned(), rest))
@@ -311,9 +316,21 @@ mod tests {
 
     #[test]
     fn a_value_that_other_readers_change_is_doubted() {
-        let doubted =
-            ["${B}/x", "$B/x", "\"a $B\"", "'a'\"$B\"", "a`b`", "~/a", "1 B=2", "1; export K", "a\\:b", "\"\\u00e9\""];
-        let clear = ["'${B} \\'", "\"\\$B \\n\"", "5$", "a;b=c", "a~/b", "-Da=1 -Db=2", "\"1 B=2\"", "a # $B"];
+        let doubted = [
+            "${B}/x",
+            "$B/x",
+            "\"a $B\"",
+            "'a'\"$B\"",
+            "a`b`",
+            "~/a",
+            "1 B=2",
+            "1; export K",
+            "1;B=2",
+            "a\"b c\"",
+            "a\\:b",
+            "\"\\u00e9\"",
+        ];
+        let clear = ["'${B} \\'", "\"\\$B \\n\"", "5$", "a;b", "a~/b", "-Da=1 -Db=2", "\"1 B=2\"", "a # $B"];
         for (values, is_doubted) in [(&doubted[..], true), (&clear[..], false)] {
             for value in values {
                 assert_eq!(read(&format!("K={value}\n")).unwrap().doubts.contains_key("K"), is_doubted, "{value}");

@@ -60,7 +60,7 @@ fn edit(context: &Context, out: &mut dyn Write, args: &EditArgs, changes: &Chang
         let old = old.unwrap_or_default();
         let items = changed(&old, changes);
         if items.is_empty() && index == 0 {
-            return Err(refused("there is no such variable; see \"holdfast var list\""));
+            return Err(refused(&format!("there is no such variable; {}", super::changes::see_list(namespace))));
         }
         if items.is_empty() {
             return Err(refused("a variable has at least one item; see \"holdfast var purge\""));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
-use crate::base::time::{Instant, format_duration};
+use crate::base::time::{Instant, format_duration, parse_duration};
 use crate::cli::args::{Global, LockArgs};
 use crate::cli::var::child::{self, End, Event, Mailbox, Program, Supervisor, say};
 use crate::cli::var::connection::Connection;
@@ -148,6 +148,10 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     }
     if args.once_per.is_some_and(|period| period.is_zero()) {
         return Err(Failure::Usage("--once-per must be longer than 0s".to_owned()));
+    }
+    let is_offset = |path: &&str| args.aligned == Some(Duration::ZERO) && parse_duration(path).is_ok();
+    if let Some(offset) = args.path.as_deref().filter(is_offset) {
+        return Err(Failure::Usage(format!("{offset} would be the lock's path: write --aligned={offset}")));
     }
     if args.aligned.is_some() && args.aligned >= args.once_per {
         return Err(Failure::Usage("the offset of --aligned must be shorter than --once-per".to_owned()));

@@ -302,7 +302,7 @@ fn get(
     let stored = read(context, &context.client(), namespace, path)?;
     let var = stored.ok_or_else(|| {
         namespace::warn_if_unknown(context, namespace);
-        changes::missing(path)
+        changes::missing(namespace, path)
     })?;
     let mut text = Vec::new();
     match item {

@@ -69,6 +69,8 @@ fn an_aligned_period_ends_with_the_calendars() {
     assert_eq!(run("--aligned=11000d").ok(), "ran\n");
     assert_skipped(&run("--aligned=11000d"));
     run("--aligned=73000d").failed(2);
+    let spaced = daemon.holdfast(&[&DAILY[..], &["--aligned", "3h", "job", "--", "true"]].concat());
+    assert!(spaced.failed(2).contains("write --aligned=3h"));
 }
 
 #[test]

@@ -351,9 +351,9 @@ impl State {
 
             Command::AuthorityReplace(new) => self.enrolments.replace_authority(at, new),
             Command::AuthoritiesRetire => self.enrolments.retire_authorities(at),
-            Command::JoinTokenAdd { token, policy } => self.add_join_token(at, token, policy.as_ref()),
+            Command::JoinTokenAdd { token, policy } => self.add_join_token(at, token, policy.as_deref()),
             Command::JoinTokenRevoke { id } => self.enrolments.revoke_join_token(at, id),
-            Command::Enrol { enrolment, token } => self.enrol(at, enrolment, token.as_ref()),
+            Command::Enrol { enrolment, token } => self.enrol(at, enrolment, token.as_deref()),
             Command::EnrolmentRenew(renewal) => self.enrolments.renew(at, renewal),
             Command::EnrolmentRevoke { id } => self.revoke_enrolment(at, id),
 

@@ -435,7 +435,7 @@ commands! {
         /// The token.
         token: JoinTokenRecord,
         /// The policy that an agent's token names. It is created unless it exists.
-        policy: Option<AclPolicy>,
+        policy: Option<Box<AclPolicy>> as optional_boxed,
     },
     /// Revokes a join token.
     77 "EnrolmentRequestType" JoinTokenRevoke {
@@ -447,7 +447,7 @@ commands! {
         /// The enrolment. Its time is set from the entry.
         enrolment: Box<Enrolment> as boxed,
         /// The ACL token of an agent or a profile.
-        token: Option<AclToken>,
+        token: Option<Box<AclToken>> as optional_boxed,
     },
     /// Records a certificate that was issued to an enrolment.
     79 "EnrolmentRequestType" EnrolmentRenew(body: Renewal),

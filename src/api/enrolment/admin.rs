@@ -78,7 +78,7 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         expires: ctx.wall.unix_seconds() + args.ttl_secs,
         ..JoinTokenRecord::default()
     };
-    propose(Command::JoinTokenAdd { token, policy })
+    propose(Command::JoinTokenAdd { token, policy: policy.map(Box::new) })
 }
 
 /// Returns the policy of agents that publish these services, or any if none is named. Equal rules get the same name.

@@ -104,7 +104,8 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     let token = (role != EnrolledRole::Server).then(|| acl_token(&args, role, policies, state, ctx)).transpose()?;
     new.accessor_id = token.as_ref().map(|token| token.accessor_id.clone()).unwrap_or_default();
     state.check_new_enrolment(&new, now).map_err(|why| coded(409, why))?;
-    Ok(Outcome::Propose { command: Command::Enrol { enrolment: Box::new(new), token }, finish: Finish::WriteMeta })
+    let command = Command::Enrol { enrolment: Box::new(new), token: token.map(Box::new) };
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
 /// Admits a profile for the key `id` if the caller has a management token, or if a server's key has asked for it.

@@ -31,7 +31,7 @@ fn cluster() -> World {
             expires: SECONDS + 1,
             ..Default::default()
         };
-        world.write(Command::JoinTokenAdd { token, policy: Some(policy) });
+        world.write(Command::JoinTokenAdd { token, policy: Some(Box::new(policy)) });
     }
     world
 }

@@ -124,7 +124,10 @@ impl Builder {
         let record = Record::new(row.role, &row.name, founding.region, &[founding.address.to_owned()]);
         let mut held = Credentials { record, key: new_key()?, ..Credentials::default() };
         let id = held.id()?;
-        self.apply(Command::Enrol { enrolment: Box::new(Enrolment { id: id.clone(), ..row }), token })?;
+        self.apply(Command::Enrol {
+            enrolment: Box::new(Enrolment { id: id.clone(), ..row }),
+            token: token.map(Box::new),
+        })?;
         sign(&mut held, founding.hosts, &self.state, keyring)?;
         let (expires, generation) = (held.validity().ends, held.record.generation);
         self.apply(Command::EnrolmentRenew(Renewal { id, expires, generation, ..Renewal::default() }))?;
@@ -218,5 +221,5 @@ fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -
         expires: new.now.unix_seconds() + JOIN_TOKEN_SECS,
         ..JoinTokenRecord::default()
     };
-    new.apply(Command::JoinTokenAdd { token: record, policy }).map(|()| token)
+    new.apply(Command::JoinTokenAdd { token: record, policy: policy.map(Box::new) }).map(|()| token)
 }

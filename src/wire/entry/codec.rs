@@ -158,6 +158,22 @@ pub(super) mod raw_as_bytes {
     }
 }
 
+/// Like [`boxed`], for a value that may be absent.
+pub(super) mod optional_boxed {
+    use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
+
+    pub(crate) fn encode(value: &Option<impl std::ops::Deref<Target: Msg>>, e: &mut Encoder) {
+        match value {
+            Some(value) => value.encode(e),
+            None => e.nil(),
+        }
+    }
+
+    pub(crate) fn decode<T: Msg>(d: &mut Decoder<'_>) -> Result<Option<Box<T>>> {
+        Option::decode(d).map(|value| value.map(Box::new))
+    }
+}
+
 /// Stores a boxed value like the value itself.
 pub(super) mod boxed {
     use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};

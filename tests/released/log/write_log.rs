@@ -788,7 +788,7 @@ fn enrolments(log: &mut Log) {
         (token.digest, token.role, token.is_reusable) = (digest.into(), role, role == EnrolledRole::Agent);
         (token.policy, token.expires) = ("agents".into(), START / SECOND + 86_400);
         let policy = token.is_reusable.then(|| decoded(AclPolicy { name: "agents".into(), ..AclPolicy::default() }));
-        log.push(Command::JoinTokenAdd { token, policy });
+        log.push(Command::JoinTokenAdd { token, policy: policy.map(Box::new) });
     }
     log.push(Command::JoinTokenRevoke { id: "r".into() });
     // The second server's token is used, the third's is revoked, and the second agent replaces the first.
@@ -809,7 +809,7 @@ fn enrolments(log: &mut Log) {
                 ..AclToken::default()
             })
         });
-        log.push(Command::Enrol { enrolment: Box::new(row), token });
+        log.push(Command::Enrol { enrolment: Box::new(row), token: token.map(Box::new) });
     }
     let mut renewal = Renewal::default();
     (renewal.id, renewal.server_id) = ("s1".into(), "a".into());

@@ -177,7 +177,8 @@ fn doctor_does_not_fail_checks_that_its_user_cannot_run() {
         format!("data_dir = {:?}\n[listen]\nrpc = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n", setup.data_dir());
     // The program may lie where nobody else looks.
     let copy = folder.join("holdfast");
-    fs::copy(rig::cli::program().get_program(), &copy).unwrap();
+    // A copy made here would be open for writing in every child that another test forks meanwhile, and could not run.
+    assert!(Command::new("cp").arg(rig::cli::program().get_program()).arg(&copy).status().unwrap().success());
     fs::write(folder.join("doctor.toml"), config).unwrap();
     let mut command = Command::new(&copy);
     command.args(["doctor", "--json", "-c"]).arg(folder.join("doctor.toml"));

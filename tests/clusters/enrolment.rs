@@ -240,6 +240,7 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let [mut web, gone] = ["web", "gone"].map(|name| fleet.join(name, &fleet.agent_token));
     web.register("web", 200);
     fleet.ok(&["var", "put", "kept", "a=b"]);
+    assert!(fleet.holdfast(&["operator", "keyring", "rotate", "--full"]).err.contains("copy the key ring off"));
     let unused = fleet.token(&["--agent"]);
     let kept = tempfile::tempdir().unwrap();
     let [snapshot, key_ring] = ["snap", "keyring.tgz"].map(|name| kept.path().join(name).to_str().unwrap().to_owned());

@@ -29,7 +29,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             let request =
                 KeyringRotateRequest { full: *full, write: context.write(), ..KeyringRotateRequest::default() };
             let reply: KeyringRotateResponse = context.client().call("Keyring.Rotate", &request)?;
-            if !context.json {
+            // Scripts that were written without profiles expect no remark.
+            if context.shows_progress || context.has_profile {
                 log_line(
                     "copy the key ring off the servers again, since later backups need the new key; see holdfast-backup(7)",
                 );

@@ -62,6 +62,7 @@ pub(super) enum PeerAction {
 
 /// The result of a frame that the state machine passes on to its owner.
 #[derive(Debug, PartialEq)]
+#[allow(clippy::large_enum_variant)] // It is returned once and never stored.
 pub(super) enum FrameOutcome {
     /// The link to this replica can be used from now on.
     Up(u64),

@@ -63,7 +63,9 @@ fn only<T>(mut found: Vec<T>, what: &str) -> Result<T, Failure> {
 
 /// Makes a join token. Its secret never leaves this process.
 pub(super) fn make_join_token(context: &Context, mut request: JoinTokenRequest) -> Result<JoinToken, Failure> {
-    let cluster = read_authority(context)?;
+    let mut cluster = read_authority(context)?;
+    // A joining machine tries the servers in turn, and would wait for one that is lost.
+    cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));
     let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;
     let (region, secret) = (context.region.clone(), entropy::bytes().map_err(Failure::Other)?);
     let token = JoinToken { role: request.role, region, servers: cluster.servers, authority, secret };

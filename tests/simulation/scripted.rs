@@ -51,7 +51,14 @@ fn applied_index(world: &World, host: usize) -> u64 {
 }
 
 fn with_full_follower(seed: u64) -> Options {
-    let writing = Options { sessions: 3, snapshot_entries: 8, busy: 170 * SECOND, ..idle(Options::cluster(seed)) };
+    // The nodes make the state too large for the space that the follower gains by shortening its own log.
+    let writing = Options {
+        sessions: 3,
+        silent_nodes: 4,
+        snapshot_entries: 8,
+        busy: 170 * SECOND,
+        ..idle(Options::cluster(seed))
+    };
     writing.with_full_disk(FULL_HOST, Instant::ZERO + 20 * SECOND, FREED_AT)
 }
 

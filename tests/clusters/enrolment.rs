@@ -42,8 +42,8 @@ fn a_cluster_grows_from_five_commands_and_outlives_its_first_machine() {
     hf1.kill();
     fs::remove_dir_all(hf1.dir().join("data")).unwrap();
     assert!(hf1.holdfast(&fleet, &["init"]).failed(1).contains("never founds a second one"));
-    until("the failure to be noticed", || require(fleet.holdfast(&["status"]).out.contains("1 failed"), ()));
-    assert!(hf2.holdfast(&fleet, &["join", "--reset"]).failed(1).contains("no majority without this server"));
+    let refusal = hf2.holdfast(&fleet, &["join", "--reset"]).failed(1);
+    assert!(refusal.contains("no majority without this server"), "{refusal}");
     fleet.profile = hf2.dir().join("own.json");
     until("a profile on the second server", || {
         let ran = fleet.holdfast(&["profile", "admin", "--dir", hf2.dir().to_str().unwrap()]);

@@ -218,13 +218,17 @@ fn check_quorum_remains(machine: &Machine, held: &Credentials, plan: &Plan) -> R
         return Ok(());
     }
     let own = &plan.advertised[0];
-    let others: Vec<&str> = held.record.servers.iter().filter(|address| *address != own).map(String::as_str).collect();
-    let tls = Some(profile_use::tls_settings(held)?);
-    let client = Client::new(Settings { tls, waits_for_leader: false, ..Settings::new(others.join(",")) });
-    let ask = || client.call::<_, EnrolledServers>("Holdfast.Servers", &ServersRequest::default());
-    let EnrolledServers { voters, table, .. } = if others.is_empty() { EnrolledServers::default() } else { ask()? };
-    let alive = table.servers.iter().filter(|row| row.alive && row.address != *own && voters.contains(&row.address));
-    if table.leader.is_empty() || alive.count() * 2 <= voters.len() {
+    let tls = profile_use::tls_settings(held)?;
+    // Each server is asked itself, since the others notice a failure only after some seconds.
+    let ask = |address: &String| {
+        let client =
+            Client::new(Settings { tls: Some(tls.clone()), waits_for_leader: false, ..Settings::new(address) });
+        let reply: EnrolledServers = client.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
+        (!reply.table.leader.is_empty() && reply.voters.contains(address)).then_some(reply.voters.len())
+    };
+    let voter_counts: Vec<usize> =
+        held.record.servers.iter().filter(|address| *address != own).filter_map(ask).collect();
+    if voter_counts.iter().max().is_none_or(|voters| voter_counts.len() * 2 <= *voters) {
         let text = "the cluster has no majority without this server's data; first start or add other servers, or \
                     remove this one with \"holdfast operator raft remove-peer\"";
         return Err(Failure::Other(text.to_owned()));

@@ -53,7 +53,7 @@ impl Record {
     /// Reads the record in a directory.
     ///
     /// # Errors
-    /// It is missing, damaged, or of a later format. The message names the file.
+    /// The record is missing, damaged, or of a later format. The message names the file.
     pub(crate) fn read(dir: &Path) -> Result<Record, String> {
         let path = dir.join(RECORD);
         let missing = || format!("{} is missing: run \"holdfast init\" or \"holdfast join\" again", path.display());
@@ -64,7 +64,7 @@ impl Record {
     /// Checks that this build knows the format of the record that was read from `path`.
     ///
     /// # Errors
-    /// It does not.
+    /// The record has another format.
     pub(crate) fn check_format(&self, path: &Path) -> Result<(), String> {
         let wrong = || format!("{} has format {}, and this version reads {FORMAT}", path.display(), self.format);
         if self.format == FORMAT { Ok(()) } else { Err(wrong()) }
@@ -131,7 +131,7 @@ impl Credentials {
     /// Takes a new certificate.
     ///
     /// # Errors
-    /// It cannot be read, or a server that is behind has issued it under a CA that has been replaced.
+    /// The certificate cannot be read, or a server that is behind has issued it under a CA that has been replaced.
     pub(crate) fn adopt(&mut self, issued: IssuedCertificate) -> Result<(), String> {
         if issued.generation < self.record.generation && !issued.is_from_leader {
             return Err("the server does not know the present CA yet".to_owned());

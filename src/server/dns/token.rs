@@ -1,6 +1,7 @@
 //! The token of a reloaded `dns.token_file`, which replaces the one in use only when it has proved useful.
 //!
-//! It must read one of the services that DNS has found, so a narrower token passes. If there are none, it must be valid.
+//! The new token must read one of the services that DNS has found, so a narrower token passes. If there are none, it
+//! must be valid.
 
 use std::collections::VecDeque;
 use std::time::Duration;

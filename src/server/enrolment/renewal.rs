@@ -1,6 +1,6 @@
 //! Decides when an enrolled process renews its certificate.
 //!
-//! It does so when the certificate is due, when the CA or the set of servers has changed, and when it is cut off, since
+//! A process renews when its certificate is due, when the CA or the set of servers changes, and when cut off, since
 //! the cause may be a CA that it has missed. It also asks the leader once after every start and every certificate that
 //! it got elsewhere, so that the cluster's record is current and a revoked machine learns of that.
 

@@ -339,7 +339,8 @@ impl<'a> Writer<'a, '_> {
     }
 
     fn text_or_bytes(&mut self, name: &str, bytes: &[u8]) {
-        let time = if self.is(TIME_FIELDS, name) { go_time_text(bytes) } else { None };
+        // The first byte of a time is its version. Testing that first spares most texts the search of the names.
+        let time = if bytes.first() == Some(&1) && self.is(TIME_FIELDS, name) { go_time_text(bytes) } else { None };
         let text = if self.is(self.style.bytes, name) { None } else { std::str::from_utf8(bytes).ok() };
         match (time, text) {
             (Some(time), _) => push_json_string(&time, self.out),

@@ -11,6 +11,11 @@ use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamAction, StreamKind};
 
 impl ServedStream {
+    /// Whether this is an event stream without a claim. Such a stream has no backlog unless its queues have one.
+    pub(super) fn is_plain_subscriber(&self) -> bool {
+        matches!(self.kind, StreamKind::Events { .. }) && self.backlog.is_none() && self.resumable.is_none()
+    }
+
     /// Returns the estimated memory of the data that waits in either direction.
     fn backlog_bytes(&self) -> usize {
         if self.download.is_some() {

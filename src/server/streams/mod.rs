@@ -410,7 +410,7 @@ impl ServedStreams {
             };
             let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
             let queues = unsent.iter().chain(http.iter().flat_map(|http| &http.out));
-            let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
+            let unsent_bytes = if blocked { queues.map(|(bytes, sent)| bytes.len() - sent).sum() } else { 0 };
             let counted = served.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
             let before = std::mem::replace(&mut served.counted_bytes, counted);
             cx.conns.count_stream_bytes(to.0, before, counted);
@@ -420,7 +420,9 @@ impl ServedStreams {
                 cx.conns.set_busy(to.0, to.1, None);
                 return self.remove_stream(cx, key, Some(to));
             }
-            self.count_backlog(cx, key);
+            if blocked || !served.is_plain_subscriber() {
+                self.count_backlog(cx, key);
+            }
             self.set_timer(key);
             let Some(served) = self.by_key.get_mut(key) else { return };
             if let Some(download) = served.download.as_mut().filter(|download| download.has_more()) {

@@ -14,19 +14,20 @@ use crate::api::kv::write::too_large;
 use crate::api::{self, UnknownMethod};
 use crate::base::ascii::split_at_byte;
 use crate::wire::body::kv::{
-    KvListRequest, KvOperation, KvReadRequest, KvSessionNodeRequest, KvSessionReadRequest, KvSessionRequest,
-    KvTxnReadRequest, KvWriteRequest,
+    KvListRequest, KvOperation, KvSessionNodeRequest, KvSessionReadRequest, KvSessionRequest, KvTxnReadRequest,
+    KvWriteRequest,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::http::HttpRequest;
-use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::msgpack::{Bytes, Msg, SparseMap, owned};
 
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;
 pub use self::render::ConsulRendering;
 pub(super) use self::render::{body, error};
+use super::arguments::ReadOptions;
 use super::query::{Query, bearer_token, parse_uint, percent_decode};
 use super::reply::{Refusal, refusal, text_reply};
 use super::routes::PlanResult;
@@ -116,18 +117,22 @@ impl<'a> ConsulRequest<'a> {
     }
 
     fn read(&self) -> Result<QueryOptions, Refusal> {
+        self.read_options(&self.token()).map(QueryOptions::from)
+    }
+
+    fn read_options<'t>(&'t self, auth_token: &'t str) -> Result<ReadOptions<'t>, Refusal> {
         let allow_stale = self.query.has("stale");
         if allow_stale && self.query.has("consistent") {
             return Err(refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics."));
         }
         let index = self.query.non_empty("index").map_or(Ok(0), parse_uint);
-        Ok(QueryOptions {
-            region: self.info.region.to_string(),
-            auth_token: self.token(),
+        Ok(ReadOptions {
+            region: &self.info.region,
+            auth_token,
             allow_stale,
             min_query_index: index.map_err(|_| refusal(400, "Invalid index: write the number in X-Consul-Index"))?,
             max_query_time: self.query.wait()?,
-            ..QueryOptions::default()
+            ..ReadOptions::default()
         })
     }
 
@@ -135,12 +140,16 @@ impl<'a> ConsulRequest<'a> {
         WriteRequest { region: self.info.region.to_string(), auth_token: self.token(), ..WriteRequest::default() }
     }
 
-    /// Plans a call. Responses are not compressed: Go's client always offers gzip, which would cost more than the call.
     fn call(&self, name: &str, arguments: &impl Msg, kind: ConsulRendering) -> PlanResult {
+        self.call_with_body(name, arguments.to_bytes(), kind)
+    }
+
+    /// Plans a call. Responses are not compressed: Go's client always offers gzip, which would cost more than the call.
+    fn call_with_body(&self, name: &str, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));
         let view = RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind };
-        Ok(Plan::Call { method, body: arguments.to_bytes(), marks: SessionFields::default(), view })
+        Ok(Plan::Call { method, body, marks: SessionFields::default(), view })
     }
 
     /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.
@@ -177,16 +186,25 @@ impl<'a> ConsulRequest<'a> {
     }
 
     fn get(&self, key: &str) -> PlanResult {
-        let (keys_only, query) = (self.query.has("keys"), self.read()?);
+        let token = self.token();
+        let (keys_only, options) = (self.query.has("keys"), self.read_options(&token)?);
         let redirect = paths::alternative(key, &self.request.query);
         if keys_only || self.query.has("recurse") {
-            let query = QueryOptions { prefix: key.to_owned(), ..query };
+            let query = ReadOptions { prefix: key, ..options }.into();
             let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), redirect, query };
             let names = ConsulRendering::Names { may_be_empty: key.is_empty() };
             return self.call("Holdfast.KVList", &arguments, if keys_only { names } else { ConsulRendering::Entries });
         }
         let kind = if self.query.has("raw") { ConsulRendering::Raw } else { ConsulRendering::Entries };
-        self.call("Holdfast.KVRead", &KvReadRequest { key: named(key)?, redirect, query }, kind)
+        let key = named(key)?;
+        // The arguments are a `KvReadRequest` without its zero values.
+        let body = owned(|e| {
+            SparseMap::write(e, |map| {
+                redirect.iter().for_each(|redirect| redirect.encode(map.field("Redirect")));
+                options.add_to(map.text("Key", &key));
+            });
+        });
+        self.call_with_body("Holdfast.KVRead", body, kind)
     }
 
     fn put(&self, key: &str) -> PlanResult {

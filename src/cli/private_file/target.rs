@@ -59,7 +59,8 @@ impl Target {
                 let why = format!("another user could have put this {what} there: name a regular file");
                 return Err(io::Error::other(why));
             }
-            if meta.is_symlink() && !is_trusted && (meta.nlink() > 1 || !trusted_users()?.contains(&meta.uid())) {
+            // The owner of a link proves nothing: whoever can change its directory can give it another link's name.
+            if meta.is_symlink() && !is_trusted {
                 let link = path.join(&entry);
                 let why = format!("another user could have put the symbolic link {} there", link.display());
                 return Err(io::Error::other(why + ": name the directory that it should lead to"));

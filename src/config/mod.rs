@@ -37,6 +37,7 @@ use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 pub use assignment::Assignment;
 use node::NodeConfig;
+pub(crate) use reader::enrolment;
 pub(crate) use reader::node::check_tcp_target;
 pub(crate) use reader::node::http_options::{check_headers, tls_server_name};
 use reader::{Reader, Values};

@@ -1,5 +1,6 @@
 //! Reads the file and the command line against the table of keys, collecting the values and all errors.
 
+pub(crate) mod enrolment;
 pub(super) mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -335,34 +336,6 @@ impl Reader {
         if !every.is_zero() && every < BACKUP_EVERY_MIN {
             let line = self.values.last_line(&["backup.every"]);
             self.error(line, "backup.every", "must be at least 1s, or 0s for no backups");
-        }
-    }
-
-    /// Checks the settings on which the security of enrolment depends.
-    fn check_enrolment(&mut self) {
-        let Some(dir) = self.values.path("enrolment.dir") else { return };
-        let values = &self.values;
-        let is_server = !super::is_relay(values);
-        let files = [("tls.ca_file", "ca.pem"), ("tls.cert_file", "cert.pem"), ("tls.key_file", "key.pem")];
-        let files = files
-            .map(|(key, name)| (key, values.path(key) == Some(dir.join(name)), format!("be {:?}", dir.join(name))));
-        let unset =
-            ["tls.crl_file", "relay.cert_file"].map(|key| (key, values.path(key).is_none(), "not be set".to_owned()));
-        let switches = [
-            ("tls.rpc", values.flag("tls.rpc") == is_server, is_server),
-            ("tls.http", is_server || !values.flag("tls.http"), false),
-            ("tls.verify_server_hostname", values.set_flag("tls.verify_server_hostname") != Some(false), true),
-            ("tls.rpc_upgrade_mode", !values.flag("tls.rpc_upgrade_mode"), false),
-            ("acl.enabled", !is_server || values.flag("acl.enabled"), true),
-        ];
-        let switches = switches.map(|(key, is_right, value)| (key, is_right, format!("be {value}")));
-        let is_raft = values.text("cluster.engine").as_deref() != Some("postgres");
-        let engine = ("cluster.engine", is_raft, "be \"raft\"".to_owned());
-        for (key, is_right, demand) in files.into_iter().chain(unset).chain(switches).chain([engine]) {
-            if !is_right && !self.is_refused(&[key]) {
-                let line = self.values.last_line(&[key, "enrolment.dir"]);
-                self.error(line, key, format!("must {demand}, since enrolment.dir is set"));
-            }
         }
     }
 

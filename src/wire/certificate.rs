@@ -12,6 +12,7 @@ use rcgen::{
 use ring::digest::{SHA256, digest};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::base::host::split_address;
 use crate::wire::pem;
 
 /// The beginning of the year 9999, in seconds since the Unix epoch: the last year that a certificate can name.
@@ -23,6 +24,12 @@ const WARNING_SECONDS_MAX: i64 = 30 * 86_400;
 
 /// SHA-256 of a public key in the form of a SubjectPublicKeyInfo.
 pub(crate) type Fingerprint = [u8; 32];
+
+/// Returns the hosts that a server's certificate names: those of its RPC and HTTP addresses, and its name.
+pub(crate) fn server_hosts(advertised: [&String; 2], name: &str) -> Vec<String> {
+    let hosts = advertised.into_iter().filter_map(|address| Some(split_address(address).ok()?.0));
+    hosts.chain([name]).map(str::to_owned).collect()
+}
 
 /// The validity period of a certificate, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -234,6 +234,37 @@ fn machines_follow_a_new_ca_unless_the_old_one_is_compromised_and_revoking_shuts
     hf3.log().until("receiving a snapshot");
 }
 
+/// Saves a snapshot and the key ring in a new folder.
+fn back_up(fleet: &Fleet, hf1: &Machine) -> (tempfile::TempDir, [String; 2]) {
+    let kept = tempfile::tempdir().unwrap();
+    let [snapshot, key_ring] = ["snap", "keyring.tgz"].map(|name| kept.path().join(name).to_str().unwrap().to_owned());
+    assert_eq!(fleet.holdfast(&["operator", "snapshot", "save", &snapshot]).status, Some(0));
+    let tar = Command::new("tar").args(["-czf", &key_ring, "-C"]).arg(hf1.dir()).arg("data/keyring").status();
+    assert!(tar.unwrap().success());
+    (kept, [snapshot, key_ring])
+}
+
+#[test]
+fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let [_web, _gone] = ["web", "gone"].map(|name| fleet.join(name, &fleet.agent_token));
+    let (_kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
+    let saved_ca = fleet.ok(&["ca", "show"]);
+    fleet.ok(&["enrolment", "revoke", "gone"]);
+    let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
+    for is_retired in [false, true] {
+        if is_retired {
+            fleet.ok(&["ca", "rotate", "--compromised", "--force"]);
+        }
+        hf1.kill();
+        let ran = hf1.holdfast(&fleet, &restore);
+        assert!(ran.err.contains("agent gone stays revoked") && ran.status == Some(0), "{ran:?}");
+        hf1.start();
+        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, false]);
+        assert_eq!(fleet.ok(&["ca", "show"]).contains(saved_ca.trim()), !is_retired);
+    }
+}
+
 #[test]
 fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let (mut fleet, [mut hf1, mut hf2, mut hf3]) = Fleet::of_three(&[]);
@@ -242,11 +273,7 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     fleet.ok(&["var", "put", "kept", "a=b"]);
     assert!(fleet.holdfast(&["operator", "keyring", "rotate", "--full"]).err.contains("copy the key ring off"));
     let unused = fleet.token(&["--agent"]);
-    let kept = tempfile::tempdir().unwrap();
-    let [snapshot, key_ring] = ["snap", "keyring.tgz"].map(|name| kept.path().join(name).to_str().unwrap().to_owned());
-    assert_eq!(fleet.holdfast(&["operator", "snapshot", "save", &snapshot]).status, Some(0));
-    let tar = Command::new("tar").args(["-czf", &key_ring, "-C"]).arg(hf1.dir()).arg("data/keyring").status();
-    assert!(tar.unwrap().success());
+    let (_kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
 
     fleet.ok(&["enrolment", "revoke", "gone"]);
     let late = fleet.join("late", &unused);
@@ -264,11 +291,14 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     until("the agent to know all servers", || require(web.stored_servers() == 3, ()));
     [&mut hf1, &mut hf2, &mut hf3, &mut web].into_iter().for_each(Machine::kill);
     rebuilt.rpc = hf2.rpc;
-    rebuilt.holdfast(&fleet, &restore).json();
+    assert!(rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "typo"]].concat()).failed(2).contains("typo"));
+    rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "gone"]].concat()).json();
     rebuilt.start();
     web.start();
     web.register("after", 200);
     web.until_found("after");
+    assert_eq!(fleet.status_of("gone"), "revoked");
+    assert!(Machine::new("more").holdfast(&fleet, &["join", &fleet.agent_token]).failed(1).contains("is unknown"));
     // The profile of the lost cluster works too.
     assert_eq!(fleet.ok(&["var", "get", "--item", "a", "kept"]).trim(), "b");
     assert_eq!(hf3.holdfast(&fleet, &["join", "--reset"]).status, Some(0));

@@ -48,6 +48,9 @@ pub struct InitArgs {
     /// Rebuild although a server of the snapshot's cluster still answers
     #[arg(long, requires = "restore")]
     pub force: bool,
+    /// Shut out a machine or profile that was revoked after the snapshot; can be repeated
+    #[arg(long, value_name = "NAME", requires = "restore")]
+    pub revoke: Vec<String>,
 }
 
 /// Arguments of `holdfast join`.

@@ -26,8 +26,8 @@ use crate::wire::msgpack::{Msg, Raw};
 use super::{lifetime_secs, profile_use, wait_for};
 
 /// The advice after a server's enrolment has been revoked.
-const SERVER_KNEW: &str = "\
-That server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
+pub(super) const SERVER_KNEW: &str = "\
+A revoked server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
 
   1. holdfast ca rotate --compromised
   2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
@@ -201,6 +201,7 @@ pub(in crate::cli) fn enrolment(
         let id = output::clean(&row.join_token);
         log_line(&format!("warning: it can join again with its token until \"holdfast join-token revoke {id}\""));
     }
+    log_line("keep a new snapshot off these machines, since an older one does not have this revocation");
     context.done(out, &format!("Revoked {}", row.role.word()), &row.name, index)
 }
 

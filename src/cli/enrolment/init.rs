@@ -1,29 +1,24 @@
 //! `holdfast init`: makes this machine the first server of a new cluster, or of one that is rebuilt from a backup.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
 use serde_json::json;
 
-use crate::base::host::split_address;
 use crate::base::suggest::shell_path;
 use crate::cli::args::InitArgs;
 use crate::cli::{Context, Exit, Failure, output};
-use crate::edge::enrolment::call::EnrolmentClient;
-use crate::edge::enrolment::found::{Backup, Founding, JOIN_TOKEN_SECS, found};
-use crate::edge::enrolment::store::{Credentials, Record};
-use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::enrolment::found::{Founding, JOIN_TOKEN_SECS, found};
 use crate::edge::sys::service_user;
-use crate::server::io::RenewalErrorKind;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::certificate::new_key;
-use crate::wire::enrolment::{JoinTokenRequest, RenewRequest};
+use crate::wire::certificate::server_hosts;
+use crate::wire::enrolment::JoinTokenRequest;
 use crate::wire::entry::enrolment::EnrolledRole::{Agent, Server};
 use crate::wire::join_token::JoinToken;
 
 use super::machine::{Machine, Plan};
 use super::profile::{self, Profile};
+use super::rebuild::{check_cluster_is_gone, keep_revocations, read_backup};
 use super::{admin, lifetime_secs, profile_use, wait_for};
 
 /// Runs `init`.
@@ -46,7 +41,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
             (false, Some(_)) => {}
         }
     }
-    let backup = read_backup(args)?;
+    let mut backup = read_backup(args)?;
     if let Some(backup) = backup.as_ref().filter(|_| !args.force) {
         // This server answers too while it waits without data.
         let own = (held.is_some() && !has_cluster).then_some(&plan.advertised[0]);
@@ -55,10 +50,10 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let profile_file = profile::file_for(&machine, args.machine.dir.as_deref())?;
     machine.make_directories()?;
     machine.clear_data(&plan, args.machine.reset)?;
+    backup.iter_mut().try_for_each(|backup| keep_revocations(backup, &machine))?;
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;
-    let hosts = plan.advertised.iter().filter_map(|address| Some(split_address(address).ok()?.0));
-    let hosts: Vec<String> = hosts.chain([plan.name.as_str()]).map(str::to_owned).collect();
+    let hosts = server_hosts(plan.advertised.each_ref(), &plan.name);
     let founding = Founding {
         data_dir: &machine.data_dir,
         name: &plan.name,
@@ -90,42 +85,6 @@ const HAS_CLUSTER: &str = "this server has a cluster's data, which is never over
 const LOST_DATA: &str = "this machine is enrolled in a cluster but has none of its data, and never founds a second one. Start \
                          the server, and it rejoins the others. If they are lost too, rebuild with --restore; to begin an \
                          unrelated cluster, use --reset";
-
-/// Reads the files of `--restore`.
-fn read_backup(args: &InitArgs) -> Result<Option<Backup>, Failure> {
-    let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
-    let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
-    Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map(Some).map_err(Failure::Usage)
-}
-
-/// Checks that nothing answers at the addresses that the backup and this machine's enrolment have, apart from `own`.
-fn check_cluster_is_gone(
-    backup: &Backup,
-    held: Credentials,
-    region: &str,
-    own: Option<&String>,
-) -> Result<(), Failure> {
-    let Some(present) = backup.state.authorities() else { return Ok(()) };
-    let servers: BTreeSet<&String> =
-        backup.servers.iter().chain(&held.record.servers).filter(|one| Some(*one) != own).collect();
-    let servers: Vec<String> = servers.into_iter().cloned().collect();
-    let (record, authorities) = (Record::new(Server, "", region, &[]), present.trusted(0) + &held.authorities);
-    let mut stranger =
-        Credentials { record, authorities, key: new_key().map_err(Failure::Other)?, ..Credentials::default() };
-    let client = EnrolmentClient::trusting(&stranger, &servers).map_err(Failure::Other)?;
-    let sign_of_life = match client.renew(&mut stranger, RenewRequest::default()) {
-        Err(error) if error.kind == RenewalErrorKind::Unreachable => return Ok(()),
-        // Only a leader says that a key is not enrolled.
-        Err(error) if error.kind != RenewalErrorKind::NotEnrolled => {
-            format!("may still run ({})", output::clean(&error.text))
-        }
-        _ => "still has a leader".to_owned(),
-    };
-    Err(Failure::Other(format!(
-        "the snapshot's cluster {sign_of_life}, and a rebuilt one would grant the same locks to the same machines. Join \
-         it instead, or stop its servers; --force rebuilds all the same"
-    )))
-}
 
 /// Completes an earlier `init`, and prints new join tokens.
 fn repeat(

@@ -315,6 +315,16 @@ impl Machine {
         Ok(())
     }
 
+    /// Returns the folders with data that was set aside.
+    pub(super) fn set_aside_folders(&self) -> Result<Vec<PathBuf>, Failure> {
+        self.as_user(|| {
+            let entries = fs::read_dir(&self.data_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            let entries = entries.map_err(|error| unusable("reading", &self.data_dir, &error))?;
+            let is_aside = |entry: &&fs::DirEntry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE);
+            Ok(entries.iter().filter(is_aside).map(fs::DirEntry::path).collect())
+        })
+    }
+
     /// Removes the enrolment's record, so that the process cannot start before [`Machine::install`].
     pub(super) fn withdraw(&self) -> Result<(), Failure> {
         self.as_user(|| remove(&self.enrolment_dir.join(RECORD)))

@@ -155,12 +155,22 @@ pub(crate) fn holds_data(data_dir: &Path) -> Result<bool, String> {
     if !data_dir.join(log_store::FOLDER).exists() {
         return Ok(["snapshots", "keyring"].iter().any(|name| data_dir.join(name).exists()));
     }
-    let Recovered { snapshot, entries, .. } = DataDir::open(data_dir)?.recovered;
-    if snapshot.is_none() && entries.is_empty() {
-        return Ok(false);
-    }
-    let Plan { dropped, state, .. } = plan(data_dir)?;
+    let Some(Plan { dropped, state, .. }) = plan_unless_empty(data_dir)? else { return Ok(false) };
     Ok(!dropped.is_empty() || state.row_count() > State::new().row_count() || state.authorities().is_some())
+}
+
+/// Returns the state in a stopped server's data directory, if it has one.
+///
+/// # Errors
+/// As [`plan`].
+pub(crate) fn stored_state(data_dir: &Path) -> Result<Option<State>, String> {
+    let has_files = [log_store::FOLDER, "snapshots"].iter().any(|name| data_dir.join(name).exists());
+    Ok(if has_files { plan_unless_empty(data_dir)?.map(|plan| plan.state) } else { None })
+}
+
+fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
+    let Recovered { snapshot, entries, .. } = DataDir::open(data_dir)?.recovered;
+    (snapshot.is_some() || !entries.is_empty()).then(|| plan(data_dir)).transpose()
 }
 
 /// Returns the state after applying all entries as if they were committed.

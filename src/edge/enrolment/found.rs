@@ -15,15 +15,13 @@ use crate::consensus::raft::{HardState, Log, Persist};
 use crate::edge::daemon::replica_id;
 use crate::edge::storage::cluster_file;
 use crate::edge::storage::data_dir::DataDir;
-use crate::edge::storage::files::{DataFolder, read_start, unusable};
-use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::storage::files::{DataFolder, unusable};
 use crate::edge::sys::{clock, entropy};
-use crate::edge::workers::keyring::{self, Keyring};
+use crate::edge::workers::keyring::Keyring;
 use crate::server::io::ClusterFile;
 use crate::state::first_index::first_index;
 use crate::state::secret::commands::{Source, with_digests};
-use crate::state::{ApplyResult, State, snapshot};
-use crate::wire::archive;
+use crate::state::{ApplyResult, State};
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
 use crate::wire::certificate::{inspect_first, new_key};
@@ -31,6 +29,7 @@ use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Re
 use crate::wire::entry::{Command, Entry};
 use crate::wire::join_token::JoinToken;
 
+use super::backup::Backup;
 use super::renew::{sign, signing_authority};
 use super::store::{Credentials, Record};
 
@@ -38,38 +37,6 @@ use super::store::{Credentials, Record};
 pub(crate) const JOIN_TOKEN_SECS: i64 = 86_400;
 /// The term of the first snapshot.
 const TERM: Term = Term(1);
-
-/// The contents of a snapshot and of the key ring that belongs to it.
-pub(crate) struct Backup {
-    pub(crate) state: State,
-    /// The RPC addresses of the servers at the time of the snapshot.
-    pub(crate) servers: Vec<String>,
-    keys: Vec<(String, Vec<u8>)>,
-}
-
-impl Backup {
-    /// Reads a snapshot, and a key ring that is a directory or a tar archive.
-    ///
-    /// # Errors
-    /// One of them is damaged, or the key ring lacks a key that the snapshot needs. The message names the file.
-    pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
-        let bytes = read_start(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
-        let (_, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
-        let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
-        let keys = keyring::read_keys(key_ring, wrapping)?;
-        let used = state.signing_keys().iter().map(|key| key.key_id.as_str()).filter(|id| state.is_key_used(id));
-        let missing: Vec<&str> = used.filter(|id| keys.iter().all(|(known, _)| known != id)).collect();
-        if !missing.is_empty() {
-            let (ring, missing) = (key_ring.display(), missing.join(", "));
-            return Err(format!(
-                "{ring} lacks the keys {missing}, which the snapshot needs; use a newer copy of the key ring"
-            ));
-        }
-        let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
-        Ok(Backup { state, servers, keys })
-    }
-}
 
 /// The facts about a new cluster and its first server.
 pub(crate) struct Founding<'a> {
@@ -144,11 +111,12 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
-    let mut state = State::new();
+    let (mut state, mut revoked, mut is_ca_retired) = (State::new(), Vec::new(), false);
     if let Some(backup) = founding.backup.take() {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
         let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
+        (revoked, is_ca_retired) = (backup.revoked.into_keys().collect(), backup.is_ca_retired);
     }
     let signer = keyring.load_or_make(state.signing_keys().last().map(|key| key.key_id.as_str()))?;
     let mut new = Builder { state, now, cipher: keyring.cipher(signer.key_id())? };
@@ -161,11 +129,15 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     }
     let kept = new.state.authorities().map(|present| present.lifetime_secs);
     let lifetime = founding.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
-    if kept != Some(lifetime) {
+    if kept != Some(lifetime) || is_ca_retired {
         let replaced = kept.map(|_| signing_authority(&new.state, &keyring)).transpose()?;
         let authority = new_authority(replaced.as_ref(), lifetime, now.unix_seconds(), entropy::number()?)?;
         new.apply(Command::AuthorityReplace(authority))?;
     }
+    if is_ca_retired {
+        new.apply(Command::AuthoritiesRetire)?;
+    }
+    revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
 
     let (role, name) = (EnrolledRole::Server, founding.name.to_owned());
     let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };

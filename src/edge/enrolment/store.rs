@@ -18,9 +18,8 @@ use crate::wire::enrolment::IssuedCertificate;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::pem;
 
-pub(crate) const KEY: &str = "key.pem";
-pub(crate) const CERTIFICATE: &str = "cert.pem";
-pub(crate) const AUTHORITIES: &str = "ca.pem";
+pub(crate) use crate::config::enrolment::{AUTHORITIES, CERTIFICATE, KEY};
+
 /// The file with the secret of an agent's ACL token.
 pub(crate) const TOKEN: &str = "token";
 pub(crate) const RECORD: &str = "enrolment.json";

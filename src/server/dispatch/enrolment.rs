@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use log::Level;
 
 use crate::api::auth::certificates::Role;
-use crate::base::host::split_address;
 use crate::base::id::ConnId;
 use crate::base::time::{Instant, format_rfc3339};
 use crate::conn::report::Cause;
@@ -17,6 +16,7 @@ use crate::server::context::context;
 use crate::server::enrolment::is_revoked;
 use crate::server::enrolment::renewal::{ClusterView, Source};
 use crate::server::io::{Output, RenewalError, RenewalOrder, Renewed};
+use crate::wire::certificate::server_hosts;
 use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::enrolment::{ENROL, RENEW};
 use crate::wire::entry::Command;
@@ -41,9 +41,7 @@ impl Server {
         servers.retain(|address| seen.insert(address.clone()));
         let mut order = RenewalOrder { servers, server_id: String::new(), hosts: Vec::new(), own_state: None };
         if self.relay.is_none() {
-            let advertised = [&settings.advertise_rpc, &settings.advertise_http];
-            let hosts = advertised.into_iter().filter_map(|address| Some(split_address(address).ok()?.0));
-            order.hosts = hosts.chain([settings.name.as_str()]).map(str::to_owned).collect();
+            order.hosts = server_hosts([&settings.advertise_rpc, &settings.advertise_http], &settings.name);
             order.server_id.clone_from(&settings.server_id);
             order.own_state = (source == Source::OwnState).then(|| self.current_state.load_full());
         }

@@ -65,7 +65,8 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     if is_in_order { Ok(()) } else { Err(malformed) }
 }
 
-/// Keeps a running cluster's own tables, with the ACL tokens of its enrolments. A rebuilt cluster takes the snapshot's.
+/// Keeps a running cluster's own tables, with the ACL tokens of its enrolments. A rebuilt cluster takes the snapshot's
+/// CA and enrolments.
 fn on_restore(restored: &mut State, current: &State, index: Index) {
     if current.authorities().is_none() {
         return adopt(&mut restored.enrolments, index);
@@ -81,6 +82,6 @@ fn adopt(tables: &mut Enrolments, index: Index) {
     let Some(authorities) = tables.authorities.as_deref().cloned() else { return };
     // The machines may know a later CA, and follow only a higher generation.
     tables.set_authorities(index, authorities);
-    // A single-use token may have been used since the snapshot.
-    tables.remove_join_tokens(index, |token| !token.is_reusable);
+    // Any token may have been used or revoked since the snapshot.
+    tables.remove_join_tokens(index, |_| true);
 }

@@ -169,6 +169,13 @@ impl Fleet {
         serde_json::from_value(self.json(&["enrolment", "list"])).unwrap()
     }
 
+    /// Waits for a leader, and returns the status of the enrolment with this name.
+    #[track_caller]
+    pub fn status_of(&self, name: &str) -> Value {
+        self.until_voters(1);
+        self.enrolments().iter().find(|row| row["name"] == name).unwrap()["status"].clone()
+    }
+
     #[track_caller]
     pub fn until_voters(&self, count: usize) {
         until("the voters", || {

@@ -1,0 +1,92 @@
+//! The steps that `holdfast init --restore` adds to `init`.
+
+use std::collections::BTreeSet;
+
+use crate::base::suggest::shell_path;
+use crate::base::time::format_rfc3339;
+use crate::cli::args::InitArgs;
+use crate::cli::{Failure, output};
+use crate::console::log_line;
+use crate::edge::daemon::recover::stored_state;
+use crate::edge::enrolment::backup::Backup;
+use crate::edge::enrolment::call::EnrolmentClient;
+use crate::edge::enrolment::store::{Credentials, Record};
+use crate::edge::storage::wrapping::WrappingKeys;
+use crate::server::io::RenewalErrorKind;
+use crate::wire::certificate::new_key;
+use crate::wire::enrolment::RenewRequest;
+use crate::wire::entry::enrolment::EnrolledRole::Server;
+
+use super::admin::SERVER_KNEW;
+use super::machine::Machine;
+
+/// Reads the files of `--restore`.
+pub(super) fn read_backup(args: &InitArgs) -> Result<Option<Backup>, Failure> {
+    let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
+    let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
+    let mut backup = Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
+    if let Some(name) = args.revoke.iter().find(|name| !backup.revoke(name)) {
+        return Err(Failure::Usage(format!("--revoke: the snapshot has no enrolment with the name or ID {name:?}")));
+    }
+    Ok(Some(backup))
+}
+
+/// Checks that nothing answers at the addresses that the backup and this machine's enrolment have, apart from `own`.
+pub(super) fn check_cluster_is_gone(
+    backup: &Backup,
+    held: Credentials,
+    region: &str,
+    own: Option<&String>,
+) -> Result<(), Failure> {
+    let Some(present) = backup.state.authorities() else { return Ok(()) };
+    let servers: BTreeSet<&String> =
+        backup.servers.iter().chain(&held.record.servers).filter(|one| Some(*one) != own).collect();
+    let servers: Vec<String> = servers.into_iter().cloned().collect();
+    let (record, authorities) = (Record::new(Server, "", region, &[]), present.trusted(0) + &held.authorities);
+    let mut stranger =
+        Credentials { record, authorities, key: new_key().map_err(Failure::Other)?, ..Credentials::default() };
+    let client = EnrolmentClient::trusting(&stranger, &servers).map_err(Failure::Other)?;
+    let sign_of_life = match client.renew(&mut stranger, RenewRequest::default()) {
+        Err(error) if error.kind == RenewalErrorKind::Unreachable => return Ok(()),
+        // Only a leader says that a key is not enrolled.
+        Err(error) if error.kind != RenewalErrorKind::NotEnrolled => {
+            format!("may still run ({})", output::clean(&error.text))
+        }
+        _ => "still has a leader".to_owned(),
+    };
+    Err(Failure::Other(format!(
+        "the snapshot's cluster {sign_of_life}, and a rebuilt one would grant the same locks to the same machines. Join \
+         it instead, or stop its servers; --force rebuilds all the same"
+    )))
+}
+
+/// Adds the revocations in the data that this machine has set aside, and says whom the rebuilt cluster admits.
+pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result<(), Failure> {
+    for folder in machine.set_aside_folders()? {
+        match machine.as_user(|| Ok(stored_state(&folder)))? {
+            Ok(former) => former.iter().for_each(|state| backup.keep_revocations_of(state)),
+            Err(why) => log_line(&format!("warning: the revocations in {} are lost: {why}", shell_path(&folder))),
+        }
+    }
+    for row in backup.revoked.values() {
+        log_line(&format!("{} {} stays revoked", row.role.word(), output::clean(&row.name)));
+    }
+    if backup.is_ca_retired {
+        log_line(
+            "the cluster had retired the snapshot's CA, so it gets a new one: every machine needs \"holdfast join \
+             --reset\" with a new token, and every profile must be replaced",
+        );
+    }
+    if backup.is_ca_retired || backup.revoked.values().any(|row| row.role == Server) {
+        log_line(SERVER_KNEW);
+    }
+    let admitted = backup.state.enrolments().filter(|row| row.revoked_at.is_none()).count() - backup.revoked.len();
+    if admitted > 0 {
+        let time = format_rfc3339(backup.state.date_unix_nanos() / 1_000_000_000, 0);
+        log_line(&format!(
+            "{admitted} enrolments and the ACL tokens are valid as they were at {time}: look in \"holdfast enrolment \
+             list\" and \"holdfast acl token list\" for any that have been revoked since"
+        ));
+    }
+    Ok(())
+}

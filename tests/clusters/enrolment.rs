@@ -57,6 +57,39 @@ fn a_cluster_grows_from_five_commands_and_outlives_its_first_machine() {
 }
 
 #[test]
+fn no_join_costs_a_cluster_its_majority() {
+    let ((fleet, _hf1), (other, _elsewhere)) = (Fleet::init(&[]), Fleet::init(&[]));
+    // The first attempt enrols a key and then fails. That key must not run under another name.
+    let mut hf2 = Machine::new("hf3");
+    let busy = std::net::TcpListener::bind(hf2.rpc).unwrap();
+    assert!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).failed(1).contains("cannot listen"));
+    drop(busy);
+    hf2.name = "hf2".to_owned();
+    assert!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).failed(1).contains("has been used"));
+    assert_eq!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[1]]).status, Some(0));
+
+    // A server that is renamed in its configuration keeps its enrolment's name.
+    let config = fs::read_to_string(hf2.config()).unwrap();
+    fs::write(hf2.config(), config.replace("\"hf2\"", "\"east\"")).unwrap();
+    hf2.start();
+    fleet.until_voters(2);
+    until("the server's ID", || {
+        require(fleet.enrolments().iter().any(|row| row["name"] == "hf2" && row["status"] == "running"), ())
+    });
+    let namesake = Machine::new("hf2").holdfast(&fleet, &["join", &fleet.token(&["--server"])]);
+    assert!(namesake.failed(1).contains("choose another with --name"));
+
+    fs::write(hf2.config(), config).unwrap();
+    let mut moved = Machine { folder: hf2.folder, ..Machine::new("hf2") };
+    for rpc in [moved.rpc, hf2.rpc] {
+        moved.rpc = rpc;
+        for line in [&["join", "--reset"][..], &["join", "--reset", &other.server_tokens[0]], &["init", "--reset"]] {
+            assert!(moved.holdfast(&fleet, line).failed(1).contains("no majority without this server"), "{line:?}");
+        }
+    }
+}
+
+#[test]
 fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     let (fleet, mut hf1) = Fleet::init(&[]);
     let joins = |token: &str, status| Machine::new("new").holdfast(&fleet, &["join", token]).failed(status);
@@ -272,7 +305,7 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     web.register("web", 200);
     fleet.ok(&["var", "put", "kept", "a=b"]);
     assert!(fleet.holdfast(&["operator", "keyring", "rotate", "--full"]).err.contains("copy the key ring off"));
-    let unused = fleet.token(&["--agent"]);
+    let (unused, reusable) = (fleet.token(&["--agent"]), fleet.token(&["--agent", "--reusable"]));
     let (_kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
 
     fleet.ok(&["enrolment", "revoke", "gone"]);
@@ -292,13 +325,14 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     [&mut hf1, &mut hf2, &mut hf3, &mut web].into_iter().for_each(Machine::kill);
     rebuilt.rpc = hf2.rpc;
     assert!(rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "typo"]].concat()).failed(2).contains("typo"));
-    rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "gone"]].concat()).json();
+    let ran = rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "gone"]].concat());
+    assert!(ran.err.contains("5 enrolments and the ACL tokens are valid") && ran.status == Some(0), "{ran:?}");
     rebuilt.start();
     web.start();
     web.register("after", 200);
     web.until_found("after");
     assert_eq!(fleet.status_of("gone"), "revoked");
-    assert!(Machine::new("more").holdfast(&fleet, &["join", &fleet.agent_token]).failed(1).contains("is unknown"));
+    assert!(Machine::new("more").holdfast(&fleet, &["join", &reusable]).failed(1).contains("is unknown"));
     // The profile of the lost cluster works too.
     assert_eq!(fleet.ok(&["var", "get", "--item", "a", "kept"]).trim(), "b");
     assert_eq!(hf3.holdfast(&fleet, &["join", "--reset"]).status, Some(0));

@@ -27,7 +27,7 @@ use super::auth::access::access;
 use super::auth::secrets::{secret_bits, secret_uuid};
 use super::auth::stored::reveal;
 use super::outcome::{Effect, Finish, Outcome};
-use super::{Ctx, Request, ServerStatus};
+use super::{Ctx, Request, ServerEntry, ServerStatus};
 
 /// Largest difference between the clocks of a new machine and the leader, in seconds.
 const SKEW_MAX: u64 = 300;
@@ -93,7 +93,7 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     let role = join_token.map_or(EnrolledRole::Profile, |token| token.role);
     let join_token_id = join_token.map_or("", |token| token.id()).to_owned();
     let mut new = Enrolment { id, role, name: args.name.clone(), join_token: join_token_id, ..Enrolment::default() };
-    check_name(&new, ctx)?;
+    check_name(&new, state, ctx)?;
     if role == EnrolledRole::Agent {
         if !is_uuid(&args.node_id) || !is_uuid(&args.node_secret) {
             return Err(coded(400, "the token is for an agent, which must send the ID and the secret of its node"));
@@ -118,18 +118,24 @@ fn authorize_profile(args: &EnrolRequest, id: &str, state: &State, ctx: &Ctx) ->
     if sponsor.role == EnrolledRole::Server { Ok(()) } else { Err(DENIED) }
 }
 
-fn check_name(new: &Enrolment, ctx: &Ctx) -> Result<(), HandlerError> {
+fn check_name(new: &Enrolment, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&new.name.len()) || !new.name.bytes().all(is_allowed) {
         let text = format_args!("a name has 1 to {NAME_BYTES_MAX} letters, digits and the characters - _ . @");
         return Err(coded(400, text));
     }
     let mut alive = ctx.servers.iter().filter(|server| server.is_member && server.status == ServerStatus::Alive);
-    if new.role == EnrolledRole::Server && alive.any(|server| server.name.eq_ignore_ascii_case(&new.name)) {
+    // The new enrolment replaces its namesake, whose server may have been renamed in its configuration.
+    let is_namesake = |row: &Enrolment| row.role == new.role && row.revoked_at.is_none() && row.name == new.name;
+    let has_name = |server: &ServerEntry| {
+        server.name.eq_ignore_ascii_case(&new.name)
+            || state.enrolments().any(|row| is_namesake(row) && row.machine_id == server.id)
+    };
+    if new.role == EnrolledRole::Server && alive.any(has_name) {
         let name = &new.name;
         return Err(coded(
             409,
-            format_args!("a running server is called {name:?} already; choose another with --name"),
+            format_args!("a running server is called or enrolled as {name:?} already; choose another with --name"),
         ));
     }
     Ok(())

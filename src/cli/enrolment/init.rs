@@ -19,7 +19,7 @@ use crate::wire::join_token::JoinToken;
 use super::machine::{Machine, Plan};
 use super::profile::{self, Profile};
 use super::rebuild::{check_cluster_is_gone, keep_revocations, read_backup};
-use super::{admin, lifetime_secs, profile_use, wait_for};
+use super::{admin, lifetime_secs, profile_use, quorum, wait_for};
 
 /// Runs `init`.
 ///
@@ -42,6 +42,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
         }
     }
     let mut backup = read_backup(args)?;
+    held.iter().filter(|_| !args.force).try_for_each(|held| quorum::check_left(&machine, held, &plan))?;
     if let Some(backup) = backup.as_ref().filter(|_| !args.force) {
         // This server answers too while it waits without data.
         let own = (held.is_some() && !has_cluster).then_some(&plan.advertised[0]);

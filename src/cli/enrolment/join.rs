@@ -30,10 +30,11 @@ use crate::wire::msgpack::Raw;
 use crate::wire::{patch, pem};
 
 use super::machine::{Machine, Plan, remove};
-use super::{TWO_SERVERS, explained, profile_use, wait_for};
+use super::{TWO_SERVERS, explained, profile_use, quorum, wait_for};
 
 /// The file with a key that is being enrolled.
 const PENDING: &str = "pending.json";
+const NEW_TOKEN: &str = "get a new token from \"holdfast join-token\" on a server";
 const JOIN_ANEW: &str = "run \"holdfast join --reset\" with a new token from \"holdfast join-token\"";
 
 /// The secrets of an enrolment that is not complete.
@@ -41,6 +42,9 @@ const JOIN_ANEW: &str = "run \"holdfast join --reset\" with a new token from \"h
 struct Pending {
     key: String,
     token: String,
+    /// The name and the join token's digest, which the enrolment of this key would keep.
+    #[serde(default)]
+    purpose: (String, String),
 }
 
 /// Runs `join`.
@@ -56,11 +60,12 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let is_anew = args.machine.reset && token.is_some();
     let held = machine.credentials().or_else(|failure| if is_anew { Ok(None) } else { Err(failure) })?;
     let former_name = held.as_ref().map(|held| held.record.name.clone());
-    let held = held.filter(|_| !is_anew);
+    let (held, former) = if is_anew { (None, held) } else { (held, None) };
     let region = held.as_ref().map(|held| &held.record.region).or(token.as_ref().map(|token| &token.region));
     let needs_token = || Failure::Usage("give the join token, a file with it, or \"-\" for standard input".to_owned());
     let region = region.ok_or_else(needs_token)?.clone();
     let mut plan = machine.plan(&args.machine, &region)?;
+    former.iter().filter(|_| is_server).try_for_each(|former| quorum::check_left(&machine, former, &plan))?;
     machine.make_directories()?;
 
     let held = held.map(|held| confirm(&machine, held, token.as_ref(), &plan)).transpose()?.flatten();
@@ -78,7 +83,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
         (None, _) => enrol(&machine, token.as_ref().ok_or_else(needs_token)?, &plan, new_node)?,
     };
     if is_server && (is_new || args.machine.reset) {
-        check_quorum_remains(&machine, &held, &plan)?;
+        quorum::check_joined(&machine, &held, &plan)?;
         machine.clear_data(&plan, args.machine.reset)?;
     } else if is_new {
         machine.stop()?;
@@ -178,9 +183,10 @@ fn enrol(
 ) -> Result<(Credentials, Option<String>), Failure> {
     let (file, is_agent) = (machine.enrolment_dir.join(PENDING), token.role == EnrolledRole::Agent);
     let (pending, (node_id, node_secret)) = machine.as_user(|| {
-        let pending: Pending = match read_text(&file)? {
-            Some(text) => parse(&file, &text)?,
-            None => Pending { key: new_key()?, token: entropy::secret_uuid()? },
+        let purpose = (plan.name.clone(), token.digest());
+        let pending = match read_text(&file)?.map(|text| parse::<Pending>(&file, &text)).transpose()? {
+            Some(pending) if pending.purpose == purpose => pending,
+            _ => Pending { key: new_key()?, token: entropy::secret_uuid()?, purpose },
         };
         write_text(&file, &serde_json::to_string(&pending).map_err(|error| error.to_string())?)?;
         Ok((
@@ -207,33 +213,12 @@ fn enrol(
         if error.kind == RenewalErrorKind::NotEnrolled {
             machine.as_user(|| remove(&file))?;
         }
-        return Err(explained(&error, "get a new token from \"holdfast join-token\" on a server"));
+        return Err(match explained(&error, NEW_TOKEN) {
+            Failure::Lost(text) => Failure::Lost(format!("{text}. If the token's servers are gone, {NEW_TOKEN}")),
+            failure => failure,
+        });
     }
     Ok((new, is_agent.then_some(pending.token)))
-}
-
-/// Refuses to empty a server unless the cluster has a leader, and a majority without it.
-fn check_quorum_remains(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<(), Failure> {
-    if !machine.is_configured() || !machine.has_cluster() {
-        return Ok(());
-    }
-    let own = &plan.advertised[0];
-    let tls = profile_use::tls_settings(held)?;
-    // Each server is asked itself, since the others notice a failure only after some seconds.
-    let ask = |address: &String| {
-        let client =
-            Client::new(Settings { tls: Some(tls.clone()), waits_for_leader: false, ..Settings::new(address) });
-        let reply: EnrolledServers = client.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
-        (!reply.table.leader.is_empty() && reply.voters.contains(address)).then_some(reply.voters.len())
-    };
-    let voter_counts: Vec<usize> =
-        held.record.servers.iter().filter(|address| *address != own).filter_map(ask).collect();
-    if voter_counts.iter().max().is_none_or(|voters| voter_counts.len() * 2 <= *voters) {
-        let text = "the cluster has no majority without this server's data; first start or add other servers, or \
-                    remove this one with \"holdfast operator raft remove-peer\"";
-        return Err(Failure::Other(text.to_owned()));
-    }
-    Ok(())
 }
 
 fn await_vote(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<(), Failure> {

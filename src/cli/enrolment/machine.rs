@@ -167,9 +167,11 @@ impl Machine {
             (given, _) if self.is_server => server_plan(name, given)?,
             (given, _) => Plan { name, advertised: Default::default(), listen: agent_ports(given) },
         };
-        if self.is_edited
-            && old.is_some_and(|old| old.name != plan.name || old.listen_rpc != plan.listen[0] || old.region != region)
-        {
+        let differs = |old: &Config| {
+            let is_moved = self.is_server && old.advertise_rpc.as_deref().unwrap_or_default() != plan.advertised[0];
+            is_moved || old.name != plan.name || old.listen_rpc != plan.listen[0] || old.region != region
+        };
+        if self.is_edited && old.is_some_and(differs) {
             return Err(Failure::Other(format!(
                 "{file} has been edited, and is never overwritten; change its name, region or addresses there"
             )));
@@ -182,6 +184,12 @@ impl Machine {
             })?;
         }
         Ok(plan)
+    }
+
+    /// Whether this server has an RPC address, or is to get it.
+    pub(super) fn is_own_address(&self, address: &String, plan: &Plan) -> bool {
+        *address == plan.advertised[0]
+            || self.config.as_ref().and_then(|old| old.advertise_rpc.as_ref()) == Some(address)
     }
 
     /// Returns a path below `--dir`, or else the package's.

@@ -7,6 +7,7 @@ pub(super) mod join;
 mod machine;
 pub(super) mod profile;
 pub(super) mod profile_use;
+mod quorum;
 mod rebuild;
 
 use std::thread;

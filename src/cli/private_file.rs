@@ -129,7 +129,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [app, other, link] = ["app", "other", "app/conf"].map(|name| folder.path().join(name));
         fs::create_dir(&app).and_then(|()| fs::create_dir(&other)).and_then(|()| symlink(&other, &link)).unwrap();
-        for (of_folder, of_link, is_followed) in [(0, 54_321, true), (54_321, 0, true), (54_321, 54_321, false)] {
+        for (of_folder, of_link, is_followed) in [(0, 54_321, true), (54_321, 0, false), (54_321, 54_321, false)] {
             chown(&app, Some(of_folder), None).and_then(|()| lchown(&link, Some(of_link), None)).unwrap();
             let written = PrivateFile::create(&link.join("env.sh")).and_then(PrivateFile::keep);
             assert_eq!((written.is_ok(), fs::remove_file(other.join("env.sh")).is_ok()), (is_followed, is_followed));

@@ -155,17 +155,6 @@ mod tests {
     }
 
     #[test]
-    fn our_own_link_to_a_directory_is_refused_where_another_user_can_rename_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let [inner, link] = ["inner", "link"].map(|name| folder.path().join(name));
-        fs::create_dir(&inner).and_then(|()| symlink("inner", &link)).unwrap();
-        assert_eq!(write(&link.join("file"), &AccessArgs::default(), b"old"), Ok(None));
-        set_mode(folder.path(), 0o777);
-        assert!(write(&link.join("file"), &AccessArgs::default(), b"new").is_err());
-        assert_eq!(fs::read(inner.join("file")).unwrap(), b"old");
-    }
-
-    #[test]
     fn an_acl_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("file");

@@ -32,7 +32,7 @@ const BUSY_TIME_MAX: Duration = Duration::from_secs(300);
 const BUSY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Warning for a restore by a leader that checks nothing.
-const UNCHECKED: &str = "the leader runs an earlier version: it has not checked that it has the snapshot's keys, and \
+const UNCHECKED: &str = "the leader runs 0.1.0: it has not checked that it has the snapshot's keys, and \
                          has replaced locks and fences too";
 /// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;

@@ -32,6 +32,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, limit: u8) -> Result<E
         return Ok(Exit::Done);
     }
     writeln!(out, "The heaviest clients of the last five minutes")?;
+    writeln!(out, "What a relay or agent answers or refuses itself appears only if you call it.")?;
     for server in &reply.missing {
         writeln!(out, "Without the server {}: {}", output::clean(&server.address), output::clean(&server.error))?;
     }

@@ -139,6 +139,7 @@ fn bare<'a>(text: &'a str, is_exported: bool, doubt: &mut Doubt) -> Result<(Stri
             Some("all of its line counts, also a semicolon or another NAME=; quotes avoid this warning")
         }
         () if value.contains(['"', '\'']) => Some("its quotes are kept; quotes around all of it avoid this warning"),
+        () if value.contains('#') => Some("its # does not begin a comment; quotes avoid this warning"),
         () => None,
     };
     Ok((value.to_owned(), rest))
@@ -323,6 +324,7 @@ mod tests {
             "'a'\"$B\"",
             "a`b`",
             "~/a",
+            "a#b",
             "1 B=2",
             "1; export K",
             "1;B=2",

@@ -35,7 +35,7 @@ impl SecretConversion {
     pub(super) fn on_settled(&mut self, resolution: &Resolution, actions: &mut TaskActions) {
         self.is_in_flight = false;
         if matches!(resolution, Resolution::Applied { .. }) {
-            let text = "secrets are stored as digests from now on: earlier versions cannot join this cluster";
+            let text = "secrets are stored as digests from now on: servers of 0.1.0 cannot join this cluster";
             actions.push_back(TaskAction::Log(Level::Info, text.to_owned()));
         }
     }

@@ -32,7 +32,7 @@ export function node({ root, parts: [id], signal }) {
 		const deadline = h('input', { name: 'deadline', value: '1h', required: true, pattern: '([0-9.]+(h|m|s))+' });
 		return ask({
 			title: `Drain ${one.Name}?`,
-			text: `The node becomes ineligible, and ${isNomad() ? 'its allocations move to other nodes' : 'its services are unlisted until you cancel the drain'}.`,
+			text: `The node becomes ineligible, and ${isNomad() ? 'its allocations move to other nodes' : 'its services are unhealthy until you cancel the drain'}.`,
 			body: isNomad() && field('Deadline, such as 30m or 1h', deadline),
 			action: 'Drain',
 			send: () => call('PUT', `${api}/drain`, { body: { DrainSpec: { Deadline: Math.round(duration(deadline.value) * 1e6) } } }),

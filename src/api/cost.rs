@@ -2,10 +2,8 @@
 //!
 //! The limits keep one call below about a millisecond. `tests/bench/turns` measures the result.
 
-use std::collections::BTreeMap;
-
-use crate::state::node::Node;
 use crate::state::var::VarOutcome;
+use crate::state::weight::Weight as _;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::catalog::view;
 use crate::wire::body::query::{QueryOptions, has_filter};
@@ -31,9 +29,8 @@ const SMALL_LIST_RULES_BYTES: usize = 8 * 1024;
 
 /// Most stored data that a handler copies or decrypts on the event loop, in bytes.
 const SMALL_READ_BYTES: usize = 1024 * 1024;
-/// Cost of an entry of a stored map, and of a byte of a policy's rules, in copied bytes.
-const ENTRY_COST: usize = 256;
-const RULES_COST: usize = 16;
+/// Most weight of a state that is scanned on the event loop. Maps and rules cost more than a copy of their bytes.
+const SMALL_WEIGHT: usize = 320 * 1024;
 
 /// Estimated size of an instance in a reply, and a generous one of its tags and metadata, in bytes.
 const INSTANCE_BYTES: u64 = 512;
@@ -59,13 +56,13 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
 
 /// Whether a call that may read the whole state is small.
 fn is_small_scan(body: &[u8], state: &State) -> bool {
-    state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)
+    state.row_count() <= SMALL_STATE_ROWS && state.weight() <= SMALL_WEIGHT && !has_filter(body)
 }
 
 /// Whether the read of a node is small. Agents read their own node often, so its size decides, not that of the state.
 pub(super) fn one_node(body: &[u8], state: &State) -> bool {
     let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
-    node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
+    node.is_none_or(|node| node.weight() <= SMALL_READ_BYTES)
 }
 
 /// Whether a bootstrap of ACLs is small. Any but the first needs the reset file, which only a job brings.
@@ -185,37 +182,4 @@ pub(crate) fn is_small_result(result: &ApplyResult) -> bool {
         _ => None,
     });
     shown.map(|items| items.bytes.0.len()).sum::<usize>() <= SMALL_READ_BYTES
-}
-
-/// Returns the cost of reading all rows whose size only the size of a request limits.
-fn rows_cost(state: &State) -> usize {
-    let nodes = state.nodes_from("").map(|node| node_cost(node));
-    let policies =
-        state.policies_from("").map(|policy| policy.body.rules.len() * RULES_COST + policy.body.job_acl.0.len());
-    let pools = state.node_pools().map(|pool| map_cost(pool.meta.as_ref()) + pool.scheduler_configuration.0.len());
-    let namespaces = state.namespaces_from("").map(|namespace| {
-        let opaque = [
-            &namespace.capabilities,
-            &namespace.node_pool_configuration,
-            &namespace.vault_configuration,
-            &namespace.consul_configuration,
-            &namespace.required_extra_claims,
-            &namespace.optional_extra_claims,
-        ];
-        map_cost(namespace.meta.as_ref()) + namespace.quota.len() + opaque.iter().map(|raw| raw.0.len()).sum::<usize>()
-    });
-    nodes.chain(policies).chain(pools).chain(namespaces).sum()
-}
-
-fn node_cost(node: &Node) -> usize {
-    let texts = [&node.name, &node.datacenter, &node.node_class, &node.http_addr, &node.status_description];
-    let events = node.events.iter().map(|event| event.message.len() + map_cost(event.details.as_ref()));
-    let drain = node.last_drain.as_ref().map_or(0, |drain| map_cost(drain.meta.as_ref()));
-    node.rest.len() + drain + texts.iter().map(|text| text.len()).chain(events).sum::<usize>()
-}
-
-/// Returns the cost of a map, without looking at more entries than it takes to exceed the limit.
-fn map_cost(map: Option<&BTreeMap<String, String>>) -> usize {
-    let entries = map.into_iter().flatten().take(SMALL_READ_BYTES / ENTRY_COST + 1);
-    entries.map(|(name, value)| ENTRY_COST + name.len() + value.len()).sum()
 }

@@ -9,7 +9,9 @@ use super::{Ctx, portions};
 /// Memory that a row takes beyond its size in a snapshot, in bytes.
 pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
 /// Size up to which a list is always built, in bytes.
-const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
+pub(super) const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
+/// Size of the fixed fields of a row in a list, in bytes.
+const LISTED_ROW_BYTES: usize = 256;
 
 /// Returns the estimated memory of the state.
 pub(crate) fn state_bytes(state: &State) -> usize {
@@ -60,6 +62,11 @@ impl ListLimit {
             ),
         ))
     }
+}
+
+/// Refuses a list of rows that there is no memory for, given their weights.
+pub(super) fn check_list(weights: impl Iterator<Item = usize>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    ListLimit::new().check(weights.map(|weight| LISTED_ROW_BYTES + weight).sum(), state, ctx)
 }
 
 #[cfg(test)]

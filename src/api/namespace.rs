@@ -5,6 +5,7 @@
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::watch::WatchKey;
+use crate::state::weight::Weight;
 use crate::wire::body::namespace::{
     Namespace, NamespaceDeleteRequest, NamespaceListResponse, NamespaceSetRequest, NamespaceSetResponse,
     NamespaceSpecificRequest, NamespaceUpsertRequest, SingleNamespaceResponse,
@@ -17,6 +18,7 @@ use super::acl::policies::{description_error, is_name};
 use super::answer::{HandlerResult, arguments, blocking, body};
 use super::auth::access::access;
 use super::list::page;
+use super::memory::check_list;
 use super::outcome::{Finish, Outcome};
 use super::var::check::errors;
 use super::{Ctx, Request};
@@ -35,6 +37,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
         let is_visible = |name: &str| access.acl.sees_namespace(name);
         let (namespaces, next) = page::by_key(&args.query, filter.as_ref(), rows, |row| &row.name, is_visible)?;
         meta.next_token = next;
+        check_list(namespaces.iter().map(|row| row.weight()), state, ctx)?;
         Ok(body(&NamespaceListResponse { namespaces: namespaces.into_iter().cloned().collect(), meta }))
     })
 }
@@ -58,6 +61,7 @@ pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handle
     access(&args.query.auth_token, state, ctx)?.require_management()?;
     blocking(request, ctx, &args.query, state.namespaces_index(), watch_keys, |meta| {
         let namespaces = args.namespaces.iter().filter_map(|name| state.namespace(name));
+        check_list(namespaces.clone().map(|row| row.weight()), state, ctx)?;
         let namespaces = namespaces.map(|one| (one.name.clone(), Namespace::clone(one))).collect();
         Ok(body(&NamespaceSetResponse { namespaces, meta }))
     })

@@ -33,6 +33,7 @@ pub mod table;
 mod tombstones;
 pub mod var;
 pub mod watch;
+pub(crate) mod weight;
 
 use std::sync::Arc;
 
@@ -411,14 +412,13 @@ impl State {
 
     /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.
     pub fn bytes_about(&self) -> u64 {
-        /// Estimated overhead of a row, and size of a node with its attributes.
+        /// Estimated overhead of a row.
         const ROW_BYTES: u64 = 128;
-        const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
         let copies = self.secret_copies.len() as u64 * 2 * ROW_BYTES;
         let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes() + copies;
         let tags: u64 = self.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
-        variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
+        variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + self.weight() as u64
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.

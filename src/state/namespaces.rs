@@ -33,13 +33,17 @@ impl Default for Namespaces {
             ..Namespace::default()
         };
         namespace.hash = hashes::of_namespace(&namespace);
-        let mut namespaces = Namespaces { table: Table::default() };
+        let mut namespaces = Namespaces { table: Table::weighed() };
         namespaces.put(Index(1), namespace);
         namespaces
     }
 }
 
 impl Namespaces {
+    pub(super) fn weight(&self) -> usize {
+        self.table.weight()
+    }
+
     /// Adds or replaces a namespace.
     fn put(&mut self, index: Index, mut namespace: Namespace) {
         let Namespace { capabilities, node_pool_configuration, vault_configuration, .. } = &mut namespace;

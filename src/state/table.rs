@@ -11,6 +11,7 @@ use std::sync::Arc;
 use self::tree::Tree;
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
+use crate::state::weight::Weight;
 
 /// Index, time and date of the entry that is being applied.
 #[derive(Clone, Copy, Debug)]
@@ -28,15 +29,38 @@ pub(super) struct EntryPosition {
 pub struct Table<T> {
     rows: Tree<T>,
     index: Index,
+    /// Gives the weight of a row, in a table that keeps the sum of these.
+    weigh: Option<fn(&T) -> usize>,
+    weight: usize,
 }
 
 impl<T> Default for Table<T> {
     fn default() -> Table<T> {
-        Table { rows: Tree::default(), index: Index(0) }
+        Table { rows: Tree::default(), index: Index(0), weigh: None, weight: 0 }
     }
 }
 
 impl<T> Table<T> {
+    /// Returns an empty table that keeps the sum of its rows' weights.
+    pub(super) fn weighed() -> Table<T>
+    where
+        T: Weight,
+    {
+        Table { weigh: Some(T::weight), ..Table::default() }
+    }
+
+    /// Returns the weight of all rows, or 0 unless the table is [`Table::weighed`].
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    fn insert(&mut self, key: Arc<str>, row: Arc<T>) {
+        if let Some(weigh) = self.weigh {
+            self.weight = self.weight + weigh(&row) - self.row(&key).map_or(0, |old| weigh(old));
+        }
+        self.rows.insert(key, row);
+    }
+
     /// Returns the row with this key.
     pub fn row(&self, key: &str) -> Option<&Arc<T>> {
         self.rows.get(key).map(|(_, row)| row)
@@ -54,18 +78,20 @@ impl<T> Table<T> {
 
     /// Returns a row for modification. The caller must call [`Table::touch`] if the modification counts as a change.
     pub(super) fn row_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
+        debug_assert!(self.weigh.is_none(), "the row's weight could change unnoticed");
         self.rows.get_mut(key)
     }
 
     /// Adds or replaces a row.
     pub fn put(&mut self, index: Index, key: Arc<str>, row: Arc<T>) {
-        self.rows.insert(key, row);
+        self.insert(key, row);
         self.touch(index);
     }
 
     /// Removes and returns a row, if it exists.
     pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
         let removed = self.rows.remove(key)?;
+        self.weight -= self.weigh.map_or(0, |weigh| weigh(&removed));
         self.touch(index);
         Some(removed)
     }
@@ -105,7 +131,7 @@ impl<T> Table<T> {
     pub(super) fn rewrite(&mut self, mut changed: impl FnMut(&str, &T) -> Option<T>) {
         for (key, row) in self.rows.clone().range("") {
             if let Some(new) = changed(key, row) {
-                self.rows.insert(Arc::clone(key), Arc::new(new));
+                self.insert(Arc::clone(key), Arc::new(new));
             }
         }
     }
@@ -170,6 +196,23 @@ mod tests {
         assert!(texts(&table, "d").is_empty());
         assert_eq!(table.rows_from("").next_back().map(|row| **row), Some(0));
         assert_eq!((table.index(), table.len()), (Index(7), 3));
+    }
+
+    impl Weight for u32 {
+        fn weight(&self) -> usize {
+            *self as usize
+        }
+    }
+
+    #[test]
+    fn the_weight_follows_every_change() {
+        let mut table = Table::weighed();
+        for (key, row) in [("a", 1_u32), ("b", 20), ("c", 300), ("a", 4)] {
+            table.put(Index(1), key.into(), Arc::new(row));
+        }
+        table.remove(Index(2), "c");
+        table.rewrite(|key, row| (key == "b").then_some(row * 2));
+        assert_eq!(table.weight(), 44);
     }
 
     #[test]

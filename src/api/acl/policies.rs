@@ -9,6 +9,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::consul;
 use crate::state::acl::rules::Rules;
+use crate::state::weight::Weight;
 use crate::wire::body::acl::{
     AclPolicy, AclPolicyDeleteRequest, AclPolicyListResponse, AclPolicyListStub, AclPolicySetRequest,
     AclPolicySetResponse, AclPolicySpecificRequest, AclPolicyUpsertRequest, SingleAclPolicyResponse,
@@ -21,6 +22,7 @@ use super::{begin, watch_keys};
 use crate::api::answer::{HandlerResult, blocking, body, coded};
 use crate::api::auth::access::{ANONYMOUS, Authorization, Identity};
 use crate::api::list::page;
+use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
 use crate::api::{Ctx, Request};
@@ -134,6 +136,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let is_visible = |name: &str| held.has(name);
         let (policies, next) = page::by_key(&args.query, filter.as_ref(), rows, |policy| &policy.name, is_visible)?;
         meta.next_token = next;
+        check_list(policies.iter().map(|row| row.description.len() + row.job_acl.0.len()), state, ctx)?;
         Ok(body(&AclPolicyListResponse { policies: policies.into_iter().map(stub).collect(), meta }))
     })
 }
@@ -170,6 +173,7 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     access.require(args.names.iter().all(|name| held.has(name)))?;
     blocking(request, ctx, &args.query, state.policies_index(), watch_keys, |meta| {
         let policies = args.names.iter().filter_map(|name| state.policy(name));
+        check_list(policies.clone().map(|row| row.weight()), state, ctx)?;
         let policies = policies.map(|policy| (policy.body.name.clone(), policy.body.clone())).collect();
         Ok(body(&AclPolicySetResponse { policies, meta }))
     })

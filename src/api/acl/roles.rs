@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::weight::Weight;
 use crate::wire::body::acl::{
     AclPolicyLink, AclRole, AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleListResponse,
     AclRoleListStub, AclRoleUpsertRequest, AclRoleUpsertResponse, AclRolesByIdRequest, AclRolesByIdResponse,
@@ -21,6 +22,7 @@ use crate::api::answer::{HandlerError, HandlerResult, blocking, body, coded};
 use crate::api::auth::access::Authorization;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::list::page;
+use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
 use crate::api::{Ctx, Request};
@@ -126,6 +128,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let is_visible = |id: &str| may_read(&access, id);
         let (roles, next) = page::by_key(&args.query, filter.as_ref(), rows, |role| &role.id, is_visible)?;
         meta.next_token = next;
+        check_list(roles.iter().map(|row| row.weight()), state, ctx)?;
         Ok(body(&AclRoleListResponse { roles: roles.into_iter().map(stub).collect(), meta }))
     })
 }
@@ -175,6 +178,7 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     access.require(args.ids.iter().all(|id| may_read(&access, id)))?;
     blocking(request, ctx, &args.query, state.roles_index(), watch_keys, |meta| {
         let roles = args.ids.iter().filter_map(|id| state.role(id));
+        check_list(roles.clone().map(|row| row.weight()), state, ctx)?;
         let roles = roles.map(|role| (role.id.clone(), AclRole::clone(role))).collect();
         Ok(body(&AclRolesByIdResponse { roles, meta }))
     })

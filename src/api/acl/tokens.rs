@@ -10,6 +10,7 @@ use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::acl::Token;
 use crate::state::secret::copies::Holder;
+use crate::state::weight::Weight;
 use crate::wire::body::acl::{
     AclRoleLink, AclToken, AclTokenDeleteRequest, AclTokenListRequest, AclTokenListResponse, AclTokenListStub,
     AclTokenSetRequest, AclTokenSetResponse, AclTokenSpecificRequest, AclTokenUpsertResponse, ResolveAclTokenRequest,
@@ -26,6 +27,7 @@ use crate::api::auth::node::same_secret;
 use crate::api::auth::stored::reveal;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
+use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 
@@ -101,6 +103,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |mut meta| {
         let (tokens, next) = page(state, &args, filter.as_ref())?;
         meta.next_token = next;
+        check_list(tokens.iter().map(|row| row.weight()), state, ctx)?;
         Ok(body(&AclTokenListResponse { tokens: tokens.into_iter().map(|token| stub(token, state)).collect(), meta }))
     })
 }
@@ -188,6 +191,7 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     access_with_reason(&args.query.auth_token, state, ctx)?.require_management()?;
     blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |meta| {
         let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
+        check_list(tokens.clone().map(|row| row.weight()), state, ctx)?;
         let tokens = tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
         let tokens = tokens.collect::<Result<_, _>>()?;
         Ok(body(&AclTokenSetResponse { tokens, meta }))

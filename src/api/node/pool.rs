@@ -3,11 +3,13 @@
 //! Source: Nomad `nomad/node_pool_endpoint.go`, `nomad/structs/node_pool.go`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::watch::WatchKey;
+use crate::state::weight::Weight;
 use crate::wire::body::absent::EmptyListResponse;
 use crate::wire::body::node_pool::{
     NodePool, NodePoolDeleteRequest, NodePoolListResponse, NodePoolRequest, NodePoolUpsertRequest,
@@ -22,6 +24,7 @@ use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, namesp
 use crate::api::auth::access::access;
 use crate::api::auth::identity::IDENTITY_TTL_SECONDS;
 use crate::api::list::page;
+use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
 use crate::api::{Ctx, Request};
@@ -45,11 +48,11 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query)?;
     blocking(request, ctx, &args.query, index(state).max(access.changed_at(state)), keys, |mut meta| {
-        let built_in = BUILT_IN.iter().map(|(name, what)| (*name, implicit_pool(name, what)));
-        let mut pools: BTreeMap<&str, NodePool> = built_in.collect();
-        pools.extend(state.node_pools().map(|pool| (pool.name.as_str(), NodePool::clone(pool))));
+        let built_in = BUILT_IN.iter().map(|(name, what)| (*name, Arc::new(implicit_pool(name, what))));
+        let mut pools: BTreeMap<&str, Arc<NodePool>> = built_in.collect();
+        pools.extend(state.node_pools().map(|pool| (pool.name.as_str(), Arc::clone(pool))));
         for node in state.nodes_from("") {
-            pools.entry(&*node.node_pool).or_insert_with(|| implicit_pool(&node.node_pool, ""));
+            pools.entry(&*node.node_pool).or_insert_with(|| Arc::new(implicit_pool(&node.node_pool, "")));
         }
         let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
         let shown = |pool: &NodePool| {
@@ -58,7 +61,9 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let rows = pools.into_values().filter(|pool| shown(pool) && (args.query.reverse || *pool.name >= *token));
         let rows = page::in_order(&args.query, rows, |pool| *pool.name > *token);
         let (node_pools, next) = page::page(&args.query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
-        meta.next_token = next.map_or_else(String::new, |pool| pool.name);
+        meta.next_token = next.map_or_else(String::new, |pool| pool.name.clone());
+        check_list(node_pools.iter().map(|row| row.weight()), state, ctx)?;
+        let node_pools = node_pools.into_iter().map(Arc::unwrap_or_clone).collect();
         Ok(body(&NodePoolListResponse { node_pools, meta }))
     })
 }

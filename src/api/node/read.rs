@@ -10,6 +10,7 @@ use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
+use crate::state::weight::Weight;
 use crate::wire::body::node_call::{
     NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeSpecificRequest,
     SingleNodeResponse,
@@ -27,6 +28,7 @@ use crate::api::answer::{
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
+use crate::api::memory::{SMALL_LIST_BYTES, check_list};
 use crate::api::{Ctx, Request};
 
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
@@ -102,6 +104,10 @@ fn list_some(
             let silence = if shows_silence { silence(node, state) } else { Silence::default() };
             ListedNode { item: item(node, &fields), drained: drained(node, state), silence }
         };
+        // An entry is mostly far smaller than its node, so the node's weight would refuse too much.
+        if state.weight() > SMALL_LIST_BYTES {
+            check_list(nodes.iter().map(|node| listed_bytes(node, &fields)), state, ctx)?;
+        }
         Ok(body(&ListedNodes { nodes: nodes.into_iter().map(listed).collect(), meta }))
     })
 }
@@ -138,6 +144,17 @@ fn silence(node: &Node, state: &State) -> Silence {
             Contact::Silent | Contact::MassSilent => Some("silent"),
         });
     Silence { word: word.map(str::to_owned) }
+}
+
+/// Returns the size of the parts of a node's list entry that the agent chooses.
+fn listed_bytes(node: &Node, fields: &NodeItemFields) -> usize {
+    let texts = [&node.id, &node.name, &node.datacenter, &node.node_class, &node.http_addr, &node.version];
+    let copied = ["Drivers", "HostVolumes"].iter();
+    let copied = copied.chain(["NodeResources", "ReservedResources"].iter().filter(|_| fields.resources));
+    let os = if fields.os { os_name(node).map_or(0, |name| name.len()) } else { 0 };
+    let others = os + node.status_description.len() + node.last_drain.as_ref().map_or(0, |drain| drain.meta.weight());
+    copied.filter_map(|key| node.field(key)).map(<[u8]>::len).chain(texts.map(|text| text.len())).sum::<usize>()
+        + others
 }
 
 /// Builds a node's list entry.

@@ -178,13 +178,14 @@ fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
 /// Refuses a node whose ID is held by another secret; the error names the holder and the remedy (R8.21). The holder
 /// gets an event with both addresses, once per address that tries.
 fn conflict(head: &NodeSummary, stored: &Node, caller: &Caller, ctx: &Ctx) -> Outcome {
+    let start = |text: &str| -> String { text.chars().take(256).collect() };
     let text = format!(
         "node secret ID does not match. Not registering node. Node ID {} is held by node {:?} at {}, registered at \
          index {}, status {:?} since {}. If this machine was cloned from that one, stop its agent, remove the files \
          \"client-id\" and \"secret-id\" from the directory \"client\" below the agent's data_dir, and start it again",
-        stored.id,
-        stored.name,
-        stored.http_addr,
+        start(&stored.id),
+        start(&stored.name),
+        start(&stored.http_addr),
         stored.create_index,
         stored.status.as_str(),
         format_rfc3339(stored.status_updated_at, 0),
@@ -197,8 +198,8 @@ fn conflict(head: &NodeSummary, stored: &Node, caller: &Caller, ctx: &Ctx) -> Ou
     if !stored.events.iter().any(known) {
         let details: BTreeMap<_, _> = [
             ("from".to_owned(), from),
-            ("http_addr".to_owned(), head.http_addr.chars().take(256).collect()),
-            ("holder_http_addr".to_owned(), stored.http_addr.to_string()),
+            ("http_addr".to_owned(), start(&head.http_addr)),
+            ("holder_http_addr".to_owned(), start(&stored.http_addr)),
         ]
         .into();
         let event = NodeEvent {

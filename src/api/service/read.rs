@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::list::page;
+use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
@@ -144,7 +145,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         if let Some(choice) = choice {
             choice.apply(&mut rows, |instance| &instance.spec);
         }
-        Ok(instances_reply("Services", &rows, Instance::encode_registration, &meta))
+        instances_reply("Services", &rows, Instance::encode_registration, &meta, (state, ctx))
     })
 }
 
@@ -172,7 +173,7 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         let (rows, next) =
             page::page(&query, rows, |row| page::passes(filter.as_ref(), || owned(|e| row.encode_with_health(e))))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&instance_key(&next.spec.name)));
-        Ok(instances_reply("Instances", &rows, Instance::encode_with_health, &meta))
+        instances_reply("Instances", &rows, Instance::encode_with_health, &meta, (state, ctx))
     })
 }
 
@@ -208,13 +209,18 @@ fn instances_reply(
     rows: &[&Arc<Instance>],
     encode: fn(&Instance, &mut Encoder),
     meta: &QueryMeta,
-) -> Outcome {
+    (state, ctx): (&State, &Ctx),
+) -> HandlerResult {
+    let (mut limit, mut fits) = (ListLimit::new(), Ok(()));
     let bytes = shared(|e| {
         e.map(1 + QueryMeta::COUNT);
         e.str(field);
         e.array(rows.len());
-        rows.iter().for_each(|row| encode(row, e));
+        fits = rows.iter().try_for_each(|row| {
+            encode(row, e);
+            limit.check(e.out.len(), state, ctx)
+        });
         meta.encode_fields(e);
     });
-    Outcome::Reply(Reply::of(ReplyResult::Body(bytes)))
+    fits.map(|()| Outcome::Reply(Reply::of(ReplyResult::Body(bytes))))
 }

@@ -18,6 +18,8 @@ const WRITE_BYTES_MIN: usize = 1024;
 pub(in crate::server) struct StateMemory {
     /// The reason why a leader refuses growth.
     cause: Option<String>,
+    /// Whether the state has grown by another eighth, so that favoured writes are refused too.
+    is_overfull: bool,
     unmeasured_bytes: usize,
 }
 
@@ -28,17 +30,17 @@ impl StateMemory {
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
         let resumes_at = most - most / 20;
         let allowed = if self.cause.take().is_some() { resumes_at } else { most };
-        self.unmeasured_bytes = 0;
+        (self.unmeasured_bytes, self.is_overfull) = (0, bytes > most + most / 8);
         if bytes <= allowed {
             return None;
         }
         let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
         let (note, remedy) = if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
             let remedy = "start that server with more memory, remove it with \"holdfast operator raft remove-peer\", \
-                          or delete variables or keys";
+                          or delete variables, keys or nodes";
             (", which is down", remedy)
         } else {
-            ("", "delete variables or keys, or restart the servers with more memory")
+            ("", "delete variables, keys or nodes, or restart the servers with more memory")
         };
         let cause = format!(
             "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory ({} MiB) at server \
@@ -52,13 +54,23 @@ impl StateMemory {
         Some(Condition::degraded(MEMORY, cause, remedy))
     }
 
-    /// Returns the error for a write of `bytes` that may enlarge the state, if it is refused.
-    pub(in crate::server) fn refusal(&mut self, state: &State, ctx: &Ctx, bytes: usize) -> Option<String> {
+    /// Returns the error for a write of `bytes` that may enlarge the state, if it is refused. A write that keeps a
+    /// known node or instance alive `is_favoured`.
+    pub(in crate::server) fn refusal(
+        &mut self,
+        state: &State,
+        ctx: &Ctx,
+        bytes: usize,
+        is_favoured: bool,
+    ) -> Option<String> {
         self.unmeasured_bytes += bytes.max(WRITE_BYTES_MIN);
         if self.cause.is_some() || self.unmeasured_bytes >= MEASURE_AFTER_BYTES {
             self.check(state, ctx);
         }
-        self.cause.as_ref().map(|cause| format!("writes are refused: {cause}"))
+        self.cause
+            .as_ref()
+            .filter(|_| !is_favoured || self.is_overfull)
+            .map(|cause| format!("writes are refused: {cause}"))
     }
 }
 
@@ -88,7 +100,7 @@ mod tests {
         for (is_member, memory_bytes, is_refused) in [(true, 100, true), (true, 0, false), (false, 100, false)] {
             let other = ServerEntry { name: "tiny".to_owned(), is_member, memory_bytes, ..ServerEntry::default() };
             ctx.servers = Arc::from([other]);
-            let refusal = memory.refusal(&state, &ctx, MEASURE_AFTER_BYTES);
+            let refusal = memory.refusal(&state, &ctx, MEASURE_AFTER_BYTES, false);
             assert_eq!(refusal.map(|text| text.contains("(0 MiB) at server tiny")), is_refused.then_some(true));
         }
     }

@@ -20,6 +20,7 @@ use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
+use crate::config::VARIABLE_BYTES_MAX;
 use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
 use crate::forward::patch::{Patch, patched};
@@ -162,9 +163,11 @@ impl StreamContext<'_> {
         let limit = match name {
             _ if has_values => self.http.info.agent.max_value_bytes,
             _ if self.http.info.is_consul => SMALL_BODY_BYTES,
-            // A relay does not know the servers' limit.
-            "Variables.Apply" | "Variables.RenewLock" if !self.settings.is_relay() => {
-                JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * self.settings.variables_max_bytes
+            "Variables.Apply" | "Variables.RenewLock" => {
+                // A relay knows only the highest limit that its servers can have.
+                let most =
+                    if self.settings.is_relay() { VARIABLE_BYTES_MAX } else { self.settings.variables_max_bytes };
+                JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * most
             }
             _ => return None,
         };

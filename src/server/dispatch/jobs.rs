@@ -83,7 +83,8 @@ impl Server {
                 }
             }
             "Holdfast.ServicePublish" => {
-                let of_memory = self.budget.state.refusal(&self.current_state.load(), &self.ctx, query.body.len());
+                let of_memory =
+                    self.budget.state.refusal(&self.current_state.load(), &self.ctx, query.body.len(), false);
                 self.ctx.growth_refusal = self.space.refusal().or(of_memory).map(Into::into);
             }
             "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),

@@ -269,7 +269,8 @@ impl Server {
                 Notice::Raft(raft::Notice::SnapshotPostponed(waits)) => self.on_snapshot_postponed(now, waits),
                 Notice::LargeEntry { kind, bytes } => {
                     let text = format!("attempting to apply large raft entry: raft_type={kind} bytes={bytes}");
-                    self.outputs.log(Level::Warn, text);
+                    // Any client can cause this at will, and `operator top` names it.
+                    self.outputs.log(Level::Debug, text);
                 }
                 Notice::Heard(at) => self.leader.heard = self.leader.heard.max(Some(at)),
                 Notice::Database { answers } => self.health.observations.lacks_database = !answers,

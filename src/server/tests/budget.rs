@@ -204,6 +204,47 @@ fn a_state_near_the_limit_refuses_growth_until_it_shrinks() {
     assert!(!ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
 }
 
+fn register(rig: &mut Rig, nth: u64, name_bytes: usize) -> Result<Raw, String> {
+    let conn = rig.call("Node.Register", &registration(nth, &"n".repeat(name_bytes)));
+    rig.answer(conn)
+}
+
+#[test]
+fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
+    let mut rig = small();
+    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
+    let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    assert!((40..56).contains(&added), "{added}");
+    let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    assert!((1..10).contains(&grown), "{grown}");
+    assert!(register(&mut rig, 49, 60_000).unwrap_err().starts_with("writes are refused: the data takes"));
+}
+
+#[test]
+fn large_namespaces_policies_and_pools_count() {
+    let large = "x".repeat(60_000);
+    for (path, field) in [
+        ("namespace", format!(r#""Meta":{{"k":"{large}"}}"#)),
+        ("node/pool", format!(r#""Meta":{{"k":"{large}"}}"#)),
+        ("acl/policy", format!(r#""Rules":"node {{ policy = \"read\" }} #{large}""#)),
+    ] {
+        let mut rig = with_acls();
+        let before = rig.current_state.load().bytes_about();
+        let body = format!(r#"{{"Name":"a",{field}}}"#);
+        let conn = send(&mut rig, Listener::Http, request(&format!("PUT /v1/{path}/a"), ROOT, &body));
+        assert_eq!(response(&mut rig, conn).0, 200, "{path}");
+        assert!(rig.current_state.load().bytes_about() > before + 60_000, "{path}");
+    }
+}
+
+#[test]
+fn a_list_of_large_nodes_is_refused_and_a_page_is_not() {
+    let mut rig = with_settings(Settings { memory_bytes: 64 << 20, ..roomy() });
+    assert!((0..20).all(|nth| register(&mut rig, nth, LARGE).is_ok()));
+    assert!(ask(&mut rig, "GET /v1/nodes", "").1.starts_with("the list is too large"));
+    assert_eq!(ask(&mut rig, "GET /v1/nodes?per_page=1", "").0, 200);
+}
+
 #[test]
 fn unread_stream_data_costs_the_largest_stream() {
     let mut rig = with_settings(Settings { memory_bytes: 112 << 20, ..roomy() });

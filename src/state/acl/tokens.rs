@@ -21,7 +21,7 @@ use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
 
 /// Tokens, policies, roles, and the index of the last bootstrap.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::state) struct AclTables {
     pub(super) tokens: Table<Token>,
     secrets: SecretIndex,
@@ -35,7 +35,19 @@ pub(in crate::state) struct AclTables {
     pub(in crate::state) one_time: OneTimeTokens,
 }
 
+impl Default for AclTables {
+    fn default() -> AclTables {
+        let (tokens, policies, roles) = (Table::weighed(), Table::weighed(), Table::weighed());
+        let (secrets, expirations, role_names, bootstrap_index, one_time) = Default::default();
+        AclTables { tokens, secrets, expirations, policies, roles, role_names, bootstrap_index, one_time }
+    }
+}
+
 impl AclTables {
+    pub(in crate::state) fn weight(&self) -> usize {
+        self.tokens.weight() + self.policies.weight() + self.roles.weight()
+    }
+
     /// Adds or replaces a token.
     pub(super) fn put_token(&mut self, index: Index, token: Arc<Token>) {
         let accessor: Arc<str> = token.body.accessor_id.as_str().into();

@@ -17,12 +17,22 @@ use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::Msg;
 
 /// The explicitly created node pools.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::state) struct NodePools {
     table: Table<NodePool>,
 }
 
+impl Default for NodePools {
+    fn default() -> NodePools {
+        NodePools { table: Table::weighed() }
+    }
+}
+
 impl NodePools {
+    pub(in crate::state) fn weight(&self) -> usize {
+        self.table.weight()
+    }
+
     fn put(&mut self, index: Index, pool: NodePool) {
         self.table.put(index, pool.name.as_str().into(), Arc::new(pool));
     }

@@ -66,13 +66,20 @@ pub(in crate::state) struct DrainUpdate<'a> {
 }
 
 /// The nodes, with an index by secret.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::state) struct Nodes {
     table: Table<Node>,
     secrets: SecretIndex,
     pub(in crate::state) deleted: Tombstones,
     /// Number of nodes whose status is `ready`.
     ready_count: usize,
+}
+
+impl Default for Nodes {
+    fn default() -> Nodes {
+        let (secrets, deleted) = Default::default();
+        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0 }
+    }
 }
 
 impl Nodes {

@@ -91,6 +91,15 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     }
 }
 
+/// Whether a command can enlarge the state, although it keeps a known node or instance alive.
+pub(in crate::server) fn may_enlarge_known(command: &Command) -> bool {
+    match command {
+        Command::NodeRegister { .. } | Command::NodeUpdateStatus { event: Some(_), .. } => true,
+        Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. } => !update.put.is_empty(),
+        _ => false,
+    }
+}
+
 /// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the
 /// snapshot that replaces the log. A small state may be restored while other writes are refused.
 ///

@@ -29,4 +29,11 @@ def heaviest_clients(page: Browser, _: Server) -> list[str]:
     return [answer('/v1/', 403)]
 
 
-TESTS = [heaviest_clients]
+def load_at_relays(page: Browser, server: Server) -> None:
+    """The view says that a server's lists lack what relays count themselves."""
+    server.open(page, '/ui/load')
+    page.see('By refusals')
+    assert 'only on that relay’s page' in page.text()
+
+
+TESTS = [heaviest_clients, load_at_relays]

@@ -56,6 +56,7 @@ export function load({ root, signal }) {
 	const panel = new Panel({ signal, isLocal: true }, rankings.map(one => one.el));
 	const summary = h('p', { class: 'found' }, 'The heaviest clients of the last five minutes');
 	root.append(h('div', { class: 'title' }, h('h1', null, 'Load'), summary), panel.el,
+		h('p', { class: 'quiet' }, 'Requests that a relay answers or refuses itself, such as unfinished uploads, appear only on that relay’s page.'),
 		h('p', { class: 'shell' }, 'From a shell: ', command('holdfast operator top')));
 	panel.run(async turn => {
 		const { Clients, Missing } = await get('/v1/holdfast/top', { signal: turn });

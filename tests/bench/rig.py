@@ -101,6 +101,13 @@ def prepare(features: str = "") -> None:
         del os.environ[name]
 
 
+def prepare_built(folder: Path) -> None:
+    """Like `prepare`, for a script whose arguments name the programs: `folder` takes the place of BIN."""
+    global BIN
+    BIN, os.environ["BIN"] = folder, str(folder)
+    prepare()
+
+
 def require(program: str) -> None:
     if not shutil.which(program):
         sys.exit(f"missing: {program} (Debian package {program})")

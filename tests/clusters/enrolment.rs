@@ -285,15 +285,22 @@ fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
     let saved_ca = fleet.ok(&["ca", "show"]);
     fleet.ok(&["enrolment", "revoke", "gone"]);
     let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
-    for is_retired in [false, true] {
+    for (nth, is_retired) in [false, false, true].into_iter().enumerate() {
         if is_retired {
             fleet.ok(&["ca", "rotate", "--compromised", "--force"]);
         }
         hf1.kill();
+        if nth == 0 {
+            // An earlier run was interrupted after it had moved the log.
+            let aside = hf1.dir().join("data/set-aside-1");
+            fs::create_dir(&aside).and_then(|()| fs::rename(hf1.dir().join("data/raft"), aside.join("raft"))).unwrap();
+            fs::write(hf1.dir().join("enrolment/unfinished"), "set-aside-1").unwrap();
+        }
         let ran = hf1.holdfast(&fleet, &restore);
         assert!(ran.err.contains("agent gone stays revoked") && ran.status == Some(0), "{ran:?}");
         hf1.start();
-        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, false]);
+        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, is_retired]);
+        assert_eq!(ran.err.contains("knew the CA's key"), is_retired);
         assert_eq!(fleet.ok(&["ca", "show"]).contains(saved_ca.trim()), !is_retired);
     }
 }

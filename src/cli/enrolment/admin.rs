@@ -178,7 +178,9 @@ pub(in crate::cli) fn enrolment(
     let is_id = all.iter().any(|row| row.id == *name);
     all.retain(|row| (row.name == *name && !is_id) || (name.len() >= PREFIX_DIGITS_MIN && row.id.starts_with(name)));
     if all.len() > 1 {
-        let each = all.iter().take(LISTED_MAX).map(|row| format!("{} ({}, {})", row.id, row.role.word(), status(row)));
+        let each = all.iter().take(LISTED_MAX).map(|row| {
+            format!("{} ({}, {}, until {})", row.id, row.role.word(), status(row), format_rfc3339(row.expires, 0))
+        });
         return Err(Failure::Other(output::clean(&format!(
             "give one of the IDs {}",
             each.collect::<Vec<_>>().join(", ")

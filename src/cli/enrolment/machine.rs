@@ -32,6 +32,7 @@ use super::config_file::{Common, is_replaceable};
 /// The enrolment of the package's server. It is outside the data directory, so that it outlasts a loss of the data.
 const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
 /// A file among the enrolment's, which exists while the data directory is being replaced and holds nothing of value.
+/// While the data is being set aside, it has the name of the folder.
 const UNFINISHED: &str = "unfinished";
 /// The start of the name of a folder with data that was set aside.
 const SET_ASIDE: &str = "set-aside-";
@@ -274,7 +275,8 @@ impl Machine {
         if service_user::is_in_use(&self.data_dir) {
             return Err(Failure::Other(format!("a server is running on {data_dir}; stop it first")));
         }
-        let has_data = self.as_user(|| holds_data(&self.data_dir)).unwrap_or(true);
+        // Opening a directory that is partly moved would add files to it.
+        let has_data = self.begun_folder()?.is_some() || self.as_user(|| holds_data(&self.data_dir)).unwrap_or(true);
         let is_busy = |address: &&SocketAddr| TcpListener::bind(address).is_err();
         let refusal = match plan.listen.iter().find(is_busy) {
             _ if has_data && !is_reset && !self.is_unfinished() => {
@@ -291,11 +293,22 @@ impl Machine {
         Err(Failure::Other(refusal))
     }
 
+    /// Returns the name of the folder into which an interrupted run was moving the data.
+    fn begun_folder(&self) -> Result<Option<String>, Failure> {
+        let name = self.as_user(|| read_text(&self.enrolment_dir.join(UNFINISHED)))?;
+        Ok(name.filter(|name| name.starts_with(SET_ASIDE) && !name.contains('/')))
+    }
+
     fn set_aside(&self, is_worth_telling: bool) -> Result<(), Failure> {
-        let aside = self.data_dir.join(format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id()));
+        let marker = self.enrolment_dir.join(UNFINISHED);
+        // An interrupted move goes on into the same folder, since its parts are of no use apart.
+        let name = self
+            .begun_folder()?
+            .unwrap_or_else(|| format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id()));
+        let aside = self.data_dir.join(&name);
         self.as_user(|| {
             let failed = |path: &Path, error| unusable("setting aside", path, &error);
-            write_text(&self.enrolment_dir.join(UNFINISHED), "")?;
+            write_text(&marker, &name)?;
             let stays = |name: &str| name.starts_with(SET_ASIDE) || ["lost+found", "backups"].contains(&name);
             let entries = fs::read_dir(&self.data_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
             let mut entries = entries.map_err(|error| failed(&self.data_dir, error))?;
@@ -308,8 +321,10 @@ impl Machine {
             }
             make_private_folder(&aside).map_err(|error| failed(&aside, error))?;
             for entry in entries {
-                fs::rename(entry.path(), aside.join(entry.file_name()))
-                    .map_err(|error| failed(&entry.path(), error))?;
+                // A server that started after an interruption may have made the file anew.
+                let new = aside.join(entry.file_name());
+                let new = if new.exists() { new.with_extension(format!("later-{}", std::process::id())) } else { new };
+                fs::rename(entry.path(), new).map_err(|error| failed(&entry.path(), error))?;
             }
             for name in [KEY, CERTIFICATE, AUTHORITIES, RECORD] {
                 read_text(&self.enrolment_dir.join(name))?
@@ -317,6 +332,7 @@ impl Machine {
             }
             sync_folder(&self.data_dir)
         })?;
+        self.as_user(|| write_text(&marker, ""))?;
         if is_worth_telling {
             log_line(&format!("the former data is in {}; delete it once it is not needed", shell_path(&aside)));
         }

@@ -35,7 +35,11 @@ pub(super) fn check_left(machine: &Machine, held: &Credentials, plan: &Plan) -> 
     if replies.is_empty() || is_majority(&replies) {
         return Ok(());
     }
-    Err(Failure::Other(format!("{NO_MAJORITY}; to give the cluster up, stop its other servers")))
+    Err(Failure::Other(format!(
+        "this server's former cluster still answers, and has no majority without this server's data; {}start its \
+         missing servers, or stop all its servers to give it up",
+        if replies.iter().any(|reply| !reply.table.leader.is_empty()) { "remove this server from it, " } else { "" }
+    )))
 }
 
 fn is_majority(replies: &[EnrolledServers]) -> bool {

@@ -65,7 +65,10 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
     for folder in machine.set_aside_folders()? {
         match machine.as_user(|| Ok(stored_state(&folder)))? {
             Ok(former) => former.iter().for_each(|state| backup.keep_revocations_of(state)),
-            Err(why) => log_line(&format!("warning: the revocations in {} are lost: {why}", shell_path(&folder))),
+            Err(why) => log_line(&format!(
+                "warning: {} cannot be read ({why}), so its revocations are not kept; name them with --revoke",
+                shell_path(&folder)
+            )),
         }
     }
     for row in backup.revoked.values() {
@@ -80,7 +83,8 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
     if backup.is_ca_retired || backup.revoked.values().any(|row| row.role == Server) {
         log_line(SERVER_KNEW);
     }
-    let admitted = backup.state.enrolments().filter(|row| row.revoked_at.is_none()).count() - backup.revoked.len();
+    let stays = |id: &String| !backup.revoked.contains_key(id) && !backup.outdated.contains(id);
+    let admitted = backup.state.enrolments().filter(|row| row.revoked_at.is_none() && stays(&row.id)).count();
     if admitted > 0 {
         let time = format_rfc3339(backup.state.date_unix_nanos() / 1_000_000_000, 0);
         log_line(&format!(

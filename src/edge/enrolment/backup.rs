@@ -1,6 +1,6 @@
 //! The backup from which a cluster is rebuilt, and the revocations that are known to have followed it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::edge::storage::files::read_start;
@@ -8,7 +8,7 @@ use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
 use crate::state::{State, snapshot};
 use crate::wire::archive;
-use crate::wire::entry::enrolment::Enrolment;
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment};
 
 /// The contents of a snapshot and of the key ring that belongs to it.
 pub(crate) struct Backup {
@@ -18,6 +18,8 @@ pub(crate) struct Backup {
     pub(super) keys: Vec<(String, Vec<u8>)>,
     /// The enrolments that are in force in the snapshot, and are revoked before the cluster starts, by ID.
     pub(crate) revoked: BTreeMap<String, Enrolment>,
+    /// Like `revoked`, for those that a newer enrolment of their server has replaced, or whose CA is retired.
+    pub(crate) outdated: BTreeSet<String>,
     /// Whether the cluster has stopped trusting the snapshot's CA.
     pub(crate) is_ca_retired: bool,
 }
@@ -42,7 +44,8 @@ impl Backup {
             ));
         }
         let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
-        Ok(Backup { state, servers, keys, revoked: BTreeMap::new(), is_ca_retired: false })
+        let (revoked, outdated) = Default::default();
+        Ok(Backup { state, servers, keys, revoked, outdated, is_ca_retired: false })
     }
 
     /// Revokes the enrolments that have this name or ID. Returns whether there is one.
@@ -56,11 +59,20 @@ impl Backup {
     /// Shuts out the enrolments and the CA that `former` has shut out, if it is a state of the same cluster.
     pub(crate) fn keep_revocations_of(&mut self, former: &State) {
         for row in former.enrolments().filter(|row| row.revoked_at.is_some()) {
-            self.revoked.extend(self.state.enrolment_in_force(&row.id).map(|row| (row.id.clone(), row.clone())));
+            let Ok(saved) = self.state.enrolment_in_force(&row.id) else { continue };
+            let replaces = |new: &Enrolment| new.role == row.role && new.name == row.name && new.revoked_at.is_none();
+            let is_replaced = row.role == EnrolledRole::Server && former.enrolments().any(replaces);
+            if is_replaced {
+                self.outdated.insert(row.id.clone());
+            } else {
+                self.revoked.insert(row.id.clone(), saved.clone());
+            }
         }
         let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
         let is_same_cluster = former.enrolments().any(|row| self.state.enrolment(&row.id).is_some());
         let is_kept = later.all.iter().any(|one| saved.all.first().is_some_and(|ca| ca.certificate == one.certificate));
         self.is_ca_retired |= is_same_cluster && later.generation > saved.generation && !is_kept;
+        let in_force = self.state.enrolments().filter(|row| self.is_ca_retired && row.revoked_at.is_none());
+        self.outdated.extend(in_force.map(|row| row.id.clone()));
     }
 }

@@ -116,7 +116,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
         let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
-        (revoked, is_ca_retired) = (backup.revoked.into_keys().collect(), backup.is_ca_retired);
+        (revoked, is_ca_retired) = (backup.revoked.into_keys().chain(backup.outdated).collect(), backup.is_ca_retired);
     }
     let signer = keyring.load_or_make(state.signing_keys().last().map(|key| key.key_id.as_str()))?;
     let mut new = Builder { state, now, cipher: keyring.cipher(signer.key_id())? };

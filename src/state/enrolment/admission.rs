@@ -154,7 +154,7 @@ impl State {
         if let Some(Enrolment { name, .. }) = former.filter(|row| self.is_running_agent(row)) {
             return Err(format!(
                 "this is the node of the running agent {name}; on a copy of that machine, add --reset and another \
-                 --name; otherwise stop the agent, and wait until its node is down"
+                 --name; otherwise stop the agent, and revoke its enrolment or wait until its node is down"
             ));
         }
         let is_starting = |row: &Enrolment| {

@@ -159,6 +159,7 @@ impl RaftReplica {
         now: Instant,
     ) -> Result<RaftReplica, String> {
         let log = MemoryLog::recover(&recovered)?;
+        drop(recovered.entries);
         let is_new = log.is_empty();
         let (meta, state) = recovered.snapshot.unwrap_or_default();
         let applied = meta.index.0;

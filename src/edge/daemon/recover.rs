@@ -13,9 +13,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::base::id::{Index, ReplicaId, Term};
-use crate::base::time::Instant;
-use crate::consensus::raft::{Log, Persist, RaftReplica};
-use crate::consensus::{Limits, LogEntry, Recovered, Replica, SnapshotMeta};
+use crate::consensus::raft::{Log, Persist};
+use crate::consensus::{LogEntry, Recovered, SnapshotMeta};
 use crate::server::io::ClusterFile;
 use crate::state::State;
 use crate::state::first_index::first_index;
@@ -27,6 +26,7 @@ use crate::edge::storage::data_dir::DataDir;
 use crate::edge::storage::files::{DataFolder, unusable};
 use crate::edge::storage::members::Members;
 use crate::edge::storage::owner::OwnerGuard;
+use crate::edge::storage::replay::state_of;
 use crate::edge::storage::{cluster_file, log_store};
 use crate::edge::sys::{clock, entropy};
 
@@ -171,29 +171,6 @@ pub(crate) fn stored_state(data_dir: &Path) -> Result<Option<State>, String> {
 fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
     let Recovered { snapshot, entries, .. } = DataDir::open(data_dir)?.recovered;
     (snapshot.is_some() || !entries.is_empty()).then(|| plan(data_dir)).transpose()
-}
-
-/// Returns the state after applying all entries as if they were committed.
-fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result<State, String> {
-    recovered.hard_state.commit = last;
-    let limits = Limits {
-        max_entry_bytes: usize::MAX,
-        warn_entry_bytes: usize::MAX,
-        snapshot_entries: u64::MAX,
-        snapshot_bytes: u64::MAX,
-        tick: std::time::Duration::from_secs(1),
-        election_ticks: 20,
-        heartbeat_ticks: 4,
-        stalled_sync: std::time::Duration::MAX,
-        max_waiting_proposals: 0,
-        max_waiting_bytes: usize::MAX,
-    };
-    let made = RaftReplica::new(replica, 0, limits, recovered, None, Instant::ZERO)?;
-    let state = State::clone(&made.root());
-    if state.index() != last {
-        return Err(format!("entry {} of the log cannot be applied", state.index().0 + 1));
-    }
-    Ok(state)
 }
 
 /// Returns the command that raises the index, if the server is recorded as supporting one. It may be older than this

@@ -20,9 +20,9 @@ use crate::base::id::{Index, Term};
 use crate::base::panics::panic_text;
 use crate::consensus::{Recovered, SnapshotMeta};
 use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_folder, unusable};
-use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
+use crate::edge::storage::{format, replay};
 use crate::edge::workers::keyring;
 use crate::state::State;
 
@@ -44,7 +44,7 @@ impl DataDir {
     /// Opens the directory, creating it if necessary.
     ///
     /// If the newest snapshot is damaged, it is set aside and the previous one is used, provided the log reaches back
-    /// to it.
+    /// to it. A long log is applied, and a new snapshot is written.
     ///
     /// # Errors
     /// Another process uses the directory, its format is too new, a file is inaccessible or missing, the disk fails, or
@@ -66,7 +66,16 @@ impl DataDir {
             let log = opening.join().unwrap_or_else(|panic| Err(panic_text(&*panic)));
             log.map(|log| (log, newest))
         })?;
-        let recovered = recover(newest?, &mut log, &mut warnings)?;
+        let (mut newest, mut failure) = (newest?, None);
+        let is_whole = newest.set_aside.is_empty();
+        if let Some(old) = newest.snapshot.take_if(|old| is_whole && replay::is_long(&log, &snapshots, old)) {
+            match replay::advance(&log, &snapshots, old) {
+                Ok(new) => newest.snapshot = Some(new),
+                Err(why) => (newest, failure) = (read_newest(&snapshots, &mut warnings)?, Some(why)),
+            }
+        }
+        let recovered = recover(newest, &mut log, &mut warnings)?;
+        warnings.extend(failure.map(|why| format!("a long log is read into memory whole: {why}")));
         Ok(DataDir { log, snapshots, recovered, warnings, lock })
     }
 }

@@ -160,6 +160,35 @@ impl RaftEngineLog {
         self.entries_after(index)
     }
 
+    /// Returns about `bytes_max` of the committed entries that follow the snapshot at `index` and `term`, or none if the
+    /// log does not continue that snapshot.
+    ///
+    /// # Errors
+    /// The log is damaged; names the file.
+    pub(super) fn committed_behind(&self, index: Index, term: Term, bytes_max: usize) -> Result<Vec<LogEntry>, String> {
+        let engine = self.engine.as_ref().ok_or("the log failed before")?;
+        let (first, last) = engine.first_index(GROUP).zip(engine.last_index(GROUP)).unwrap_or_default();
+        let (next, last) = (Index(index.0 + 1), Index(last).min(self.stamp.hard_state.commit));
+        if first > next.0 || last < next {
+            return Ok(Vec::new());
+        }
+        let is_continued =
+            first == next.0 || self.fetch(&(index..=index), None)?.iter().all(|entry| entry.term == term);
+        if is_continued { self.fetch(&(next..=last), Some(bytes_max)) } else { Ok(Vec::new()) }
+    }
+
+    fn fetch(&self, range: &RangeInclusive<Index>, bytes_max: Option<usize>) -> Result<Vec<LogEntry>, String> {
+        let engine = self.engine.as_ref().ok_or("the log failed before")?;
+        let (first, end) = (range.start().0, range.end().0 + 1);
+        let mut entries: Vec<Entry> = Vec::new();
+        let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, first, end, bytes_max, &mut entries);
+        guarded(fetch).map_err(|e| {
+            let (file, byte) = self.files.last_read();
+            format!("{} is damaged in the record at byte {byte}: {e}", file.display())
+        })?;
+        Ok(entries.into_iter().map(|entry| from_raft(&entry)).collect())
+    }
+
     /// Writes the current batch as one record, with one sync.
     fn write(&mut self, hard_state: Option<HardState>) -> Result<(), String> {
         let stamp = Stamp { number: self.stamp.number + 1, hard_state: hard_state.unwrap_or(self.stamp.hard_state) };
@@ -220,15 +249,7 @@ impl Log for RaftEngineLog {
     }
 
     fn read(&mut self, range: RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
-        let engine = self.engine.as_ref().ok_or("the log failed before")?;
-        let (first, end) = (range.start().0, range.end().0 + 1);
-        let mut entries: Vec<Entry> = Vec::new();
-        let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, first, end, None, &mut entries);
-        guarded(fetch).map_err(|e| {
-            let (file, byte) = self.files.last_read();
-            format!("{} is damaged in the record at byte {byte}: {e}", file.display())
-        })?;
-        Ok(entries.iter().map(from_raft).collect())
+        self.fetch(&range, None)
     }
 
     fn compact(&mut self, up_to: Index) -> Result<(), String> {

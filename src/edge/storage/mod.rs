@@ -11,6 +11,7 @@ pub(crate) mod log_store;
 pub(super) mod members;
 pub(crate) mod owner;
 mod prealloc;
+pub(super) mod replay;
 pub(crate) mod secret_file;
 pub(super) mod secret_markers;
 mod snapshot_file;

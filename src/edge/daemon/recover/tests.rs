@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::id::CallId;
-use crate::base::time::WallTime;
-use crate::consensus::raft::{self, HardState, Persist};
-use crate::consensus::{Input, LogEntry, Output, Proposal, Replica};
+use crate::base::time::{Instant, WallTime};
+use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
+use crate::consensus::{Input, Limits, LogEntry, Output, Proposal, Replica};
 use crate::wire::entry::server::ServerRecord;
 
 fn limits() -> Limits {

@@ -15,7 +15,8 @@ const LISTED_ROW_BYTES: usize = 256;
 
 /// Returns the estimated memory of the state.
 pub(crate) fn state_bytes(state: &State) -> usize {
-    usize::try_from(state.bytes_about() + state.row_count() as u64 * ROW_OVERHEAD_BYTES).unwrap_or(usize::MAX)
+    let overhead = state.row_count() as u64 * ROW_OVERHEAD_BYTES + state.service_overhead_bytes() as u64;
+    usize::try_from(state.bytes_about() + overhead).unwrap_or(usize::MAX)
 }
 
 /// Returns the smallest known `limits.memory` among the members, each of which holds the state, and that server's name.

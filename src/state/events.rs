@@ -10,6 +10,7 @@ use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
 use crate::state::service::Instance;
 use crate::state::var::Var;
+use crate::state::weight::Weight;
 use crate::wire::json::to_json;
 use crate::wire::msgpack::owned;
 
@@ -134,12 +135,12 @@ impl Payload {
     /// Estimates the bytes of memory that the payload keeps alive.
     pub fn held_bytes(&self) -> usize {
         match self {
-            Payload::Node(node) => 1024 + node.rest.len(),
+            Payload::Node(node) => node.held_bytes(),
             // The variable's items are freed with the last that shares them.
             Payload::Variable(var, _) => 512 + var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len()),
-            Payload::Token(_) => 1024,
-            Payload::Policy(policy) => 1024 + 2 * policy.body.rules.len(),
-            Payload::Service(instance) => 512 + instance.spec.tag_bytes(),
+            Payload::Token(token) => 1024 + token.weight(),
+            Payload::Policy(policy) => 1024 + policy.weight(),
+            Payload::Service(instance) => 512 + instance.tag_bytes() + instance.weight(),
         }
     }
 }

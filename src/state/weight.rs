@@ -12,9 +12,12 @@ use crate::wire::body::node_pool::NodePool;
 
 /// Memory of an entry of a map or list beyond its texts, in bytes.
 const ENTRY_BYTES: usize = 96;
+/// Memory of a map's first tree node, and of an event beyond its texts, in bytes.
+const MAP_BYTES: usize = 576;
+const EVENT_BYTES: usize = 192;
 /// Memory of a policy's rules, as text and parsed, as a multiple of the text.
 const RULES_COPIES: usize = 4;
-/// Least weight of a node, which stands for its many small allocations, in bytes.
+/// Least weight of a node, which stands for its entries in other tables too, in bytes.
 const NODE_BYTES_MIN: usize = 4096;
 
 /// A row or a part of one that may be of any size.
@@ -23,20 +26,36 @@ pub(crate) trait Weight {
     fn weight(&self) -> usize;
 }
 
-impl Weight for Option<BTreeMap<String, String>> {
+impl Weight for BTreeMap<String, String> {
     fn weight(&self) -> usize {
-        self.iter().flatten().map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum()
+        let entries: usize = self.iter().map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum();
+        if entries == 0 { 0 } else { MAP_BYTES + entries }
+    }
+}
+
+impl<T: Weight> Weight for Option<T> {
+    fn weight(&self) -> usize {
+        self.as_ref().map_or(0, T::weight)
     }
 }
 
 impl Weight for NodeEvent {
     fn weight(&self) -> usize {
-        self.message.len() + self.subsystem.len() + self.timestamp.0.len() + self.details.weight()
+        EVENT_BYTES + self.message.len() + self.subsystem.len() + self.timestamp.0.len() + self.details.weight()
     }
 }
 
 impl Weight for Node {
     fn weight(&self) -> usize {
+        NODE_BYTES_MIN.max(self.held_bytes())
+    }
+}
+
+impl Node {
+    /// Returns the memory of the node itself, without its entries in other tables.
+    pub(super) fn held_bytes(&self) -> usize {
+        /// Memory of the fixed fields and the headers of allocations.
+        const FIXED_BYTES: usize = 768;
         let names = [&self.id, &self.secret_id, &self.name, &self.datacenter, &self.node_pool, &self.node_class];
         let texts = [
             &self.computed_class,
@@ -49,7 +68,7 @@ impl Weight for Node {
         let events: usize = self.events.iter().map(Weight::weight).sum();
         let drain = self.last_drain.as_ref().map_or(0, |drain| drain.meta.weight());
         let times = self.drain.as_ref().map_or(0, |drain| drain.force_deadline.0.len() + drain.started_at.0.len());
-        NODE_BYTES_MIN.max(self.rest.len() + texts + events + drain + times)
+        FIXED_BYTES + self.rest.len() + texts + events + drain + times
     }
 }
 

@@ -5,14 +5,12 @@
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::state::watch::WatchKey;
-use crate::state::weight::Weight;
-use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_call::{
     AllocUpdateRequest, EmitNodeEventsRequest, NodeAllocsResponse, NodeClientAllocsResponse, NodeSpecificRequest,
 };
 use crate::wire::entry::Command;
 
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, body_with, coded};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, body_with};
 use crate::api::auth::access::access;
 use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, prove, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Park};
@@ -102,15 +100,6 @@ pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &C
     Err(super::to_node::unknown_alloc(&first.id).into())
 }
 
-/// Refuses a large event. A node keeps ten, and each read of it copies them all.
-pub(super) fn check_event(event: &NodeEvent) -> Result<(), HandlerError> {
-    const KIB_MAX: usize = 256;
-    if event.weight() <= KIB_MAX * 1024 {
-        return Ok(());
-    }
-    Err(coded(413, format_args!("a node event may have at most {KIB_MAX} KiB")))
-}
-
 /// Node.EmitEvents. A node may emit events only for itself.
 pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: EmitNodeEventsRequest = arguments(request)?;
@@ -129,7 +118,7 @@ pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ct
     if let Some((id, _)) = args.node_events.iter().find(|(_, events)| events.is_empty()) {
         return Err(format!("no node events given for node {id:?}").into());
     }
-    args.node_events.values().flatten().try_for_each(check_event)?;
+    args.node_events.values().flatten().try_for_each(super::size::check_event)?;
     let command = Command::NodeEmitEvents { events: args.node_events };
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }

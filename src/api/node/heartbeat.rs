@@ -58,7 +58,7 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
     if !changes {
         return reply(node, direct, sign, Index(0), state, ctx);
     }
-    args.node_event.iter().try_for_each(super::client::check_event)?;
+    args.node_event.iter().try_for_each(super::size::check_event)?;
     let command = Command::NodeUpdateStatus {
         node_id: args.node_id,
         status: args.status,

@@ -9,5 +9,6 @@ pub(super) mod pool;
 pub(crate) mod read;
 mod register_args;
 pub(super) mod registration;
+mod size;
 pub(crate) mod to_node;
 mod version;

@@ -146,15 +146,14 @@ fn silence(node: &Node, state: &State) -> Silence {
     Silence { word: word.map(str::to_owned) }
 }
 
-/// Returns the size of the parts of a node's list entry that the agent chooses.
+/// Returns the size in JSON of the parts of a node's list entry that the agent chooses.
 fn listed_bytes(node: &Node, fields: &NodeItemFields) -> usize {
-    let texts = [&node.id, &node.name, &node.datacenter, &node.node_class, &node.http_addr, &node.version];
-    let copied = ["Drivers", "HostVolumes"].iter();
-    let copied = copied.chain(["NodeResources", "ReservedResources"].iter().filter(|_| fields.resources));
-    let os = if fields.os { os_name(node).map_or(0, |name| name.len()) } else { 0 };
-    let others = os + node.status_description.len() + node.last_drain.as_ref().map_or(0, |drain| drain.meta.weight());
-    copied.filter_map(|key| node.field(key)).map(<[u8]>::len).chain(texts.map(|text| text.len())).sum::<usize>()
-        + others
+    let texts = [&node.id, &node.name, &node.datacenter, &node.node_class, &node.version, &node.status_description];
+    let resources = ["NodeResources", "ReservedResources"].iter().filter(|_| fields.resources);
+    let copied = ["Drivers", "HostVolumes"].iter().chain(resources).filter_map(|key| node.field(key));
+    let os = fields.os.then(|| os_name(node)).flatten().unwrap_or_default();
+    let parts = copied.chain(texts.map(|text| text.as_bytes())).chain([os.as_bytes()]);
+    parts.map(super::size::escaped_bytes).sum::<usize>() + node.last_drain.as_ref().map_or(0, |it| it.meta.weight())
 }
 
 /// Builds a node's list entry.

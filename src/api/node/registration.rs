@@ -41,6 +41,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     }
     let Some(head) = args.node.head else { return Err("missing node for client registration".into()) };
     check(&head)?;
+    super::size::check_node(&head, &args.node.raw.0)?;
     let names = request.caller.tls_names.as_deref().unwrap_or_default();
     state.check_node_binding(names, &head.id, &head.name).map_err(|why| coded(403, why))?;
     if let Some(stored) = state.node(&head.id) {

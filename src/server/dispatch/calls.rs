@@ -284,9 +284,10 @@ impl Server {
                 let state = self.current_state.load();
                 let level = space::refused_from_for_call(&command, &finish, &state);
                 let refusal = self.space.refusal_from(level).or_else(|| {
-                    let is_favoured = level != Shortage::Reserve;
-                    let call = self.calls.active(id).filter(|_| !is_favoured || space::may_enlarge_known(&command))?;
-                    self.budget.state.refusal(&state, &self.ctx, call.query.body.len(), is_favoured)
+                    let (call, is_favoured) = (self.calls.active(id)?, level != Shortage::Reserve);
+                    let session = call.stamp.as_ref().and_then(|stamp| state.session(stamp.id)).map(|it| &**it);
+                    (!is_favoured || space::may_enlarge_known(&command, session))
+                        .then(|| self.budget.state.refusal(&state, &self.ctx, call.query.body.len(), is_favoured))?
                 });
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::large_bodies::{request, response};
 use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
-use super::rig::{Rig, node_id, query_options, registration};
+use super::rig::{Rig, large_registration, node_id, query_options, registration};
 use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::Part;
 use crate::server::budget::pool::WAIT_MAX;
@@ -102,7 +102,7 @@ fn a_wait_ends_with_its_cause_on_every_port() {
     let http = send(&mut rig, Listener::Http, head(TXN, "", LARGE));
     let consul = send(&mut rig, Listener::Consul, head("PUT /v1/kv/a", "", 500_000));
     let rpc = rig.dial(1);
-    rig.say(rpc, &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..100_000]);
+    rig.say(rpc, &call("Node.Register", &large_registration(1, &"n".repeat(LARGE)))[..100_000]);
     assert!(!rig.server.conns.table.conn(rpc).unwrap().wants_read());
     for _ in 0..WAIT_MAX.as_secs() + 3 {
         rig.say(steady, &vec![b' '; 150_000]);
@@ -120,7 +120,7 @@ fn a_wait_ends_with_its_cause_on_every_port() {
 fn only_equal_replies_with_equal_views_are_rendered_once() {
     let mut rig = with_settings(roomy());
     for (nth, letter) in [(1, "a"), (2, "b")] {
-        rig.call("Node.Register", &registration(nth, &letter.repeat(LARGE)));
+        rig.call("Node.Register", &large_registration(nth, &letter.repeat(LARGE)));
     }
     let reads = [(1, ""), (2, ""), (1, ""), (1, "?pretty"), (2, "")];
     let read = |(nth, query)| request(&format!("GET /v1/node/{}{query}", node_id(nth)), "", "");
@@ -137,7 +137,7 @@ fn a_read_waits_until_an_unread_reply_is_cut_off() {
     let mut rig = small();
     let read = |nth| NodeSpecificRequest { node_id: node_id(nth), query: query_options(), ..Default::default() };
     for nth in [1, 2] {
-        rig.call("Node.Register", &registration(nth, &"n".repeat(LARGE)));
+        rig.call("Node.Register", &large_registration(nth, &"n".repeat(LARGE)));
     }
     let deaf = rig.dial(3);
     rig.say(deaf, &frame(1, &call("Node.GetNode", &read(1))));
@@ -151,7 +151,7 @@ fn a_read_waits_until_an_unread_reply_is_cut_off() {
 #[test]
 fn many_small_partial_requests_cost_only_their_own_connection() {
     let mut rig = small();
-    let part = &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..60_000];
+    let part = &call("Node.Register", &large_registration(1, &"n".repeat(LARGE)))[..60_000];
     let (modest, greedy) = (rig.dial(3), rig.dial(3));
     rig.say(modest, &frame(1, part));
     (0..10).for_each(|nth| rig.say(greedy, &frame(2 * nth + 1, part)));
@@ -162,7 +162,7 @@ fn many_small_partial_requests_cost_only_their_own_connection() {
 fn full_buffers_cost_a_session_only_its_paused_requests() {
     let mut rig = small();
     send(&mut rig, Listener::Http, head(TXN, "", LARGE));
-    let part = &call("Node.Register", &registration(1, &"n".repeat(LARGE)))[..100_000];
+    let part = &call("Node.Register", &large_registration(1, &"n".repeat(LARGE)))[..100_000];
     let forwarder = rig.dial(3);
     (0..10).for_each(|nth| rig.say(forwarder, &frame(2 * nth + 1, part)));
     assert!(is_open(&rig, forwarder));
@@ -204,8 +204,8 @@ fn a_state_near_the_limit_refuses_growth_until_it_shrinks() {
     assert!(!ask(&mut rig, "GET /v1/holdfast/health", "").1.contains(r#""memory""#));
 }
 
-fn register(rig: &mut Rig, nth: u64, name_bytes: usize) -> Result<Raw, String> {
-    let conn = rig.call("Node.Register", &registration(nth, &"n".repeat(name_bytes)));
+fn register(rig: &mut Rig, nth: u64, bytes: usize) -> Result<Raw, String> {
+    let conn = rig.call("Node.Register", &large_registration(nth, &"n".repeat(bytes)));
     rig.answer(conn)
 }
 
@@ -218,6 +218,19 @@ fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
     let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     assert!((1..10).contains(&grown), "{grown}");
     assert!(register(&mut rig, 49, 60_000).unwrap_err().starts_with("writes are refused: the data takes"));
+}
+
+#[test]
+fn a_node_has_a_limited_size_also_as_json() {
+    let mut rig = with_settings(roomy());
+    for (request, limit) in [
+        (registration(1, &"n".repeat(513)), "Name may have at most 512 bytes"),
+        (large_registration(1, &"n".repeat(1 << 20)), "at most 1024 KiB"),
+        (large_registration(1, &"\u{1}".repeat(200_000)), "at most 1024 KiB"),
+    ] {
+        let conn = rig.call("Node.Register", &request);
+        assert!(rig.answer::<Raw>(conn).unwrap_err().ends_with(limit), "{limit}");
+    }
 }
 
 #[test]
@@ -291,7 +304,7 @@ fn the_bytes_of_unfinished_bodies_count_against_their_sender() {
         rows.into_iter().filter(|row| row.label.method == "(unfinished)").map(|row| row.into_wire().bytes_in).sum()
     };
     let http = request("PUT /v1/var/a", "", &(" ".repeat(LARGE) + r#"{"Items":{"k":"v"}}"#)).into_bytes();
-    let rpc = [vec![1], call("Node.Register", &registration(1, &"n".repeat(LARGE)))].concat();
+    let rpc = [vec![1], call("Node.Register", &large_registration(1, &"n".repeat(LARGE)))].concat();
     for (listener, bytes) in [(Listener::Http, http), (Listener::Rpc, rpc)] {
         for (sent, expected) in [(bytes.len(), 0..1), (300_000, 299_000..300_000)] {
             let (before, conn) = (unfinished(&mut rig), rig.accept(listener, "192.0.2.7:4000"));

@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use super::rig::{Rig, registration, settings};
+use super::rig::{Rig, large_registration, settings};
 use crate::base::id::ConnId;
 use crate::base::metric::Id;
 use crate::server::io::{Input, Output, Settings};
@@ -30,7 +30,7 @@ fn received(rig: &mut Rig, conn: ConnId) -> String {
 
 /// Registers a node with so many bytes beside it: an event of that size.
 fn register(rig: &mut Rig, number: u64, ballast_bytes: usize) {
-    let request = registration(number, &"n".repeat(ballast_bytes));
+    let request = large_registration(number, &"n".repeat(ballast_bytes));
     let conn = rig.call("Node.Register", &request);
     let answer: Result<NodeUpdateResponse, String> = rig.answer(conn);
     assert_eq!(answer.map(|answer| answer.heartbeat_ttl > 0), Ok(true));

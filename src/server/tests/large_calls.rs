@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rig::{self, Rig, node_id, query_options, registration, settings};
+use super::rig::{self, Rig, large_registration, node_id, query_options, settings};
 use crate::api;
 use crate::base::id::ConnId;
 use crate::server::io::{Input, Settings, Work};
@@ -126,7 +126,8 @@ fn a_small_request_for_large_data_runs_on_the_pool() {
         assert_eq!(call(&mut rig, "ACL.GetPolicy", &get_policy).0, expected);
     }
     for (bytes, expected) in [(10, &[][..]), (2 << 20, &["call"])] {
-        rig.call("Node.Register", &registration(1, &"n".repeat(bytes)));
+        // The handler refuses so large a node, but one may have been stored by version 0.1.0.
+        rig.apply_and_notify(Command::NodeRegister { node: large_registration(1, &"n".repeat(bytes)).node.raw });
         assert_eq!(call(&mut rig, "Node.GetNode", &get_node).0, expected);
         assert_eq!(call(&mut rig, "Node.List", &GenericRequest { query: query() }).0, expected);
     }

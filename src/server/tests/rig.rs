@@ -44,9 +44,20 @@ pub(in crate::server) fn node_id(number: u64) -> String {
 
 /// Returns the registration request of a ready node called `name`.
 pub(in crate::server) fn registration(number: u64, name: &str) -> NodeRegisterRequest {
+    described(number, name, "")
+}
+
+/// Returns a registration that `ballast` makes large, also in lists.
+pub(in crate::server) fn large_registration(number: u64, ballast: &str) -> NodeRegisterRequest {
+    described(number, "n", ballast)
+}
+
+fn described(number: u64, name: &str, description: &str) -> NodeRegisterRequest {
     let id = node_id(number);
     let mut e = Encoder::new();
-    e.map(6);
+    e.map(7);
+    e.str("StatusDescription");
+    e.str(description);
     for (key, value) in
         [("ID", id.as_str()), ("SecretID", &id), ("Datacenter", "dc1"), ("Name", name), ("Status", "ready")]
     {

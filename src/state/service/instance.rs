@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
+use crate::state::weight::Weight;
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceRegistration};
 use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
@@ -87,6 +88,14 @@ pub struct Instance {
     pub(crate) kept_from: Option<u64>,
     pub(crate) create_index: u64,
     pub(crate) modify_index: u64,
+}
+
+impl Weight for Instance {
+    /// Counts the memory beyond [`Instance::tag_bytes`].
+    fn weight(&self) -> usize {
+        let meta = self.details.as_deref().map_or(0, |details| details.meta.weight() - details.meta_bytes());
+        self.spec.tags.len() * size_of::<Arc<str>>() + meta
+    }
 }
 
 impl Instance {

@@ -23,6 +23,7 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::table::Table;
 use crate::state::tombstones::Tombstones;
+use crate::state::weight::Weight;
 use crate::wire::entry::service::InstanceName;
 
 use self::instance::NodeView;
@@ -94,6 +95,9 @@ pub(super) struct Services {
     details_index: Index,
     by_namespace: OrdMap<Arc<str>, ServiceUsage>,
     by_status: [usize; Status::ALL.len()],
+    /// The weight of the instances, and the number of tags that the services have together.
+    weight: usize,
+    service_tags: usize,
     /// The index of the last change in each [`Scope`]. Like deletions elsewhere, old changes are forgotten.
     changes: Tombstones,
 }
@@ -129,6 +133,7 @@ impl Services {
         let usage = self.by_namespace.entry(name.namespace).or_default();
         usage.instances += 1;
         usage.tag_bytes += instance.tag_bytes();
+        self.weight += instance.weight();
         self.by_status[instance.status() as usize] += 1;
         let instance = Arc::new(instance);
         self.instances.put(index, key, Arc::clone(&instance));
@@ -138,6 +143,7 @@ impl Services {
     /// Removes an instance, if it exists, and its share of the counts.
     fn remove(&mut self, index: Index, key: &str) -> Option<Arc<Instance>> {
         let instance = self.instances.remove(index, key)?;
+        self.weight -= instance.weight();
         let name = &instance.spec.name;
         self.change_service(name, |service| {
             *service.counts.of(&instance) -= 1;
@@ -169,8 +175,9 @@ impl Services {
             name: Arc::clone(&name.service),
             ..Service::default()
         });
-        let before = service.counts;
+        let (before, tags_before) = (service.counts, service.tags.len());
         change(service);
+        self.service_tags = self.service_tags + service.tags.len() - tags_before;
         let after = service.counts;
         let lower = || (name.service.to_ascii_lowercase(), Arc::clone(&key));
         if after.all() == 0 {
@@ -190,6 +197,14 @@ impl Services {
 }
 
 impl State {
+    /// Estimates the memory of services, tags and metadata beyond their size in a snapshot, in bytes.
+    pub(crate) fn service_overhead_bytes(&self) -> usize {
+        /// Memory of a service with the first tree node of its tags, and of a tag of a service.
+        const SERVICE_BYTES: usize = 3072;
+        const TAG_BYTES: usize = 96;
+        self.services.weight + self.services.by_name.len() * SERVICE_BYTES + self.services.service_tags * TAG_BYTES
+    }
+
     /// Returns the index of the last change to any instance, or 0 if there was none.
     pub(crate) fn services_index(&self) -> Index {
         self.services.instances.index()

@@ -85,6 +85,11 @@ pub(super) struct Sessions {
 }
 
 impl Session {
+    /// Returns the size of the stored results in bytes.
+    pub(crate) fn answer_bytes(&self) -> usize {
+        self.answer_bytes
+    }
+
     /// Builds a session from a snapshot row. `times` are those of its opening and of its last activity.
     pub(super) fn restored(
         id: u64,

@@ -3,6 +3,7 @@
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
 use crate::state::State;
+use crate::state::session::{MIN_ANSWER_BYTES, Session};
 use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
@@ -91,8 +92,12 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     }
 }
 
-/// Whether a command can enlarge the state, although it keeps a known node or instance alive.
-pub(in crate::server) fn may_enlarge_known(command: &Command) -> bool {
+/// Whether a write can enlarge the state, although it is not refused with the others: it updates a known node or
+/// instance, or adds to the results in a client's `session` that has many.
+pub(in crate::server) fn may_enlarge_known(command: &Command, session: Option<&Session>) -> bool {
+    if session.is_some_and(|it| !it.open.accessor_id.is_empty() && it.answer_bytes() > MIN_ANSWER_BYTES / 4) {
+        return true;
+    }
     match command {
         Command::NodeRegister { .. } | Command::NodeUpdateStatus { event: Some(_), .. } => true,
         Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. } => !update.put.is_empty(),

@@ -281,7 +281,9 @@ impl Daemon {
     }
 
     pub fn threads(&self) -> usize {
-        fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().count()
+        // The one thread that trims the heap runs from a resident size that an unoptimized build has when idle.
+        let trims = |task: &fs::DirEntry| fs::read(task.path().join("comm")).is_ok_and(|name| name == b"trim\n");
+        fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten().filter(|task| !trims(task)).count()
     }
 
     /// Time that it computed, user and system.

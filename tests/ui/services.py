@@ -68,7 +68,7 @@ def services(page, _):
         page.see('has no service of this name')
         assert 'From a shell' not in page.text()
         server.open(page, '/ui/events')
-        page.see('Instance healthy')
+        page.see('Instance available')
 
 
 def services_with_a_narrow_token(page, _):

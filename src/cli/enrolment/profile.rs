@@ -124,7 +124,9 @@ impl Profile {
 /// Makes an administrator's profile with the key of a server, and stores it in `path`.
 pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profile, Failure> {
     let not_enrolled = || {
-        Failure::Other("this machine is no server that \"holdfast init\" or \"holdfast join\" has set up; one that was set up with --dir needs it here too".to_owned())
+        let text = "this machine is no server that \"holdfast init\" or \"holdfast join\" has set up; one that was set \
+                    up with --dir needs it here too";
+        Failure::Other(text.to_owned())
     };
     let server = machine.credentials()?.ok_or_else(not_enrolled)?;
     let authorize = |id: &str| {

@@ -14,7 +14,7 @@ const TOPICS = [['*', 'All topics'], ['Node', 'Nodes'], ['Service', 'Services'],
 const LISTS = { Node: '/v1/nodes', Service: '/v1/services', Variable: '/v1/vars', ACLToken: '/v1/acl/tokens', ACLPolicy: '/v1/acl/policies' };
 const WORDS = {
 	NodeRegistration: 'Node registered', NodeDeregistration: 'Node removed', NodeEligibility: 'Eligibility changed', NodeDrain: 'Drain changed',
-	ServiceRegistration: 'Instance healthy', ServiceDeregistration: 'Instance unhealthy or removed',
+	ServiceRegistration: 'Instance available', ServiceDeregistration: 'Instance unhealthy or removed',
 	ACLTokenUpserted: 'Token written', ACLTokenDeleted: 'Token removed', ACLPolicyUpserted: 'Policy written', ACLPolicyDeleted: 'Policy removed',
 };
 

@@ -1,4 +1,6 @@
 //! Reads the file and the command line against the table of keys, collecting the values and all errors.
+//!
+//! The file exceeds 500 lines because the checks that span several keys share the reader's values and errors.
 
 pub(crate) mod enrolment;
 pub(super) mod node;

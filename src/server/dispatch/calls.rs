@@ -4,6 +4,8 @@
 //! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
 //! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
 //! [`Next`], which `advance_call` carries out.
+//!
+//! The file exceeds 500 lines because it has all of these steps, which call each other.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -299,7 +299,7 @@ fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
         let ran = hf1.holdfast(&fleet, &restore);
         assert!(ran.err.contains("agent gone stays revoked") && ran.status == Some(0), "{ran:?}");
         hf1.start();
-        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, is_retired]);
+        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, is_retired], "{ran:?}");
         assert_eq!(ran.err.contains("knew the CA's key"), is_retired);
         assert_eq!(fleet.ok(&["ca", "show"]).contains(saved_ca.trim()), !is_retired);
     }

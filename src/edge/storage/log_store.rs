@@ -3,12 +3,14 @@
 //! The log is read at startup, and for followers that lag. It is never used again after a failed write, because what the
 //! kernel kept of it is unknown. (raft-engine 0.4.2; its file access goes through `log_files`.)
 
+use std::cell::Cell;
 use std::fs;
 use std::mem;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use raft::eraftpb::Entry;
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use crate::base::id::{Index, Term};
+use crate::base::panics::panic_text;
 use crate::consensus::raft::log::{from_raft, to_raft};
 use crate::consensus::raft::{HardState, Log, Persist};
 use crate::consensus::{AppendError, LogEntry};
@@ -45,6 +48,14 @@ const PURGE_BYTES: ReadableSize = ReadableSize::mb(16);
 pub(super) const LOCK_TRIES: u32 = 100;
 pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
+/// Number of logs that this process has opened.
+static OPENED: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// Serial number of the first log that this thread has read.
+    static FIRST_READ: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
 /// The log of one server.
 pub struct RaftEngineLog {
     /// The engine, or `None` after an error.
@@ -54,6 +65,8 @@ pub struct RaftEngineLog {
     /// Kept for its buffer.
     batch: LogBatch,
     stamp: Stamp,
+    /// Tells this log from all others that the process opens, also in the same folder.
+    serial: u64,
 }
 
 impl RaftEngineLog {
@@ -105,7 +118,8 @@ impl RaftEngineLog {
                 format!("{} is damaged: its hard state is inconsistent. {START_ANEW}", folder.display())
             })?
         };
-        Ok(RaftEngineLog { engine: Some(engine), files, folder, batch: LogBatch::default(), stamp })
+        let serial = OPENED.fetch_add(1, Ordering::Relaxed);
+        Ok(RaftEngineLog { engine: Some(engine), files, folder, batch: LogBatch::default(), stamp, serial })
     }
 
     /// The hard state stored last.
@@ -182,11 +196,31 @@ impl RaftEngineLog {
         let (first, end) = (range.start().0, range.end().0 + 1);
         let mut entries: Vec<Entry> = Vec::new();
         let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, first, end, bytes_max, &mut entries);
-        guarded(fetch).map_err(|e| {
+        self.reading(fetch)?.map_err(|e| {
             let (file, byte) = self.files.last_read();
             format!("{} is damaged in the record at byte {byte}: {e}", file.display())
         })?;
         Ok(entries.into_iter().map(|entry| from_raft(&entry)).collect())
+    }
+
+    /// Makes a call that may read entries. raft-engine caches a block for each thread, under its position but not its
+    /// log, so a thread that has read another log would get that one's entries.
+    ///
+    /// # Errors
+    /// No thread can be started; the inner error is that of the call.
+    fn reading<T: Send>(
+        &self,
+        call: impl FnOnce() -> raft_engine::Result<T> + Send,
+    ) -> Result<Result<T, String>, String> {
+        FIRST_READ.set(FIRST_READ.get().or(Some(self.serial)));
+        if FIRST_READ.get() == Some(self.serial) {
+            return Ok(guarded(call));
+        }
+        thread::scope(|scope| {
+            let reader = thread::Builder::new().name("log-read".to_owned()).spawn_scoped(scope, || guarded(call));
+            let reader = reader.map_err(|error| format!("starting the thread that reads the log: {error}"))?;
+            Ok(reader.join().unwrap_or_else(|panic| Err(panic_text(&*panic))))
+        })
     }
 
     /// Writes the current batch as one record, with one sync.
@@ -256,7 +290,9 @@ impl Log for RaftEngineLog {
         self.batch.add_command(GROUP, Command::Compact { index: up_to.0 + 1 });
         self.write(None)?;
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
-        guarded(|| engine.purge_expired_files()).map(drop).map_err(|why| self.fail(why))
+        // Without a thread, the files stay until the next compaction.
+        let purged = self.reading(|| engine.purge_expired_files().map(drop)).unwrap_or(Ok(()));
+        purged.map_err(|why| self.fail(why))
     }
 
     fn erase(&mut self, up_to: Index) -> Result<bool, String> {

@@ -241,3 +241,14 @@ fn erasure_removes_dropped_entries_from_both_queues_and_survives_a_crash_at_each
         finish_in_a_copy();
     }
 }
+
+#[test]
+fn a_thread_that_reads_two_logs_gets_the_entries_of_each() {
+    for byte in [1, 2, 3] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = RaftEngineLog::open(folder.path()).unwrap();
+        let entries = vec![LogEntry { data: vec![byte; 10], ..entry(1, 1) }];
+        log.persist(&Persist { entries: entries.clone(), ..Persist::default() }).unwrap();
+        assert_eq!(log.entries_after(Index(0)), Ok(entries));
+    }
+}

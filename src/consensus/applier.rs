@@ -140,6 +140,12 @@ impl Applier {
         }
     }
 
+    /// Notes that the initial state is `bytes` of log ahead of the newest snapshot, which is at `index`.
+    pub(crate) fn resume_after(&mut self, index: Index, bytes: u64, was_exposed: bool) {
+        self.snapshots = Snapshots { last: index, counted_from: index, bytes_since: bytes, ..self.snapshots };
+        self.is_exposed |= was_exposed;
+    }
+
     /// Returns the current state.
     pub(crate) fn current_state(&self) -> Arc<State> {
         Arc::new(self.state.clone())

@@ -47,7 +47,7 @@ impl MemoryReplica {
     /// # Errors
     /// Fails if raft wrote the log, or if it has a gap.
     pub fn new(id: ReplicaId, limits: &Limits, recovered: Recovered) -> Result<MemoryReplica, String> {
-        let Recovered { snapshot, entries, hard_state } = recovered;
+        let Recovered { snapshot, entries, hard_state, .. } = recovered;
         if hard_state != HardState::default() || entries.iter().any(|entry| entry.kind != 0) {
             return Err("the log was written by the engine raft".to_owned());
         }

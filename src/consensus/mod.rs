@@ -330,8 +330,10 @@ pub struct Membership {
 /// The contents of the disk at startup.
 #[derive(Clone, Default)]
 pub struct Recovered {
-    /// The newest whole snapshot.
+    /// The newest whole snapshot, with any `replayed` entries applied to it.
     pub snapshot: Option<(SnapshotMeta, State)>,
+    /// The entries of a long Raft log that have been applied already.
+    pub replayed: Option<raft::Replayed>,
     /// Entries after the snapshot, or the whole log if there is none.
     pub entries: Vec<LogEntry>,
     /// The last hard state that raft stored.

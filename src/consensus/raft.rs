@@ -28,8 +28,10 @@ mod messages;
 mod proposing;
 mod purge;
 mod reads;
+mod replay;
 mod space;
 mod stalls;
+pub(crate) mod stored_members;
 mod window;
 mod wire;
 
@@ -61,6 +63,7 @@ use space::Space;
 use window::Window;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
+pub use replay::Replayed;
 
 #[doc(hidden)]
 pub use crate::consensus::compat::raft::*;
@@ -164,11 +167,13 @@ impl RaftReplica {
         let (meta, state) = recovered.snapshot.unwrap_or_default();
         let applied = meta.index.0;
         let steps = LogCapture::default();
+        let mut applier = Applier::new(state, &limits);
+        recovered.replayed.iter().for_each(|replayed| replayed.inform(&mut applier));
         let mut replica = RaftReplica {
             node: start_node(id, &limits, applied, log, &steps)?,
             id,
             seed,
-            applier: Applier::new(state, &limits),
+            applier,
             limits,
             leadership: Leadership::default(),
             members: Membership::default(),

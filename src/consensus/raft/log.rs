@@ -33,9 +33,10 @@ pub(crate) struct MemoryLog {
 }
 
 /// An entry whose data is only on disk.
-struct Evicted {
-    term: u64,
-    bytes: u64,
+#[derive(Clone, Copy)]
+pub(super) struct Evicted {
+    pub(super) term: u64,
+    pub(super) bytes: u64,
 }
 
 /// Returns the bytes that an entry takes in the log.
@@ -47,6 +48,14 @@ pub(super) fn disk_bytes(entry: &Entry) -> u64 {
 pub(super) fn page_from(page: &[Entry], index: u64) -> Option<&[Entry]> {
     let offset = usize::try_from(index.checked_sub(page.first()?.index)?).ok()?;
     page.get(offset..).filter(|rest| !rest.is_empty())
+}
+
+/// Checks that a recovered entry can follow the one at `index` and `term`.
+pub(super) fn check_follows(entry: &LogEntry, index: u64, term: u64) -> Result<(), String> {
+    if entry.index.0 != index + 1 || entry.term.0 < term {
+        return Err(format!("entry {} of term {} follows entry {index} of term {term}", entry.index, entry.term));
+    }
+    Ok(())
 }
 
 impl MemoryLog {
@@ -70,14 +79,11 @@ impl MemoryLog {
             },
             offer: None,
         };
+        if let Some(replayed) = &recovered.replayed {
+            (log.before, log.evicted) = (replayed.before, replayed.entries.clone());
+        }
         for entry in &recovered.entries {
-            let (index, term) = (log.last_index_or_before(), log.last_term());
-            if entry.index.0 != index + 1 || entry.term.0 < term {
-                return Err(format!(
-                    "entry {} of term {} follows entry {index} of term {term}",
-                    entry.index, entry.term
-                ));
-            }
+            check_follows(entry, log.last_index_or_before(), log.last_term())?;
             log.append(&[to_raft(entry)?]);
         }
         log.set_hard_state(recovered.hard_state)?;
@@ -90,7 +96,7 @@ impl MemoryLog {
             return Err(format!("the log ends at entry {last}, but entry {} was committed", stored.commit));
         }
         // A snapshot of a later term was synced, and then a crash came before the term was: nothing rests on it yet.
-        let behind = self.entries.is_empty() && stored.term.0 < self.before.1;
+        let behind = last == self.before.0 && stored.term.0 < self.before.1;
         let stored =
             if behind { io::HardState { term: Term(self.before.1), vote: ReplicaId(0), ..stored } } else { stored };
         if stored.term.0 < self.last_term() {
@@ -329,6 +335,7 @@ mod tests {
         let meta = SnapshotMeta { index: Index(first - 1), term: Term(1), ..SnapshotMeta::default() };
         Recovered {
             snapshot: (first > 1).then(|| (meta, State::new())),
+            replayed: None,
             entries: (first..=last).map(|index| entry(index, 1, 10)).collect(),
             hard_state: io::HardState { term: Term(1), vote: ReplicaId(1), commit: Index(first - 1) },
         }

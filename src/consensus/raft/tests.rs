@@ -4,6 +4,7 @@ mod cluster;
 mod group;
 mod purge;
 mod recovery;
+mod replay;
 mod space;
 
 use super::*;
@@ -25,6 +26,8 @@ pub(super) struct Disk {
     pub(super) entries: Vec<LogEntry>,
     pub(super) hard_state: HardState,
     pub(super) snapshots: Vec<(SnapshotMeta, State)>,
+    /// Whether the committed entries are applied before the replica starts.
+    pub(super) is_log_long: bool,
 }
 
 impl Disk {
@@ -42,7 +45,11 @@ impl Disk {
         let snapshot = self.snapshots.last().cloned();
         let after = snapshot.as_ref().map_or(Index(0), |(meta, _)| meta.index);
         let entries = self.entries.iter().filter(|entry| entry.index > after).cloned().collect();
-        Recovered { snapshot, entries, hard_state: self.hard_state }
+        let mut recovered = Recovered { snapshot, replayed: None, entries, hard_state: self.hard_state };
+        if self.is_log_long {
+            recovered.apply_committed().unwrap();
+        }
+        recovered
     }
 }
 
@@ -156,7 +163,7 @@ impl Rig {
     /// Does the sync that was asked for.
     pub(super) fn sync(&mut self) -> bool {
         if let Some((ticket, meta, state, hard_state)) = self.pending_install.take() {
-            self.disk = Disk { entries: Vec::new(), hard_state, snapshots: vec![(meta, state)] };
+            self.disk = Disk { hard_state, snapshots: vec![(meta, state)], ..Disk::default() };
             self.syncs += 1;
             self.input(Input::Persisted { ticket });
             return true;

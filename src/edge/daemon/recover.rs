@@ -13,8 +13,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::base::id::{Index, ReplicaId, Term};
+use crate::consensus::raft::stored_members::Members;
 use crate::consensus::raft::{Log, Persist};
-use crate::consensus::{LogEntry, Recovered, SnapshotMeta};
+use crate::consensus::{LogEntry, SnapshotMeta};
 use crate::server::io::ClusterFile;
 use crate::state::State;
 use crate::state::first_index::first_index;
@@ -24,9 +25,7 @@ use crate::wire::entry::{Command, Entry};
 use crate::edge::daemon;
 use crate::edge::storage::data_dir::DataDir;
 use crate::edge::storage::files::{DataFolder, unusable};
-use crate::edge::storage::members::Members;
 use crate::edge::storage::owner::OwnerGuard;
-use crate::edge::storage::replay::state_of;
 use crate::edge::storage::{cluster_file, log_store};
 use crate::edge::sys::{clock, entropy};
 
@@ -98,6 +97,11 @@ impl std::fmt::Debug for Plan {
 /// # Errors
 /// The directory is in use, was never a server's, or is damaged. The message names the directory or the file.
 pub fn plan(data_dir: &Path) -> Result<Plan, String> {
+    let nothing = || format!("{} has no log and no snapshot: there is nothing to recover", data_dir.display());
+    plan_unless_empty(data_dir)?.ok_or_else(nothing)
+}
+
+fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
     let id_file = data_dir.join("server-id");
     match fs::metadata(&id_file) {
         // If there is a log, the next step reports the missing ID.
@@ -111,16 +115,18 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let cluster = cluster_file::read(data_dir)?;
-    let recovered = std::mem::take(&mut dir.recovered);
+    let mut recovered = std::mem::take(&mut dir.recovered);
     let snapshot = recovered.snapshot.as_ref().map(|(meta, _)| (meta.index, meta.term));
     let entry = recovered.entries.last().map(|entry| (entry.index, entry.term));
-    let Some((last, last_term)) = entry.or(snapshot).filter(|(index, _)| index.0 > 0) else {
-        return Err(format!("{} has no log and no snapshot: there is nothing to recover", data_dir.display()));
-    };
+    let Some((last, last_term)) = entry.or(snapshot).filter(|(index, _)| index.0 > 0) else { return Ok(None) };
     let committed = recovered.hard_state.commit.max(snapshot.map_or(Index(0), |(index, _)| index));
+    if committed > last {
+        return Err(format!("the log ends at entry {last}, but entry {committed} was committed"));
+    }
     let members = Members::of(&recovered)?;
     let replica = daemon::replica_of_disk(&server_id, &recovered)?;
-    let state = state_of(replica, recovered, last)?;
+    recovered.apply_first(recovered.entries.len())?;
+    let (_, state) = recovered.snapshot.unwrap_or_default();
     let mut warnings = std::mem::take(&mut dir.warnings);
     if !members.voters.contains(&replica) {
         warnings.push("this server has no vote in the group as its log knows it: another may know more".to_owned());
@@ -131,7 +137,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     }
     let cluster_id = cluster.cluster_id;
     let data_dir = data_dir.to_owned();
-    Ok(Plan {
+    Ok(Some(Plan {
         server_id,
         replica,
         cluster_id,
@@ -144,7 +150,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
         dir,
         state,
         owner,
-    })
+    }))
 }
 
 /// Whether a stopped server's data directory has anything that a user has stored, or that belongs to other servers too.
@@ -166,11 +172,6 @@ pub(crate) fn holds_data(data_dir: &Path) -> Result<bool, String> {
 pub(crate) fn stored_state(data_dir: &Path) -> Result<Option<State>, String> {
     let has_files = [log_store::FOLDER, "snapshots"].iter().any(|name| data_dir.join(name).exists());
     Ok(if has_files { plan_unless_empty(data_dir)?.map(|plan| plan.state) } else { None })
-}
-
-fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
-    let Recovered { snapshot, entries, .. } = DataDir::open(data_dir)?.recovered;
-    (snapshot.is_some() || !entries.is_empty()).then(|| plan(data_dir)).transpose()
 }
 
 /// Returns the command that raises the index, if the server is recorded as supporting one. It may be older than this

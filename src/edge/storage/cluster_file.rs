@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::crc32c::crc32c;
 use crate::consensus::Recovered;
+use crate::consensus::raft::stored_members::Members;
 use crate::server::io::ClusterFile;
 
 use super::files::{sync_folder, unusable, write_whole};
-use super::members::Members;
 use super::{direct_read, log_store};
 
 const LOG_TARGET: &str = "holdfast::edge::cluster_file";

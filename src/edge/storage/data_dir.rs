@@ -18,13 +18,19 @@ use rustix::io::Errno;
 
 use crate::base::id::{Index, Term};
 use crate::base::panics::panic_text;
+use crate::consensus::applier::ENTRY_OVERHEAD_BYTES;
 use crate::consensus::{Recovered, SnapshotMeta};
 use crate::edge::storage::files::{START_ANEW, lock_with_retries, make_private_folder, unusable};
+use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
-use crate::edge::storage::{format, replay};
 use crate::edge::workers::keyring;
 use crate::state::State;
+
+/// Bytes of entries that are read at once.
+const BATCH_BYTES: usize = 4 << 20;
+/// Size from which a log is applied while it is read. A replica applies a shorter one itself, and keeps its events.
+const LONG_BYTES: u64 = 32 << 20;
 
 /// An open data directory.
 pub struct DataDir {
@@ -44,7 +50,7 @@ impl DataDir {
     /// Opens the directory, creating it if necessary.
     ///
     /// If the newest snapshot is damaged, it is set aside and the previous one is used, provided the log reaches back
-    /// to it. A long log is applied, and a new snapshot is written.
+    /// to it. A long log is applied while it is read.
     ///
     /// # Errors
     /// Another process uses the directory, its format is too new, a file is inaccessible or missing, the disk fails, or
@@ -66,16 +72,7 @@ impl DataDir {
             let log = opening.join().unwrap_or_else(|panic| Err(panic_text(&*panic)));
             log.map(|log| (log, newest))
         })?;
-        let (mut newest, mut failure) = (newest?, None);
-        let is_whole = newest.set_aside.is_empty();
-        if let Some(old) = newest.snapshot.take_if(|old| is_whole && replay::is_long(&log, &snapshots, old)) {
-            match replay::advance(&log, &snapshots, old) {
-                Ok(new) => newest.snapshot = Some(new),
-                Err(why) => (newest, failure) = (read_newest(&snapshots, &mut warnings)?, Some(why)),
-            }
-        }
-        let recovered = recover(newest, &mut log, &mut warnings)?;
-        warnings.extend(failure.map(|why| format!("a long log is read into memory whole: {why}")));
+        let recovered = recover(newest?, &mut log, &mut warnings)?;
         Ok(DataDir { log, snapshots, recovered, warnings, lock })
     }
 }
@@ -148,26 +145,36 @@ fn read_newest(files: &SnapshotFiles, warnings: &mut Vec<String>) -> Result<Newe
 
 fn recover(newest: Newest, log: &mut RaftEngineLog, warnings: &mut Vec<String>) -> Result<Recovered, String> {
     let Newest { snapshot, set_aside } = newest;
-    let (index, term) = snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _)| (meta.index, meta.term));
-    let entries = log.entries_behind(index, term).and_then(|entries| {
+    let mut recovered = Recovered { snapshot, hard_state: log.hard_state(), ..Recovered::default() };
+    let (index, term) = recovered.snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _)| (meta.index, meta.term));
+    let last = log.last_behind(index, term).and_then(|Index(reaches)| {
         // The older snapshot and the log must hold all that the damaged snapshots did.
-        let reaches = index.0.max(entries.last().map_or(0, |entry| entry.index.0));
         let lost = set_aside.iter().filter_map(|path| snapshots::parse_name(path)).map(|(_, index)| index).max();
         if lost.is_none_or(|lost| reaches >= lost) {
-            return Ok(entries);
+            return Ok(Index(reaches));
         }
         Err(format!("the log ends at entry {reaches}"))
     });
-    let entries = entries.map_err(|why| match warnings.first() {
+    let unreadable = |why| match warnings.first() {
         Some(damage) => format!("{damage}; the rest is not enough to continue: {why}. {START_ANEW}"),
         None => format!("{why}. {START_ANEW}"),
-    })?;
+    };
+    let (mut next, last, mut bytes) = (Index(index.0 + 1), last.map_err(unreadable)?, 0);
+    while next <= last {
+        let batch = log.fetch(&(next..=last), Some(BATCH_BYTES)).map_err(unreadable)?;
+        next = Index(batch.last().ok_or_else(|| unreadable(format!("the log lacks entry {next}")))?.index.0 + 1);
+        bytes += batch.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
+        recovered.entries.extend(batch);
+        if bytes > LONG_BYTES {
+            recovered.apply_committed()?;
+        }
+    }
     for path in set_aside {
         let aside = path.with_extension("damaged");
         fs::rename(&path, &aside).map_err(|e| unusable("renaming", &path, &e))?;
         warnings.push(format!("{} was set aside; the log makes up for it", aside.display()));
     }
-    Ok(Recovered { snapshot, entries, hard_state: log.hard_state() })
+    Ok(recovered)
 }
 
 /// The lock of a data directory: two processes never share one.
@@ -217,6 +224,7 @@ mod tests {
     use crate::base::id::{ReplicaId, Term};
     use crate::consensus::raft::{HardState, Log, Persist};
     use crate::consensus::{LogEntry, SnapshotMeta};
+    use crate::wire::body::namespace::Namespace;
     use crate::wire::entry::{Command, Entry};
 
     /// Entries 1 to 30, snapshots at 10 and 20, the log cut up to `cut`.
@@ -253,6 +261,30 @@ mod tests {
         let dir = DataDir::open(folder)?;
         let index = dir.recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index.0);
         Ok((index, dir.recovered.entries.len(), dir.warnings.len()))
+    }
+
+    #[test]
+    fn a_long_log_is_applied_up_to_its_commit_index_without_a_snapshot() {
+        const COMMITTED: u64 = 45;
+        let (folder, mut expected) = (tempfile::tempdir().unwrap(), State::new());
+        let mut dir = DataDir::open(folder.path()).unwrap();
+        for index in 1..=COMMITTED + 2 {
+            let large =
+                Namespace { name: format!("n{}", index % 3), quota: "q".repeat(1 << 20), ..Namespace::default() };
+            let command = Command::NamespaceUpsert { namespaces: vec![large] };
+            let entry = Entry { time_unix_nanos: 1, session: None, command };
+            let hard_state = Some(HardState { term: Term(2), vote: ReplicaId(1), commit: Index(index.min(COMMITTED)) });
+            let entries = vec![LogEntry { index: Index(index), term: Term(1), kind: 0, data: entry.encode() }];
+            dir.log.persist(&Persist { ticket: index, entries, hard_state }).unwrap();
+            if index <= COMMITTED {
+                expected.apply(Index(index), Term(1), &entry);
+            }
+        }
+        drop(dir);
+        let DataDir { recovered, snapshots, .. } = DataDir::open(folder.path()).unwrap();
+        let (meta, state) = recovered.snapshot.unwrap();
+        assert_eq!((meta.index.0, recovered.entries.len(), snapshots.list().unwrap().len()), (COMMITTED, 2, 0));
+        assert_eq!(state.digest(), expected.digest());
     }
 
     #[test]

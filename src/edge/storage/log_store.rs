@@ -132,14 +132,17 @@ impl RaftEngineLog {
     /// # Errors
     /// The log begins later, or is damaged; names the file.
     pub fn entries_after(&mut self, index: Index) -> Result<Vec<LogEntry>, String> {
+        let last = self.last_after(index)?;
+        self.fetch(&(Index(index.0 + 1)..=last), None)
+    }
+
+    /// Returns the index at which [`RaftEngineLog::entries_after`] ends, or `index` if there are none.
+    fn last_after(&mut self, index: Index) -> Result<Index, String> {
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
-        let (Some(first), Some(last)) = (engine.first_index(GROUP), engine.last_index(GROUP)) else {
-            return Ok(Vec::new());
-        };
+        let (Some(first), Some(last)) = (engine.first_index(GROUP), engine.last_index(GROUP)) else { return Ok(index) };
         if last < index.0 {
             // All of it is in the snapshot; entries appended behind it must not leave a gap.
-            self.compact(index)?;
-            return Ok(Vec::new());
+            return self.compact(index).map(|()| index);
         }
         if first > index.0 + 1 {
             return Err(format!(
@@ -148,7 +151,7 @@ impl RaftEngineLog {
                 self.folder.display()
             ));
         }
-        self.read(Index(index.0 + 1)..=Index(last))
+        Ok(Index(last))
     }
 
     /// Returns the entries that follow the snapshot at `index` and `term`. If the process ended just before that
@@ -158,41 +161,32 @@ impl RaftEngineLog {
     /// # Errors
     /// As [`RaftEngineLog::entries_after`].
     pub fn entries_behind(&mut self, index: Index, term: Term) -> Result<Vec<LogEntry>, String> {
+        let last = self.last_behind(index, term)?;
+        self.fetch(&(Index(index.0 + 1)..=last), None)
+    }
+
+    /// Like [`RaftEngineLog::entries_behind`], but returns only the index at which they end.
+    pub(super) fn last_behind(&mut self, index: Index, term: Term) -> Result<Index, String> {
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
         let holds = index.0 > 0
             && engine.first_index(GROUP).is_some_and(|first| first <= index.0)
             && engine.last_index(GROUP).is_some_and(|last| last >= index.0);
-        if holds {
-            let mut entries = self.entries_after(Index(index.0 - 1))?;
-            if entries.first().is_some_and(|entry| entry.term == term) {
-                entries.remove(0);
-                return Ok(entries);
-            }
+        if holds && self.fetch(&(index..=index), None)?.iter().all(|entry| entry.term != term) {
             self.begin_anew(self.stamp.hard_state)?;
-            return Ok(Vec::new());
         }
-        self.entries_after(index)
+        self.last_after(index)
     }
 
-    /// Returns about `bytes_max` of the committed entries that follow the snapshot at `index` and `term`, or none if the
-    /// log does not continue that snapshot.
-    ///
-    /// # Errors
-    /// The log is damaged; names the file.
-    pub(super) fn committed_behind(&self, index: Index, term: Term, bytes_max: usize) -> Result<Vec<LogEntry>, String> {
+    /// Reads entries. With `bytes_max` it stops at about that size, but after one entry at the earliest.
+    pub(super) fn fetch(
+        &self,
+        range: &RangeInclusive<Index>,
+        bytes_max: Option<usize>,
+    ) -> Result<Vec<LogEntry>, String> {
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
-        let (first, last) = engine.first_index(GROUP).zip(engine.last_index(GROUP)).unwrap_or_default();
-        let (next, last) = (Index(index.0 + 1), Index(last).min(self.stamp.hard_state.commit));
-        if first > next.0 || last < next {
+        if range.is_empty() {
             return Ok(Vec::new());
         }
-        let is_continued =
-            first == next.0 || self.fetch(&(index..=index), None)?.iter().all(|entry| entry.term == term);
-        if is_continued { self.fetch(&(next..=last), Some(bytes_max)) } else { Ok(Vec::new()) }
-    }
-
-    fn fetch(&self, range: &RangeInclusive<Index>, bytes_max: Option<usize>) -> Result<Vec<LogEntry>, String> {
-        let engine = self.engine.as_ref().ok_or("the log failed before")?;
         let (first, end) = (range.start().0, range.end().0 + 1);
         let mut entries: Vec<Entry> = Vec::new();
         let fetch = || engine.fetch_entries_to::<RaftEntries>(GROUP, first, end, bytes_max, &mut entries);

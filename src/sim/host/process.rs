@@ -96,10 +96,14 @@ impl Process {
     /// # Errors
     /// Fails if the recovered data is invalid or differs from what was written.
     pub fn start(cx: &mut SimContext, host: HostNumber, life: usize) -> Result<Process, String> {
-        let recovered = cx.site(host).disk.recover()?;
+        let mut recovered = cx.site(host).disk.recover()?;
         cx.site(host).log.recover(&recovered)?;
         cx.truth.check_snapshot(&recovered)?;
         let seed = cx.rng.next_u64();
+        // Every other start treats its log as a long one.
+        if seed.is_multiple_of(2) {
+            recovered.apply_committed()?;
+        }
         let (now, shown, wall) = (cx.now, cx.clock(host), cx.wall(host));
         // Mutant: backdate the replica's start, so that it does not wait before voting.
         let since = if cx.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };

@@ -138,8 +138,7 @@ impl World {
         if let Some((_, meta, state, hard_state)) = &rig.pending_install
             && self.rng.chance(1, 2)
         {
-            disk =
-                Disk { entries: Vec::new(), hard_state: *hard_state, snapshots: vec![(meta.clone(), state.clone())] };
+            disk = Disk { hard_state: *hard_state, snapshots: vec![(meta.clone(), state.clone())], ..Disk::default() };
         }
         self.leases.remove(&n);
         self.disks.insert(n, disk);

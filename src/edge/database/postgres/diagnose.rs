@@ -9,7 +9,6 @@ use crate::config::PostgresConfig;
 use crate::consensus::lease::history::Position;
 use crate::consensus::lease::io::MEMBERS;
 use crate::edge::database::{DatabaseFinding, LogReport, times};
-use crate::state::snapshot;
 use crate::wire::entry::Entry;
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
@@ -156,7 +155,7 @@ fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {
     let mut report = LogReport::default();
     if let Some((meta, parts)) = statements.newest_snapshot(&mut connection)? {
         report.snapshot = meta.index.0;
-        match snapshot::read(&statements.snapshot_bytes(&mut connection, meta.index, parts)?) {
+        match statements.read_snapshot(&mut connection, meta.index, parts)? {
             Ok(state) if state.index() == meta.index => {}
             Ok(state) => report.fault(format!("the snapshot of entry {} is one of {}", meta.index, state.index())),
             Err(why) => report.fault(format!("the snapshot of entry {} cannot be read: {why}", meta.index)),

@@ -10,6 +10,9 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::lease::history::{HEAD_BYTES, Position};
 use crate::consensus::lease::io::{Claim, LeaseTimes};
 use crate::consensus::{LogEntry, SnapshotMeta};
+use crate::edge::sys::memory_limit::check_loading;
+use crate::state::State;
+use crate::state::snapshot::{SnapshotError, StateReader};
 
 use super::history::{Guard, TIMELINE_SETTING};
 use super::libpq::{Connection, Error, Param};
@@ -258,21 +261,24 @@ impl Statements {
         Ok((rows.len() > 0).then(|| (meta(), rows.number(0, 2))))
     }
 
-    /// Reads a complete snapshot of `parts` parts, one part at a time.
-    pub(in crate::edge) fn snapshot_bytes(
+    /// Reads a complete snapshot of `parts` parts, one part at a time. The inner error is that of its contents.
+    pub(in crate::edge) fn read_snapshot(
         &self,
         connection: &mut Connection,
         index: Index,
         parts: u64,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<Result<State, SnapshotError>, Error> {
         let s = quoted(&self.schema);
         let sql = format!("SELECT bytes FROM {s}.snapshot_part WHERE \"index\" = $1::int8 AND part = $2::int8");
-        let mut bytes = Vec::new();
+        let mut reader = StateReader::new();
         for part in 0..parts {
             let rows = connection.run(&sql, &[index.0.into(), part.into()], self.timeout())?;
-            bytes.extend(rows.bytes(0, 0));
+            check_loading(PART_BYTES);
+            if let Err(why) = reader.take(rows.bytes(0, 0)) {
+                return Ok(Err(why));
+            }
         }
-        Ok(bytes)
+        Ok(reader.finish())
     }
 
     /// Stores one part of a snapshot. It has no effect until [`Statements::finish_snapshot`].

@@ -17,8 +17,6 @@ use crate::consensus::lease::io::{Claim, Input, Output};
 use crate::edge::consensus::LeaseChannel;
 use crate::edge::database::DATABASE;
 use crate::edge::sys::clock::SystemClock;
-use crate::edge::sys::memory_limit::check_loading;
-use crate::state::snapshot;
 
 use super::gate::Gate;
 use super::history::{Guard, Survey};
@@ -392,9 +390,7 @@ impl ReadThread {
             // An empty log, or one that is damaged: the replica says so.
             return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
         };
-        // The snapshot is held whole beside its state, which is often several times as large.
-        check_loading(usize::try_from(parts).unwrap_or(0).saturating_mul(3 * super::statements::PART_BYTES));
-        match snapshot::read(&statements.snapshot_bytes(connection, meta.index, parts)?) {
+        match statements.read_snapshot(connection, meta.index, parts)? {
             Ok(state) => Ok(Input::Snapshot(meta, Arc::new(state))),
             // A newer one took its place meanwhile, or it is damaged: it is read again.
             Err(why) => {

@@ -79,7 +79,7 @@ impl Disk {
     fn recovered(&self) -> Recovered {
         let after = self.snapshot.as_ref().map_or(Index(0), |(meta, _)| meta.index);
         let entries = self.entries.iter().filter(|entry| entry.index > after).cloned().collect();
-        Recovered { snapshot: self.snapshot.clone(), entries, hard_state: self.hard_state }
+        Recovered { snapshot: self.snapshot.clone(), replayed: None, entries, hard_state: self.hard_state }
     }
 }
 

@@ -9,13 +9,13 @@ use raft::eraftpb::ConfChangeType;
 
 use crate::base::id::ReplicaId;
 use crate::consensus::raft::changes::read_stored_change;
-use crate::consensus::{LogEntry, Recovered};
+use crate::consensus::{LogEntry, Recovered, SnapshotMeta};
 
 /// Members with and without a vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::edge) struct Members {
-    pub(in crate::edge) voters: BTreeSet<ReplicaId>,
-    pub(in crate::edge) learners: BTreeSet<ReplicaId>,
+pub(crate) struct Members {
+    pub(crate) voters: BTreeSet<ReplicaId>,
+    pub(crate) learners: BTreeSet<ReplicaId>,
 }
 
 impl Members {
@@ -23,19 +23,19 @@ impl Members {
     ///
     /// # Errors
     /// An entry cannot be decoded. The message gives its index.
-    pub(in crate::edge) fn of(recovered: &Recovered) -> Result<Members, String> {
-        let mut members = Members::default();
-        if let Some((meta, _)) = &recovered.snapshot {
-            members.voters.extend(&meta.voters);
-            members.learners.extend(&meta.learners);
-        }
+    pub(crate) fn of(recovered: &Recovered) -> Result<Members, String> {
+        let mut members = recovered.snapshot.as_ref().map(|(meta, _)| Members::at(meta)).unwrap_or_default();
         for entry in &recovered.entries {
             members.change(entry).map_err(|why| format!("entry {} of the log cannot be read: {why}", entry.index))?;
         }
         Ok(members)
     }
 
-    fn change(&mut self, entry: &LogEntry) -> Result<(), String> {
+    pub(super) fn at(meta: &SnapshotMeta) -> Members {
+        Members { voters: meta.voters.iter().copied().collect(), learners: meta.learners.iter().copied().collect() }
+    }
+
+    pub(super) fn change(&mut self, entry: &LogEntry) -> Result<(), String> {
         let Some(whole) = read_stored_change(entry.kind, &entry.data)? else { return Ok(()) };
         for change in whole.get_changes() {
             let replica = ReplicaId(change.node_id);
@@ -55,7 +55,6 @@ impl Members {
 mod tests {
     use super::*;
     use crate::base::id::{Index, Term};
-    use crate::consensus::SnapshotMeta;
     use crate::state::State;
     use protobuf::Message as _;
     use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2};

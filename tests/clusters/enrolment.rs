@@ -299,9 +299,48 @@ fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
         let ran = hf1.holdfast(&fleet, &restore);
         assert!(ran.err.contains("agent gone stays revoked") && ran.status == Some(0), "{ran:?}");
         hf1.start();
-        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, is_retired], "{ran:?}");
+        assert_eq!(["gone", "web"].map(|name| fleet.status_of(name) == "revoked"), [true, is_retired], "{}", ran.err);
         assert_eq!(ran.err.contains("knew the CA's key"), is_retired);
         assert_eq!(fleet.ok(&["ca", "show"]).contains(saved_ca.trim()), !is_retired);
+    }
+}
+
+#[test]
+fn a_rebuild_stops_at_data_whose_revocations_it_cannot_read() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let _gone = fleet.join("gone", &fleet.agent_token);
+    let (kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
+    fleet.ok(&["enrolment", "revoke", "gone"]);
+    hf1.kill();
+    fs::remove_dir_all(hf1.dir().join("data/raft")).unwrap();
+    let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
+    for _ in 0..2 {
+        assert!(hf1.holdfast(&fleet, &restore).failed(1).contains("would be admitted again"));
+    }
+    let folders = fs::read_dir(hf1.dir().join("data")).unwrap().map(|entry| entry.unwrap().path());
+    let damaged = folders.filter(|path| path.join("snapshots").exists());
+    damaged.for_each(|path| fs::rename(path, kept.path().join("damaged")).unwrap());
+    assert_eq!(hf1.holdfast(&fleet, &[&restore[..], &["--revoke", "gone"]].concat()).status, Some(0));
+    hf1.start();
+    assert_eq!(fleet.status_of("gone"), "revoked");
+}
+
+#[test]
+fn a_rebuild_warns_of_a_revoked_server_that_has_a_namesake_or_is_not_in_the_snapshot() {
+    for is_saved in [true, false] {
+        let (fleet, mut hf1) = Fleet::init(&[]);
+        let early = back_up(&fleet, &hf1);
+        let hf2 = fleet.join("hf2", &fleet.server_tokens[0]);
+        until("its ID", || {
+            require(fleet.enrolments().iter().any(|row| row["name"] == "hf2" && row["status"] == "running"), ())
+        });
+        let (_kept, [snapshot, key_ring]) = if is_saved { back_up(&fleet, &hf1) } else { early };
+        until("the revocation", || require(fleet.holdfast(&["enrolment", "revoke", "hf2"]).status == Some(0), ()));
+        drop(hf2);
+        assert_eq!(Machine::new("hf2").holdfast(&fleet, &["join", &fleet.server_tokens[1]]).status, Some(0));
+        hf1.kill();
+        let ran = hf1.holdfast(&fleet, &["init", "--reset", "--force", "--restore", &snapshot, "--keyring", &key_ring]);
+        assert!(ran.err.contains("knew the CA's key") && ran.status == Some(0), "{ran:?}");
     }
 }
 

@@ -126,10 +126,9 @@ fn check_name(new: &Enrolment, state: &State, ctx: &Ctx) -> Result<(), HandlerEr
     }
     let mut alive = ctx.servers.iter().filter(|server| server.is_member && server.status == ServerStatus::Alive);
     // The new enrolment replaces its namesake, whose server may have been renamed in its configuration.
-    let is_namesake = |row: &Enrolment| row.role == new.role && row.revoked_at.is_none() && row.name == new.name;
     let has_name = |server: &ServerEntry| {
         server.name.eq_ignore_ascii_case(&new.name)
-            || state.enrolments().any(|row| is_namesake(row) && row.machine_id == server.id)
+            || state.server_enrolled_as(&new.name).is_some_and(|row| row.machine_id == server.id)
     };
     if new.role == EnrolledRole::Server && alive.any(has_name) {
         let name = &new.name;

@@ -77,13 +77,15 @@ fn connect_as_agent(world: &mut World) -> String {
     key
 }
 
-/// The expiry of the certificate in [`with_running_agent`], which lives 600 seconds.
+/// The expiry of the certificate in [`with_agent`], which lives 600 seconds.
 pub(crate) const AGENT_EXPIRES: i64 = SECONDS + 600;
 
-pub(crate) fn with_running_agent() -> State {
+pub(crate) fn with_agent(is_running: bool) -> State {
     let mut world = cluster();
     connect_as_agent(&mut world);
-    world.register(NODE, SECRET);
+    if is_running {
+        world.register(NODE, SECRET);
+    }
     world.state
 }
 

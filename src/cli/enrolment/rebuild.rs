@@ -1,6 +1,7 @@
 //! The steps that `holdfast init --restore` adds to `init`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use crate::base::suggest::shell_path;
 use crate::base::time::format_rfc3339;
@@ -11,6 +12,7 @@ use crate::edge::daemon::recover::stored_state;
 use crate::edge::enrolment::backup::Backup;
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::{Credentials, Record};
+use crate::edge::storage::files::START_ANEW;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::server::io::RenewalErrorKind;
 use crate::wire::certificate::new_key;
@@ -60,16 +62,27 @@ pub(super) fn check_cluster_is_gone(
     )))
 }
 
+/// Returns the error for set-aside data whose revocations cannot be learned.
+fn unreadable(folder: &Path, why: &str) -> String {
+    // The remedy is meant for a running cluster.
+    let why = why.split(START_ANEW).next().unwrap_or(why).trim_end_matches(['.', ' ']);
+    format!(
+        "nothing is rebuilt, because the former data is unreadable: {why}. Machines that were revoked after the snapshot \
+         would be admitted again. Rebuild on another of the old servers, or move {} out of the data directory and repeat \
+         this command with --revoke for each of them; if the CA was compromised, then run \"holdfast ca rotate \
+         --compromised\"",
+        shell_path(folder)
+    )
+}
+
 /// Adds the revocations in the data that this machine has set aside, and says whom the rebuilt cluster admits.
+///
+/// # Errors
+/// Some of that data cannot be read.
 pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result<(), Failure> {
     for folder in machine.set_aside_folders()? {
-        match machine.as_user(|| Ok(stored_state(&folder)))? {
-            Ok(former) => former.iter().for_each(|state| backup.keep_revocations_of(state)),
-            Err(why) => log_line(&format!(
-                "warning: {} cannot be read ({why}), so its revocations are not kept; name them with --revoke",
-                shell_path(&folder)
-            )),
-        }
+        let former = machine.as_user(|| stored_state(&folder).map_err(|why| unreadable(&folder, &why)))?;
+        former.iter().for_each(|state| backup.keep_revocations_of(state));
     }
     for row in backup.revoked.values() {
         log_line(&format!("{} {} stays revoked", row.role.word(), output::clean(&row.name)));
@@ -80,7 +93,7 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
              --reset\" with a new token, and every profile must be replaced",
         );
     }
-    if backup.is_ca_retired || backup.revoked.values().any(|row| row.role == Server) {
+    if backup.is_ca_retired || backup.has_revoked_server {
         log_line(SERVER_KNEW);
     }
     let stays = |id: &String| !backup.revoked.contains_key(id) && !backup.outdated.contains(id);

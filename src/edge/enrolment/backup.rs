@@ -22,6 +22,8 @@ pub(crate) struct Backup {
     pub(crate) outdated: BTreeSet<String>,
     /// Whether the cluster has stopped trusting the snapshot's CA.
     pub(crate) is_ca_retired: bool,
+    /// Whether a server has been revoked since the snapshot, which may not even have it.
+    pub(crate) has_revoked_server: bool,
 }
 
 impl Backup {
@@ -45,7 +47,7 @@ impl Backup {
         }
         let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
         let (revoked, outdated) = Default::default();
-        Ok(Backup { state, servers, keys, revoked, outdated, is_ca_retired: false })
+        Ok(Backup { state, servers, keys, revoked, outdated, is_ca_retired: false, has_revoked_server: false })
     }
 
     /// Revokes the enrolments that have this name or ID. Returns whether there is one.
@@ -53,25 +55,33 @@ impl Backup {
         let named: Vec<&Enrolment> = self.state.enrolments().filter(|row| row.name == name || row.id == name).collect();
         let in_force = named.iter().filter(|row| row.revoked_at.is_none());
         self.revoked.extend(in_force.map(|row| (row.id.clone(), Enrolment::clone(row))));
+        self.has_revoked_server |= self.revoked.values().any(|row| row.role == EnrolledRole::Server);
         !named.is_empty()
     }
 
     /// Shuts out the enrolments and the CA that `former` has shut out, if it is a state of the same cluster.
     pub(crate) fn keep_revocations_of(&mut self, former: &State) {
+        if former.enrolments().all(|row| self.state.enrolment(&row.id).is_none()) {
+            return;
+        }
         for row in former.enrolments().filter(|row| row.revoked_at.is_some()) {
-            let Ok(saved) = self.state.enrolment_in_force(&row.id) else { continue };
-            let replaces = |new: &Enrolment| new.role == row.role && new.name == row.name && new.revoked_at.is_none();
-            let is_replaced = row.role == EnrolledRole::Server && former.enrolments().any(replaces);
-            if is_replaced {
-                self.outdated.insert(row.id.clone());
-            } else {
-                self.revoked.insert(row.id.clone(), saved.clone());
+            let (saved, is_server) = (self.state.enrolment(&row.id), row.role == EnrolledRole::Server);
+            // The entry that enrols a namesake ends the former enrolment, and clears its server ID.
+            let replaces = |new: &Enrolment| {
+                new.id != row.id
+                    && (new.role, &new.name, Some(new.enrolled_at)) == (row.role, &row.name, row.revoked_at)
+            };
+            let is_replaced = is_server && row.machine_id.is_empty() && former.enrolments().any(replaces);
+            self.has_revoked_server |= is_server && !is_replaced && saved.is_none_or(|it| it.revoked_at.is_none());
+            match saved.filter(|saved| saved.revoked_at.is_none()) {
+                Some(_) if is_replaced => drop(self.outdated.insert(row.id.clone())),
+                Some(saved) => drop(self.revoked.insert(row.id.clone(), saved.clone())),
+                None => {}
             }
         }
         let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
-        let is_same_cluster = former.enrolments().any(|row| self.state.enrolment(&row.id).is_some());
         let is_kept = later.all.iter().any(|one| saved.all.first().is_some_and(|ca| ca.certificate == one.certificate));
-        self.is_ca_retired |= is_same_cluster && later.generation > saved.generation && !is_kept;
+        self.is_ca_retired |= later.generation > saved.generation && !is_kept;
         let in_force = self.state.enrolments().filter(|row| self.is_ca_retired && row.revoked_at.is_none());
         self.outdated.extend(in_force.map(|row| row.id.clone()));
     }

@@ -1,4 +1,4 @@
-//! The leader's walk over the enrolments, a part at a time. It counts the running agents that do not renew, and finds
+//! The leader's walk over the enrolments, a part at a time. It counts the certificates that near their end, and finds
 //! the nodes of revoked agents that a restore has brought back.
 
 use crate::base::health::Condition;
@@ -9,14 +9,23 @@ use crate::wire::certificate::Validity;
 /// Number of enrolments that one step examines.
 const STEP_ROWS: usize = 5_000;
 
-/// The position of the walk, and the counts of overdue agents.
+/// Numbers of certificates that near their end.
+#[derive(Debug, Default)]
+struct Overdue {
+    /// Those of running agents.
+    running: usize,
+    /// Those of profiles and absent machines. They count only until they expire, since their holders can still renew.
+    unused: usize,
+}
+
+/// The position of the walk, and its counts.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Scan {
     /// ID of the next enrolment; empty at the start of a pass.
     next_id: String,
-    counted: usize,
-    /// The count of the last whole pass.
-    overdue: usize,
+    counted: Overdue,
+    /// The counts of the last whole pass.
+    overdue: Overdue,
 }
 
 impl Scan {
@@ -27,7 +36,11 @@ impl Scan {
             |ends: i64| ends > 0 && wall.unix_seconds() >= Validity { begins: ends - lifetime, ends }.warning_time();
         let (mut rows, mut revoked) = (state.enrolments_from(&self.next_id), Vec::new());
         for row in rows.by_ref().take(STEP_ROWS) {
-            self.counted += usize::from(is_overdue(row.expires) && state.is_running_agent(row));
+            if is_overdue(row.expires) && row.revoked_at.is_none() {
+                let is_running = state.is_running_agent(row);
+                self.counted.running += usize::from(is_running);
+                self.counted.unused += usize::from(!is_running && wall.unix_seconds() < row.expires);
+            }
             revoked.extend(state.has_revoked_node(row).then(|| row.machine_id.clone()));
         }
         self.next_id = rows.next().map(|row| row.id.clone()).unwrap_or_default();
@@ -38,23 +51,38 @@ impl Scan {
     }
 
     pub(in crate::server) fn condition(&self) -> Option<Condition> {
-        let cause = || format!("{} of the running agents have not renewed their certificates in time", self.overdue);
-        let remedy = "find them with \"holdfast enrolment list\", and read their logs";
-        (self.overdue > 0).then(|| Condition::degraded("enrolments_expiring", cause(), remedy))
+        let (cause, remedy) = match self.overdue {
+            Overdue { running: 0, unused: 0 } => return None,
+            Overdue { running: 0, unused } => (
+                format!(
+                    "the certificates of {unused} of the servers, absent agents and unused profiles near their end"
+                ),
+                "find them with \"holdfast enrolment list\"; each renews when it is next used, even after its end, so \
+                 revoke those that are not needed",
+            ),
+            Overdue { running, .. } => (
+                format!("{running} of the running agents have not renewed their certificates in time"),
+                "find them with \"holdfast enrolment list\", and read their logs",
+            ),
+        };
+        Some(Condition::degraded("enrolments_expiring", cause, remedy))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::enrolment::{AGENT_EXPIRES, with_running_agent};
+    use crate::api::tests::enrolment::{AGENT_EXPIRES, with_agent};
 
     #[test]
-    fn a_running_agent_is_reported_in_the_last_sixth_of_its_certificate() {
-        let (state, mut scan) = (with_running_agent(), Scan::default());
-        for (left, is_reported) in [(101, false), (100, true), (600, false)] {
-            assert!(scan.step(&state, WallTime::from_unix_nanos((AGENT_EXPIRES - left) * 1_000_000_000)).is_empty());
-            assert_eq!(scan.condition().is_some(), is_reported, "{left}");
+    fn a_certificate_is_reported_in_its_last_sixth_and_after_that_only_for_a_running_agent() {
+        for is_running in [true, false] {
+            let (state, mut scan) = (with_agent(is_running), Scan::default());
+            for (left, is_reported) in [(101, false), (100, true), (0, is_running), (600, false)] {
+                let wall = WallTime::from_unix_nanos((AGENT_EXPIRES - left) * 1_000_000_000);
+                assert!(scan.step(&state, wall).is_empty());
+                assert_eq!(scan.condition().is_some(), is_reported, "{is_running} {left}");
+            }
         }
     }
 }

@@ -176,6 +176,11 @@ impl State {
         self.enrolments().find(|row| row.role == EnrolledRole::Agent && row.machine_id == node_id)
     }
 
+    /// Returns the enrolment that a new server of this name replaces.
+    pub(crate) fn server_enrolled_as(&self, name: &str) -> Option<&Enrolment> {
+        self.enrolments().find(|row| row.role == EnrolledRole::Server && row.revoked_at.is_none() && row.name == name)
+    }
+
     /// Applies `Enrol`. A repetition changes nothing. A new key replaces the one that an agent's node, or a server of
     /// that name, had before.
     pub(in crate::state) fn enrol(&mut self, at: EntryPosition, new: &Enrolment, token: Option<&AclToken>) -> Applied {
@@ -189,10 +194,9 @@ impl State {
         if applied.result.is_refusal() {
             return applied;
         }
-        let is_namesake = |row: &&Enrolment| row.role == new.role && row.revoked_at.is_none() && row.name == new.name;
         let former = match new.role {
             EnrolledRole::Agent => self.agent_of(&new.machine_id),
-            EnrolledRole::Server => self.enrolments().find(is_namesake),
+            EnrolledRole::Server => self.server_enrolled_as(&new.name),
             EnrolledRole::Profile => None,
         };
         if let Some(former) = former.cloned() {

@@ -51,6 +51,16 @@ pub(super) fn is_top(key: &str) -> bool {
     TOP.iter().any(|(known, _)| *known == key)
 }
 
+/// Returns the end of an error text that says where a rule belongs, if one of a namespace is at the top level.
+pub(super) fn placement_hint(items: &[Item]) -> &'static str {
+    let hint = |item: &Item| match item.keys.first()?.as_str() {
+        "path" | "variables" => Some(r#"; path rules belong in namespace "default" { variables { ... } }"#),
+        "service" => Some(r#"; service rules belong in namespace "default" { ... }"#),
+        _ => None,
+    };
+    items.iter().find_map(hint).unwrap_or_default()
+}
+
 /// Normalizes the letter case of every known key. Returns an error text for the unknown keys inside blocks, if any.
 /// Unknown top-level keys are not reported.
 pub(super) fn normalize(text: &str, items: &mut [Item]) -> Option<String> {

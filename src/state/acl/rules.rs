@@ -126,7 +126,7 @@ impl Rules {
             compiled: CompiledPolicy::default(),
         };
         if rules.is_empty() {
-            return Err(format!("Invalid policy: {text}"));
+            return Err(format!("Invalid policy: {text}{}", keys::placement_hint(&items)));
         }
         if let Some(unknown) = unknown.filter(|_| keys == KeyMatching::Checked) {
             return Err(unknown);
@@ -150,7 +150,11 @@ impl Rules {
         self.host_volumes.iter_mut().try_for_each(NamedRule::check_host_volume)?;
         let extra = top.extra_keys();
         if strict && !extra.is_empty() {
-            return Err(format!("Invalid or duplicate policy keys: {}", extra.join(", ")));
+            return Err(format!(
+                "Invalid or duplicate policy keys: {}{}",
+                extra.join(", "),
+                keys::placement_hint(top.items)
+            ));
         }
         check_policy("agent", &self.agent, capabilities::POLICIES)?;
         check_policy("node", &self.node, capabilities::POLICIES)?;

@@ -131,6 +131,10 @@ fn invalid_policies_get_the_expected_error_texts() {
     for (text, error) in [
         ("  ", "Invalid policy:   "),
         ("foo { policy = \"read\" }", "Invalid policy: foo { policy = \"read\" }"),
+        (
+            "path \"a\" {}",
+            "Invalid policy: path \"a\" {}; path rules belong in namespace \"default\" { variables { ... } }",
+        ),
         ("{\"Name\": \"x\"}", "Invalid policy: {\"Name\": \"x\"}"),
         ("node {", "Failed to parse ACL Policy: At 1:7: object expected closing RBRACE got: EOF"),
         ("node = 1", "Failed to parse ACL Policy: node: a block is expected"),

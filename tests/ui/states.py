@@ -150,6 +150,10 @@ def every_state(page: Browser, _: Server) -> list[str]:
             for one in (leader, last):
                 one.process.send_signal(sent)
             expect(page, word, {state}, 'healthy', 'was healthy' if state == 'live' else CLAIMS)
+        # A server that freezes keeps its connections open.
+        for sent, word in ((signal.SIGSTOP, 'No answer yet'), (signal.SIGCONT, 'Live')):
+            follower.process.send_signal(sent)
+            expect(page, word, {'live'}, 'healthy')
         leader.process.kill()
         last.process.kill()
         expect(page, 'No leader', {'stale'}, 'was healthy', CLAIMS)

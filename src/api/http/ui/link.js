@@ -11,6 +11,9 @@ const EVERY_MS = 2000;
 const SOON_MS = 250;
 /** A server answers this from memory. One that takes longer counts as not answering. */
 const TIMEOUT_MS = 10000;
+/** The wait for that answer after which the page no longer calls itself live. */
+const LATE_MS = 2000;
+let isLate = false;
 
 /** @type {Record<string, [string, string]>} */
 const OF_LINK = {
@@ -35,6 +38,7 @@ function statusOf({ Conditions: conditions, Relay: relay }) {
 /** @param {AbortSignal} turn */
 async function probe(turn) {
 	const before = link.status;
+	const timer = setTimeout(() => { isLate = true; link.dispatchEvent(new Event('late')); }, LATE_MS);
 	try {
 		const health = await get('/v1/holdfast/health', { signal: turn, timeout: TIMEOUT_MS });
 		link.health = health;
@@ -43,7 +47,10 @@ async function probe(turn) {
 	} catch (error) {
 		if (turn.aborted) throw error;
 		Object.assign(link, { health: null, status: 'silent', fault: /** @type {Error} */ (error).message });
+	} finally {
+		clearTimeout(timer);
 	}
+	isLate = false;
 	if (link.status !== before) link.dispatchEvent(new Event('change'));
 	link.dispatchEvent(new Event('health'));
 }
@@ -55,6 +62,7 @@ async function probe(turn) {
 function summary() {
 	const states = [...panels.all].map(one => one.state);
 	if (link.status !== 'good') return OF_LINK[link.status];
+	if (isLate) return ['warn', 'No answer yet'];
 	if (states.includes('failed')) return ['bad', 'Not loaded'];
 	if (states.includes('stale')) return ['warn', 'Out of date'];
 	if (states.includes('loading')) return ['', 'Loading …'];
@@ -77,6 +85,7 @@ export function watchLink(word, banner) {
 		fill(banner, link.fault, () => link.fault && h('p', null, link.fault, link.status === 'silent' && ' Reconnecting automatically.'));
 	}
 	link.addEventListener('health', draw);
+	link.addEventListener('late', draw);
 	// Between two views there is no panel, which does not make the page live.
 	panels.addEventListener('change', () => queueMicrotask(draw));
 	draw();

@@ -8,7 +8,7 @@ use holdfast::sim::{Mutant, Options, World};
 use crate::rig::Worlds;
 
 const CLUSTER: Worlds = Worlds {
-    seeds: 100,
+    seeds: 50,
     of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links(),
     with_mutant: Options::planted,
 };

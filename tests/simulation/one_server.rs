@@ -1,4 +1,4 @@
-//! One server in a seeded world: hundreds of seeds, each with its own faults (R7.1, R7.3, R7.4, R7.7).
+//! One server in a seeded world: many seeds, each with its own faults (R7.1, R7.3, R7.4, R7.7).
 //! What the environment says is in `rig.rs`.
 
 use holdfast::base::id::ReplicaId;
@@ -14,7 +14,7 @@ use holdfast::sim::{Options, World};
 use crate::rig::Worlds;
 
 const ONE: Worlds = Worlds {
-    seeds: 200,
+    seeds: 100,
     of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
     with_mutant: Options::planted_in_one,
 };

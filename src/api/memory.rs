@@ -1,6 +1,7 @@
 //! Estimates of memory, by which a server keeps its state and its largest replies within `limits.memory`.
 
 use crate::state::State;
+use crate::state::service::ServiceUsage;
 use crate::wire::class::{ErrorKind, with_status};
 
 use super::answer::{HandlerError, coded};
@@ -17,6 +18,13 @@ const LISTED_ROW_BYTES: usize = 256;
 pub(crate) fn state_bytes(state: &State) -> usize {
     let overhead = state.row_count() as u64 * ROW_OVERHEAD_BYTES + state.service_overhead_bytes() as u64;
     usize::try_from(state.bytes_about() + overhead).unwrap_or(usize::MAX)
+}
+
+/// Returns the part of [`state_bytes`] that agents can write without a token: nodes, instances and sessions' results.
+pub(crate) fn agent_bytes(state: &State) -> usize {
+    let instance_bytes = |usage: ServiceUsage| usage.instances * ROW_OVERHEAD_BYTES as usize + usage.tag_bytes;
+    let instances: usize = state.service_namespaces().map(|(_, usage)| instance_bytes(usage)).sum();
+    state.node_weight() + instances + state.service_overhead_bytes() + state.session_answer_bytes()
 }
 
 /// Returns the smallest known `limits.memory` among the members, each of which holds the state, and that server's name.

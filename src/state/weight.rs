@@ -19,6 +19,8 @@ const EVENT_BYTES: usize = 192;
 const RULES_COPIES: usize = 4;
 /// Least weight of a node, which stands for its entries in other tables too, in bytes.
 const NODE_BYTES_MIN: usize = 4096;
+/// Memory of an enrolment or a join token, whose fields are all short, in bytes.
+const ENROLMENT_BYTES: usize = 640;
 
 /// A row or a part of one that may be of any size.
 pub(crate) trait Weight {
@@ -115,8 +117,14 @@ impl Weight for Token {
 }
 
 impl State {
-    /// Returns the weight of all nodes, node pools, namespaces, policies, roles and tokens.
+    /// Returns the weight of all nodes, node pools, namespaces, policies, roles, tokens and enrolments.
     pub(crate) fn weight(&self) -> usize {
-        self.nodes.table().weight() + self.node_pools.weight() + self.namespaces.weight() + self.acl.weight()
+        let settings = self.node_pools.weight() + self.namespaces.weight() + self.acl.weight();
+        self.node_weight() + settings + self.enrolments.row_count() * ENROLMENT_BYTES
+    }
+
+    /// Returns the weight of all nodes.
+    pub(crate) fn node_weight(&self) -> usize {
+        self.nodes.table().weight()
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::secrets::secret_bits;
+use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 use crate::state::State;
@@ -142,6 +143,7 @@ fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
 /// Holdfast.EnrolmentList.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (authorities, meta) = read(request, state, ctx)?;
+    check_list(state.enrolments().map(|row| row.name.len()), state, ctx)?;
     let stub = |row: &Enrolment| EnrolmentStub {
         id: row.id.clone(),
         role: row.role,

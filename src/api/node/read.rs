@@ -10,7 +10,6 @@ use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
-use crate::state::weight::Weight;
 use crate::wire::body::node_call::{
     NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeSpecificRequest,
     SingleNodeResponse,
@@ -152,8 +151,11 @@ fn listed_bytes(node: &Node, fields: &NodeItemFields) -> usize {
     let resources = ["NodeResources", "ReservedResources"].iter().filter(|_| fields.resources);
     let copied = ["Drivers", "HostVolumes"].iter().chain(resources).filter_map(|key| node.field(key));
     let os = fields.os.then(|| os_name(node)).flatten().unwrap_or_default();
-    let parts = copied.chain(texts.map(|text| text.as_bytes())).chain([os.as_bytes()]);
-    parts.map(super::size::escaped_bytes).sum::<usize>() + node.last_drain.as_ref().map_or(0, |it| it.meta.weight())
+    let drain = node.last_drain.iter().flat_map(|it| it.meta.iter().flatten()).flat_map(|(name, value)| [name, value]);
+    let others = drain.chain([&os]).map(String::as_bytes).chain([node.http_addr.as_bytes()]);
+    let parts = copied.chain(texts.map(|text| text.as_bytes())).chain(others);
+    // Each text has quotes and a separator.
+    parts.map(|part| super::size::escaped_bytes(part) + 3).sum()
 }
 
 /// Builds a node's list entry.

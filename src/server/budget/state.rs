@@ -3,12 +3,14 @@
 //! The size is estimated from the state. The resident size would not do: it rises with the load, and need not fall after
 //! a deletion.
 
-use crate::api::memory::{smallest_limit, state_bytes};
+use crate::api::memory::{agent_bytes, smallest_limit, state_bytes};
 use crate::api::{Ctx, ServerStatus, portions};
 use crate::base::health::Condition;
 use crate::state::State;
 
 const MEMORY: &str = "memory";
+const AGENTS_REMEDY: &str =
+    "purge the nodes that you do not know and require client certificates, or restart the servers with more memory";
 /// Bytes of writes after which the state is measured again, and the least that a write counts as.
 const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;
@@ -16,24 +18,44 @@ const WRITE_BYTES_MIN: usize = 1024;
 /// The memory that the state takes.
 #[derive(Default)]
 pub(in crate::server) struct StateMemory {
+    all: Fill,
+    /// With ACLs, the part that needs no token. Strangers who register nodes must leave room for the other writes.
+    of_agents: Fill,
+    unmeasured_bytes: usize,
+}
+
+/// The fill level of some data against its cap.
+#[derive(Default)]
+struct Fill {
     /// The reason why a leader refuses growth.
     cause: Option<String>,
-    /// Whether the state has grown by another eighth, so that favoured writes are refused too.
+    /// Whether the data has grown by another eighth, so that favoured writes are refused too.
     is_overfull: bool,
-    unmeasured_bytes: usize,
+}
+
+impl Fill {
+    /// Records the size of the data. `cause` describes a shortage, given the size at which it ends.
+    fn measure(&mut self, bytes: usize, most: usize, cause: impl FnOnce(usize) -> String) {
+        let resumes_at = most - most / 20;
+        let allowed = if self.cause.is_some() { resumes_at } else { most };
+        *self = Fill { cause: (bytes > allowed).then(|| cause(resumes_at)), is_overfull: bytes > most + most / 8 };
+    }
+}
+
+/// A write that may enlarge the state.
+#[derive(Clone, Copy)]
+pub(in crate::server) struct Growth {
+    pub(in crate::server) bytes: usize,
+    /// Whether it keeps a known node or instance alive.
+    pub(in crate::server) is_favoured: bool,
+    /// Whether it writes a node or an instance.
+    pub(in crate::server) is_of_agent: bool,
 }
 
 impl StateMemory {
     /// Measures the state, and returns the health condition if memory is short.
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
-        let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
-        let resumes_at = most - most / 20;
-        let allowed = if self.cause.take().is_some() { resumes_at } else { most };
-        (self.unmeasured_bytes, self.is_overfull) = (0, bytes > most + most / 8);
-        if bytes <= allowed {
-            return None;
-        }
         let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
         let (note, remedy) = if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
             let remedy = "start that server with more memory, remove it with \"holdfast operator raft remove-peer\", \
@@ -42,35 +64,36 @@ impl StateMemory {
         } else {
             ("", "delete variables, keys or nodes, or restart the servers with more memory")
         };
-        let cause = format!(
-            "the data takes about {} MiB of memory; it has reached 3/8 of limits.memory ({} MiB) at server \
-             {server}{note}, and must shrink to {} MiB",
-            bytes >> 20,
-            limit >> 20,
-            resumes_at >> 20
-        );
-        let effect = if ctx.is_leader { "; only deletions, lock renewals and heartbeats go on" } else { "" };
-        let cause = format!("{}{effect}", self.cause.insert(cause));
-        Some(Condition::degraded(MEMORY, cause, remedy))
+        let cause = |what: &str, bytes: usize, part: &str, resumes_at: usize| {
+            let [mib, limit, resumes_at] = [bytes, limit, resumes_at].map(|bytes| bytes >> 20);
+            format!(
+                "{what} takes about {mib} MiB of memory; it has reached {part} of limits.memory ({limit} MiB) at server \
+                 {server}{note}, and must shrink to {resumes_at} MiB"
+            )
+        };
+        let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
+        self.all.measure(bytes, most, |to| cause("the data", bytes, "3/8", to));
+        let bytes = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
+        self.of_agents.measure(bytes, most / 3 * 2, |to| cause("the data of nodes and services", bytes, "1/4", to));
+        self.unmeasured_bytes = 0;
+        let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
+            (Some(cause), _) => (cause, "; only deletions, lock renewals and heartbeats go on", remedy),
+            (None, Some(cause)) => (cause, "; new nodes and instances are refused", AGENTS_REMEDY),
+            (None, None) => return None,
+        };
+        Some(Condition::degraded(MEMORY, format!("{cause}{}", if ctx.is_leader { effect } else { "" }), remedy))
     }
 
-    /// Returns the error for a write of `bytes` that may enlarge the state, if it is refused. A write that keeps a
-    /// known node or instance alive `is_favoured`.
-    pub(in crate::server) fn refusal(
-        &mut self,
-        state: &State,
-        ctx: &Ctx,
-        bytes: usize,
-        is_favoured: bool,
-    ) -> Option<String> {
-        self.unmeasured_bytes += bytes.max(WRITE_BYTES_MIN);
-        if self.cause.is_some() || self.unmeasured_bytes >= MEASURE_AFTER_BYTES {
+    /// Returns the error for a write, if it is refused.
+    pub(in crate::server) fn refusal(&mut self, state: &State, ctx: &Ctx, growth: Growth) -> Option<String> {
+        self.unmeasured_bytes += growth.bytes.max(WRITE_BYTES_MIN);
+        let is_short = self.all.cause.is_some() || (growth.is_of_agent && self.of_agents.cause.is_some());
+        if is_short || self.unmeasured_bytes >= MEASURE_AFTER_BYTES {
             self.check(state, ctx);
         }
-        self.cause
-            .as_ref()
-            .filter(|_| !is_favoured || self.is_overfull)
-            .map(|cause| format!("writes are refused: {cause}"))
+        let fills = [Some(&self.all), growth.is_of_agent.then_some(&self.of_agents)].into_iter().flatten();
+        let cause = fills.filter(|fill| !growth.is_favoured || fill.is_overfull).find_map(|fill| fill.cause.as_ref());
+        cause.map(|cause| format!("writes are refused: {cause}"))
     }
 }
 
@@ -100,7 +123,8 @@ mod tests {
         for (is_member, memory_bytes, is_refused) in [(true, 100, true), (true, 0, false), (false, 100, false)] {
             let other = ServerEntry { name: "tiny".to_owned(), is_member, memory_bytes, ..ServerEntry::default() };
             ctx.servers = Arc::from([other]);
-            let refusal = memory.refusal(&state, &ctx, MEASURE_AFTER_BYTES, false);
+            let growth = Growth { bytes: MEASURE_AFTER_BYTES, is_favoured: false, is_of_agent: false };
+            let refusal = memory.refusal(&state, &ctx, growth);
             assert_eq!(refusal.map(|text| text.contains("(0 MiB) at server tiny")), is_refused.then_some(true));
         }
     }

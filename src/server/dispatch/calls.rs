@@ -18,6 +18,7 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
+use crate::server::budget::state::Growth;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, is_heavy};
@@ -288,8 +289,10 @@ impl Server {
                 let refusal = self.space.refusal_from(level).or_else(|| {
                     let (call, is_favoured) = (self.calls.active(id)?, level != Shortage::Reserve);
                     let session = call.stamp.as_ref().and_then(|stamp| state.session(stamp.id)).map(|it| &**it);
-                    (!is_favoured || space::may_enlarge_known(&command, session))
-                        .then(|| self.budget.state.refusal(&state, &self.ctx, call.query.body.len(), is_favoured))?
+                    let (bytes, is_of_agent) = (call.query.body.len(), space::is_of_agent(&command));
+                    (!is_favoured || space::may_enlarge_known(&command, session, &state)).then(|| {
+                        self.budget.state.refusal(&state, &self.ctx, Growth { bytes, is_favoured, is_of_agent })
+                    })?
                 });
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);

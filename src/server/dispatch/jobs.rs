@@ -13,6 +13,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::budget::state::Growth;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
@@ -83,8 +84,8 @@ impl Server {
                 }
             }
             "Holdfast.ServicePublish" => {
-                let of_memory =
-                    self.budget.state.refusal(&self.current_state.load(), &self.ctx, query.body.len(), false);
+                let growth = Growth { bytes: query.body.len(), is_favoured: false, is_of_agent: true };
+                let of_memory = self.budget.state.refusal(&self.current_state.load(), &self.ctx, growth);
                 self.ctx.growth_refusal = self.space.refusal().or(of_memory).map(Into::into);
             }
             "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),

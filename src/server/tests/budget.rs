@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::large_bodies::{request, response};
-use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
+use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_acls_and, with_settings};
 use super::rig::{Rig, large_registration, node_id, query_options, registration};
 use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::Part;
@@ -218,6 +218,18 @@ fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
     let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     assert!((1..10).contains(&grown), "{grown}");
     assert!(register(&mut rig, 49, 60_000).unwrap_err().starts_with("writes are refused: the data takes"));
+}
+
+#[test]
+fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
+    let mut rig = with_acls_and(Settings { memory_bytes: 8 << 20, ..roomy() });
+    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
+    let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    assert!((25..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
+    assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("new nodes and instances are refused"));
+    let conn = send(&mut rig, Listener::Http, request("PUT /v1/var/a", ROOT, r#"{"Items":{"k":"v"}}"#));
+    assert_eq!(response(&mut rig, conn).0, 200);
 }
 
 #[test]

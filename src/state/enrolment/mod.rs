@@ -83,6 +83,11 @@ fn absorb(whole: &mut Applied, step: Applied) {
 }
 
 impl Enrolments {
+    /// Returns the number of enrolments and join tokens.
+    pub(super) fn row_count(&self) -> usize {
+        self.rows.len() + self.join_tokens.len()
+    }
+
     /// Applies `AuthorityReplace`.
     pub(super) fn replace_authority(&mut self, at: EntryPosition, new: &NewAuthority) -> Applied {
         let old = self.authorities.as_deref().cloned().unwrap_or_default();

@@ -93,9 +93,12 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
 }
 
 /// Whether a write can enlarge the state, although it is not refused with the others: it updates a known node or
-/// instance, or adds to the results in a client's `session` that has many.
-pub(in crate::server) fn may_enlarge_known(command: &Command, session: Option<&Session>) -> bool {
-    if session.is_some_and(|it| !it.open.accessor_id.is_empty() && it.answer_bytes() > MIN_ANSWER_BYTES / 4) {
+/// instance, or adds to the results in a client's `session` that has many, while sessions hoard them.
+pub(in crate::server) fn may_enlarge_known(command: &Command, session: Option<&Session>, state: &State) -> bool {
+    /// More results than clients that acknowledge theirs ever leave, in bytes.
+    const HOARD_BYTES: usize = 4 << 20;
+    let has_many = |it: &Session| !it.open.accessor_id.is_empty() && it.answer_bytes() > MIN_ANSWER_BYTES / 4;
+    if session.is_some_and(has_many) && state.session_answer_bytes() > HOARD_BYTES {
         return true;
     }
     match command {
@@ -103,6 +106,19 @@ pub(in crate::server) fn may_enlarge_known(command: &Command, session: Option<&S
         Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. } => !update.put.is_empty(),
         _ => false,
     }
+}
+
+/// Whether a command writes a node or an instance, which an agent may do without a token.
+pub(in crate::server) fn is_of_agent(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::NodeRegister { .. }
+            | Command::NodeUpdateStatus { .. }
+            | Command::NodeEmitEvents { .. }
+            | Command::NodeUpdateDrain { .. }
+            | Command::ServicesUpdate(_)
+            | Command::ServicesRegister { .. }
+    )
 }
 
 /// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the

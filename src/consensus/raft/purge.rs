@@ -7,6 +7,9 @@
 use super::{RaftReplica, io};
 use crate::base::id::Index;
 
+/// Most bytes of log after the snapshot at an erasure, which copies them through memory.
+const TAIL_BYTES_MAX: u64 = 16 << 20;
+
 /// The progress of the removal.
 #[derive(Debug, Default)]
 pub(super) struct Purge {
@@ -37,7 +40,8 @@ impl RaftReplica {
         }
         // A snapshot that is being written may be older than one that was installed meanwhile.
         let is_busy = self.applier.is_writing_snapshot() || self.disk.is_installing() || self.failed;
-        if snapshot >= *clean_from && !is_busy && self.space.fits(self.applier.bytes_since_snapshot()) {
+        let tail_bytes = self.applier.bytes_since_snapshot();
+        if snapshot >= *clean_from && !is_busy && tail_bytes <= TAIL_BYTES_MAX && self.space.fits(tail_bytes) {
             self.purge = Purge { clean_from: None, left: Some(snapshot) };
             self.compact(snapshot);
             self.outputs.push_back(io::Output::EraseSecrets(snapshot).into());
@@ -47,7 +51,8 @@ impl RaftReplica {
     /// Whether the removal waits for a snapshot of the current state.
     pub(super) fn is_purge_snapshot_due(&self) -> bool {
         let last = self.applier.last_snapshot();
+        let is_tail_long = self.applier.bytes_since_snapshot() > TAIL_BYTES_MAX;
         self.purge.left == Some(last)
-            || self.purge.clean_from.is_some_and(|from| last < from && from <= self.applier.index())
+            || self.purge.clean_from.is_some_and(|from| (last < from || is_tail_long) && from <= self.applier.index())
     }
 }

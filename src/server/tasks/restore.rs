@@ -132,12 +132,10 @@ fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary),
     if bytes.len() > MAX_ARCHIVE_BYTES {
         return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
     }
-    let mut state = Vec::with_capacity(bytes.len());
-    let mut fits = Ok(());
+    let (mut state, mut fits) = (Vec::new(), Ok(()));
     let ((meta, summary, _), rest) = first_pass(bytes, |piece| {
         if fits.is_ok() {
-            state.extend_from_slice(piece);
-            fits = room.check_part(state.len());
+            fits = room.append(&mut state, piece);
         }
     })?;
     // The summary knows the whole need, so its error is preferred.
@@ -163,7 +161,7 @@ pub(in crate::server) fn unpack(
         let mut read = snapshot::read(&state).map_err(|error| failed(&error))?;
         read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
         state.clear();
-        snapshot::write(&read).for_each(|chunk| state.extend(chunk));
+        snapshot::write(&read).try_for_each(|chunk| room.append(&mut state, &chunk)).map_err(|error| failed(&error))?;
         keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();
         newest_command = read.newest_command();
     }
@@ -239,10 +237,9 @@ impl Restores {
             let text = format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes");
             return self.give_up(caller, upload, 413, &text);
         }
-        if let Err(why) = room.check_part(held.len() + bytes.len()) {
-            return self.give_up(caller, upload, 413, &format!("{RESTORE_FAILED}{why}"));
+        if let Err(why) = room.append(held, bytes) {
+            self.give_up(caller, upload, 413, &format!("{RESTORE_FAILED}{why}"));
         }
-        held.extend_from_slice(bytes);
     }
 
     /// Ends the upload and asks for the archive to be unpacked.

@@ -147,8 +147,10 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
             e.str(id);
         }
         Finish::Decided(ReplyResult::Error(text) | ReplyResult::BadArguments(text)) => {
+            /// An error may quote its request, and every session may store one.
+            const TEXT_BYTES_MAX: usize = 1024;
             head(Kind::Refused, 1);
-            e.str(text);
+            e.str(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
         }
         // A reply's body may hold secrets, so it is not stored.
         Finish::Decided(ReplyResult::Body(_)) => head(Kind::Unchanged, 0),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::state::State;
 use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
+use crate::state::node::registration::Registration;
 use crate::wire::body::acl::AclRole;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::NodeEvent;
@@ -126,5 +127,20 @@ impl State {
     /// Returns the weight of all nodes.
     pub(crate) fn node_weight(&self) -> usize {
         self.nodes.table().weight()
+    }
+
+    /// Returns whether a registration would enlarge its node. Sizes count in steps, since the attributes of an agent that
+    /// restarts differ a little.
+    pub(crate) fn would_enlarge_node(&self, node: &[u8]) -> bool {
+        const STEP_BYTES: usize = 2048;
+        let Ok(new) = Registration::read(node) else { return true };
+        let Some(old) = self.node(new.id) else { return true };
+        let steps = |rest: usize, texts: [&str; 6]| (rest + texts.map(str::len).iter().sum::<usize>()) / STEP_BYTES;
+        let (class, key) = (new.node_class, new.identity_signing_key_id);
+        let texts = [new.name, new.datacenter, class, new.http_addr, new.status_description, new.version()];
+        let before =
+            [&old.name, &old.datacenter, &old.node_class, &old.http_addr, &old.status_description, &old.version];
+        steps(new.rest().0.len() + key.len(), texts)
+            > steps(old.rest.len() + old.identity_signing_key_id.len(), before.map(|text| &**text))
     }
 }

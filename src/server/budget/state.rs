@@ -9,8 +9,8 @@ use crate::base::health::Condition;
 use crate::state::State;
 
 const MEMORY: &str = "memory";
-const AGENTS_REMEDY: &str =
-    "purge the nodes that you do not know and require client certificates, or restart the servers with more memory";
+const AGENTS_REMEDY: &str = "purge the nodes that you do not know and require client certificates, delete variables or keys, or restart the \
+     servers with more memory";
 /// Bytes of writes after which the state is measured again, and the least that a write counts as.
 const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;
@@ -19,7 +19,8 @@ const WRITE_BYTES_MIN: usize = 1024;
 #[derive(Default)]
 pub(in crate::server) struct StateMemory {
     all: Fill,
-    /// With ACLs, the part that needs no token. Strangers who register nodes must leave room for the other writes.
+    /// With ACLs, the part that needs no token. It may take two thirds of what the rest leaves, so that strangers who
+    /// register nodes leave room for the other writes.
     of_agents: Fill,
     unmeasured_bytes: usize,
 }
@@ -73,8 +74,9 @@ impl StateMemory {
         };
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
         self.all.measure(bytes, most, |to| cause("the data", bytes, "3/8", to));
-        let bytes = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
-        self.of_agents.measure(bytes, most / 3 * 2, |to| cause("the data of nodes and services", bytes, "1/4", to));
+        let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
+        let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
+        self.of_agents.measure(own, share, |to| cause("the data of nodes and services", own, "its share", to));
         self.unmeasured_bytes = 0;
         let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
             (Some(cause), _) => (cause, "; only deletions, lock renewals and heartbeats go on", remedy),

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use crate::api::Ctx;
+use crate::api::memory::smallest_limit;
 use crate::api::outcome::{Finish, Reply, ReplyResult};
 use crate::api::replay::{self, kept_in};
+use crate::api::{Ctx, portions};
 use crate::base::id::CallId;
 use crate::state::State;
-use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
+use crate::state::session::{MAX_SESSIONS, SequenceStatus};
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::{Class, SESSION_OUTDATED};
+use crate::wire::class::{Class, SESSION_FULL, SESSION_OUTDATED};
 use crate::wire::entry::session::SessionStamp;
 
 use crate::server::context::{Next, ServerContext};
@@ -35,12 +36,34 @@ pub(in crate::server) fn before_run(
             has_other_voters && stamps.assign_sequence(cx, id, !cx.shutdown.is_draining()) == SequenceGrant::Waits;
         return waits.then_some(Next::Hold);
     };
-    match replay::place(&stamp, &cx.current_state.load()) {
-        Ok(SequenceStatus::Free) => None,
+    let state = cx.current_state.load();
+    match replay::place(&stamp, &state) {
+        Ok(SequenceStatus::Free) => check_share(&stamp, &state, cx.ctx).err().map(Next::fail),
         Ok(SequenceStatus::Answered(answered)) => Some(Next::Repeat(answered)),
         Ok(SequenceStatus::Refused(text)) => Some(Next::fail(text)),
         Err(text) => Some(stamps.on_refused(cx, id, text)),
     }
+}
+
+/// Refuses a write in a client's session that keeps more than its share of results, once all sessions together have
+/// used up their memory. The results therefore stay within twice that, and one more for each session.
+fn check_share(stamp: &WriteStamp, state: &State, ctx: &Ctx) -> Result<(), String> {
+    /// Size up to which results are never too many, in bytes.
+    const FEW_BYTES: usize = 256 * 1024;
+    let bytes = state.session_answer_bytes();
+    if bytes <= FEW_BYTES {
+        return Ok(());
+    }
+    let most = portions::RESULTS.of(smallest_limit(ctx).0);
+    let share = most / MAX_SESSIONS;
+    let session = state.session(stamp.id).filter(|session| bytes > most && session.open.server_id.is_empty());
+    if session.is_some_and(|session| session.keeps_more_than(share, stamp.acknowledged_below)) {
+        return Err(format!(
+            "session {} has {SESSION_FULL} of over {share} bytes, its share of limits.memory",
+            stamp.id
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a write that would hand out a secret in a session whose key may be in a backup, because that key would get

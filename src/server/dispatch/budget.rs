@@ -200,8 +200,11 @@ impl Server {
             _ => (Part::Requests, CALL_BYTES + COPIES * demand.bytes),
         };
         let waiter = Waiter { client, bytes, since: now, work: Paused::Message(conn, demand) };
-        if self.conns.table.conn(conn).and_then(|c| c.pending_body(now)?.1) > Some(self.overdraft_bytes(part)) {
-            return self.end_wait(now, part, &waiter, None);
+        let most = self.overdraft_bytes(part);
+        if self.conns.table.conn(conn).and_then(|c| c.pending_body(now)?.1) > Some(most) {
+            self.outputs.metrics.count(Id::BudgetRefused);
+            let text = format!("no memory to spare: limits.memory now leaves {} MiB for one request", most >> 20);
+            return self.deny_message(now, (conn, demand), 503, &text);
         }
         // Paused requests must leave room in their session for a renewal that arrives in two pieces.
         let is_crowded = part == Part::Requests && self.conns.table.conn(conn).is_some_and(|c| c.is_crowded());

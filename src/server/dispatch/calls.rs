@@ -266,6 +266,9 @@ impl Server {
                     accounting::over_quota(context!(self, now), id, text);
                 }
                 self.effects_for(now, id, reply.effects);
+                if let Some(text) = self.space.refusal_from(Shortage::Exhausted) {
+                    return self.answer_error(now, id, &text);
+                }
                 proposing::propose(context!(self, now), id, Command::Noop, Finish::Decided(reply.result));
             }
             Outcome::Reply(reply) => self.forward(now, id, |forwarding, cx| forwarding.on_reply(cx, id, reply)),
@@ -288,11 +291,10 @@ impl Server {
                 let level = space::refused_from_for_call(&command, &finish, &state);
                 let refusal = self.space.refusal_from(level).or_else(|| {
                     let (call, is_favoured) = (self.calls.active(id)?, level != Shortage::Reserve);
-                    let session = call.stamp.as_ref().and_then(|stamp| state.session(stamp.id)).map(|it| &**it);
                     let (bytes, is_of_agent) = (call.query.body.len(), space::is_of_agent(&command));
-                    (!is_favoured || space::may_enlarge_known(&command, session, &state)).then(|| {
-                        self.budget.state.refusal(&state, &self.ctx, Growth { bytes, is_favoured, is_of_agent })
-                    })?
+                    let growth = (!is_favoured || is_of_agent).then_some(Growth { bytes, is_favoured, is_of_agent })?;
+                    let text = self.budget.state.refusal(&state, &self.ctx, growth)?;
+                    (!is_favoured || space::enlarges_known(&command, &state)).then_some(text)
                 });
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);

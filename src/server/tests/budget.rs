@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use super::large_bodies::{request, response};
 use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_acls_and, with_settings};
-use super::rig::{Rig, large_registration, node_id, query_options, registration};
+use super::rig::{Rig, large_registration, node_id, query_options, registration, write};
+use super::stored_secrets::learn_members;
 use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::Part;
 use crate::server::budget::pool::WAIT_MAX;
 use crate::server::conns::StreamUse;
 use crate::server::io::{Input, Listener, Settings};
 use crate::wire::body::node_call::NodeSpecificRequest;
+use crate::wire::body::query::WriteRequest;
+use crate::wire::body::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::rpc::RequestHead;
 use crate::wire::streaming::StreamingHeader;
@@ -209,6 +212,17 @@ fn register(rig: &mut Rig, nth: u64, bytes: usize) -> Result<Raw, String> {
     rig.answer(conn)
 }
 
+/// Returns whether the first node may publish its instance with this result and so many tags.
+fn publish(rig: &mut Rig, is_passing: bool, tags: usize) -> bool {
+    let (name, address, tags) = ("web".to_owned(), "192.0.2.1".to_owned(), vec!["t".to_owned(); tags]);
+    let service = PublishedService { name, address, port: 80, tags, passing: Some(is_passing), ..Default::default() };
+    let write = WriteRequest { auth_token: node_id(0), ..write() };
+    let request =
+        ServicePublishRequest { node_id: node_id(0), service_token: ROOT.into(), services: vec![service], write };
+    let conn = rig.call("Holdfast.ServicePublish", &request);
+    rig.answer::<ServicePublishResponse>(conn).is_ok_and(|reply| reply.refused.is_empty() && reply.meta.index > 0)
+}
+
 #[test]
 fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
     let mut rig = small();
@@ -222,11 +236,20 @@ fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
 
 #[test]
 fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
-    let mut rig = with_acls_and(Settings { memory_bytes: 8 << 20, ..roomy() });
-    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
+    let mut rig = with_acls_and(Settings { memory_bytes: 16 << 20, ..roomy() });
+    learn_members(&mut rig);
+    let items = format!(r#"{{"Items":{{"k":"{}"}}}}"#, "v".repeat(60_000));
+    for nth in 0..52 {
+        let conn = send(&mut rig, Listener::Http, request(&format!("PUT /v1/var/v{nth}"), ROOT, &items));
+        assert_eq!(response(&mut rig, conn).0, 200);
+    }
+    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()) && publish(&mut rig, true, 1));
     let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     assert!((25..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
+    // A check's result still gets through, and an agent that restarts is not shut out.
+    assert_eq!([publish(&mut rig, false, 1), publish(&mut rig, true, 2)], [true, false]);
+    assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 60_000).is_ok());
     assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("new nodes and instances are refused"));
     let conn = send(&mut rig, Listener::Http, request("PUT /v1/var/a", ROOT, r#"{"Items":{"k":"v"}}"#));
     assert_eq!(response(&mut rig, conn).0, 200);

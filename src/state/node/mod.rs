@@ -4,7 +4,7 @@
 
 pub(super) mod pools;
 mod purge;
-mod registration;
+pub(super) mod registration;
 pub(super) mod rows;
 pub(super) mod table;
 

@@ -26,7 +26,7 @@ pub(in crate::state) struct Registration<'a> {
     pub(in crate::state) id: &'a str,
     pub(in crate::state) secret_id: &'a str,
     pub(in crate::state) name: &'a str,
-    pub(super) datacenter: &'a str,
+    pub(in crate::state) datacenter: &'a str,
     pub(in crate::state) node_pool: &'a str,
     pub(in crate::state) node_class: &'a str,
     pub(in crate::state) http_addr: &'a str,

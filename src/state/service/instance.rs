@@ -109,6 +109,14 @@ impl Instance {
         self.spec.tag_bytes() + self.details.as_deref().map_or(0, InstanceDetails::meta_bytes)
     }
 
+    /// Returns whether the instance would take more memory with this specification and these details.
+    pub(crate) fn is_smaller_than(&self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> bool {
+        let meta = |details: Option<&InstanceDetails>| details.map_or(0, |details| details.meta.weight());
+        spec.tags.len() > self.spec.tags.len()
+            || spec.tag_bytes() > self.spec.tag_bytes()
+            || meta(details) > meta(self.details.as_deref())
+    }
+
     /// Returns the status. The node's condition takes precedence over the check.
     pub(crate) fn status(&self) -> Status {
         if (!self.node.is_ready || self.node.contact != Contact::Heard) && self.kept_from.is_none() {

@@ -3,11 +3,11 @@
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
 use crate::state::State;
-use crate::state::session::{MIN_ANSWER_BYTES, Session};
+use crate::state::weight::Weight;
 use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
-use crate::wire::entry::service::InstanceSpec;
+use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
@@ -92,33 +92,36 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     }
 }
 
-/// Whether a write can enlarge the state, although it is not refused with the others: it updates a known node or
-/// instance, or adds to the results in a client's `session` that has many, while sessions hoard them.
-pub(in crate::server) fn may_enlarge_known(command: &Command, session: Option<&Session>, state: &State) -> bool {
-    /// More results than clients that acknowledge theirs ever leave, in bytes.
-    const HOARD_BYTES: usize = 4 << 20;
-    let has_many = |it: &Session| !it.open.accessor_id.is_empty() && it.answer_bytes() > MIN_ANSWER_BYTES / 4;
-    if session.is_some_and(has_many) && state.session_answer_bytes() > HOARD_BYTES {
-        return true;
-    }
+/// Whether a write that keeps a known node or instance alive also enlarges it. Others go on however full the state is, or
+/// traffic would keep going to instances that have failed.
+pub(in crate::server) fn enlarges_known(command: &Command, state: &State) -> bool {
+    let grows = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
+        state.instance(&spec.name).is_none_or(|stored| stored.is_smaller_than(spec, details))
+    };
     match command {
-        Command::NodeRegister { .. } | Command::NodeUpdateStatus { event: Some(_), .. } => true,
-        Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. } => !update.put.is_empty(),
+        Command::NodeRegister { node } => state.would_enlarge_node(&node.0),
+        Command::NodeUpdateStatus { event, .. } => event.is_some(),
+        Command::ServicesUpdate(update) => update.put.iter().any(|spec| grows(spec, None)),
+        Command::ServicesRegister { update, details } => {
+            update.put.iter().any(|spec| grows(spec, details.get(&*spec.name.id)))
+        }
         _ => false,
     }
 }
 
-/// Whether a command writes a node or an instance, which an agent may do without a token.
+/// Whether a command adds to a node or an instance, which an agent may do without a token.
 pub(in crate::server) fn is_of_agent(command: &Command) -> bool {
-    matches!(
-        command,
+    /// Weight of the metadata with which an operator explains a drain, in bytes.
+    const REMARK_BYTES: usize = 1024;
+    match command {
         Command::NodeRegister { .. }
-            | Command::NodeUpdateStatus { .. }
-            | Command::NodeEmitEvents { .. }
-            | Command::NodeUpdateDrain { .. }
-            | Command::ServicesUpdate(_)
-            | Command::ServicesRegister { .. }
-    )
+        | Command::NodeUpdateStatus { event: Some(_), .. }
+        | Command::NodeEmitEvents { .. }
+        | Command::ServicesUpdate(_)
+        | Command::ServicesRegister { .. } => true,
+        Command::NodeUpdateDrain { meta, .. } => meta.weight() > REMARK_BYTES,
+        _ => false,
+    }
 }
 
 /// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the

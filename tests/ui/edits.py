@@ -33,6 +33,11 @@ def namespace_in_address(page, server):
     page.see('In the namespace staging')
     page.until('return !document.querySelector("dialog")')
 
+    server.api('PUT', '/v1/var/planted?namespace=x%3By', {'Items': {'k': 'v'}})
+    server.open(page, '/ui/variables/var/planted@x%3By')
+    page.see('In the namespace x;y')
+    assert 'From a shell' not in page.text()
+    server.api('DELETE', '/v1/var/planted?namespace=x%3By')
     server.open(page, '/ui/variables/var/both/db@missing')
     page.see('The namespace missing has no variable of this name.')
     # A link of an earlier version names no namespace.

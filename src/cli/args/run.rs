@@ -83,6 +83,10 @@ pub struct WatchArgs {
     /// Write all items as a .env file
     #[arg(long, conflicts_with = "item")]
     pub env: bool,
+    /// Let the .env file set this name although it can make programs run other code, as PATH and LD_PRELOAD can; can
+    /// be given more than once
+    #[arg(long, value_name = "NAME", requires = "env")]
+    pub allow: Vec<String>,
     /// File to keep current
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,

@@ -67,7 +67,10 @@ fn grant(new: &File, target: &Target, args: &AccessArgs) -> io::Result<Option<St
     let got = new.metadata()?;
     let is_group_settled = |old: &Metadata| args.group.is_some() || old.gid() == got.gid();
     // The old mode must not let another group in.
-    let old_mode = old.filter(|old| is_group_settled(old)).map(|old| old.mode() & 0o777);
+    let old_mode = old.filter(|old| is_group_settled(old)).map(|old| {
+        // Another group may only read.
+        old.mode() & if old.gid() == got.gid() { 0o777 } else { 0o757 }
+    });
     let for_group = if args.group.is_some() { 0o040 } else { 0 };
     let mode = args.mode.unwrap_or(old_mode.unwrap_or(0o600) | for_group);
     let mut acl = vec![0; ACL_BYTES_MAX];
@@ -87,7 +90,7 @@ fn grant(new: &File, target: &Target, args: &AccessArgs) -> io::Result<Option<St
     let is_changed = target.meta.as_ref().is_some_and(|old| {
         (args.owner.is_none() && old.uid() != got.uid())
             || (!is_group_settled(old) && old.mode() & 0o070 != 0)
-            || (args.mode.is_none() && old.mode() & 0o077 & !mode != 0)
+            || (args.mode.is_none() && args.group.is_none() && old.mode() & 0o077 & !mode != 0)
     });
     let why = if target.is_trusted { "this user may not set them" } else { "another user could have put it there" };
     Ok(if is_changed {

@@ -130,7 +130,9 @@ fn bare<'a>(text: &'a str, is_exported: bool, doubt: &mut Doubt) -> Result<(Stri
     *doubt = match () {
         () if suffixes(value).any(is_expansion) => Some(NOT_EXPANDED),
         () if value.contains('\\') => Some(NOT_AN_ESCAPE),
-        () if value == "~" || value.starts_with("~/") => Some("~ is not expanded; quotes avoid this warning"),
+        () if value.split(':').any(|part| part.starts_with('~')) => {
+            Some("~ is not expanded; quotes avoid this warning")
+        }
         () if has_second
             || value.split(';').skip(1).any(is_assignment)
             || value.ends_with(';')

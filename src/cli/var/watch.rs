@@ -15,6 +15,7 @@ use crate::cli::private_file::access;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
 use crate::cli::var::child::{self, End, Event, Program, Supervisor, say};
 use crate::cli::var::connection::Connection;
+use crate::cli::var::environment::{is_name, is_reserved};
 use crate::cli::var::{dotenv, once, path};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::boot_now as now;
@@ -53,7 +54,8 @@ pub(super) fn run(context: &Context, global: &Global, args: &WatchArgs) -> Resul
 #[derive(Clone, Copy)]
 enum Format<'a> {
     Item(&'a str),
-    Env,
+    /// A .env file, which may set these reserved names.
+    Env(&'a [String]),
     Json,
 }
 
@@ -61,7 +63,7 @@ impl<'a> Format<'a> {
     fn of(args: &'a WatchArgs, is_json: bool) -> Result<Format<'a>, Failure> {
         match (args.env, is_json) {
             _ if args.item != NO_VALUE => Ok(Format::Item(&args.item)),
-            (true, false) => Ok(Format::Env),
+            (true, false) => Ok(Format::Env(&args.allow)),
             (false, true) => Ok(Format::Json),
             _ => {
                 Err(Failure::Usage("say what the file is to contain, with one of --item, --env and --json".to_owned()))
@@ -79,7 +81,12 @@ impl<'a> Format<'a> {
         items.remove(once::ITEM);
         match self {
             _ if items.is_empty() => Err(Failure::Other(format!("{path} has no items"))),
-            Format::Env => dotenv::export(&items, path),
+            Format::Env(allowed) => match items.keys().find(|name| is_reserved(name) && !allowed.contains(name)) {
+                Some(name) if is_name(name) => Err(Failure::Other(format!(
+                    "the item {name} of {path} could make programs run other code: use --allow {name}"
+                ))),
+                _ => dotenv::export(&items, path),
+            },
             _ => Ok((format!("{:#}\n", json!(items)), Vec::new())),
         }
     }

@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use rustix::process::Signal;
 
 use super::{fresh, put};
-use crate::rig::Daemon;
 use crate::rig::cli::Follow;
+use crate::rig::{Daemon, require, until};
 
 fn watch(daemon: &Daemon, options: &[&str], script: &str) -> Follow {
     let mut command = daemon.cli();
@@ -104,6 +104,24 @@ fn a_failed_write_and_a_failed_or_hung_command_are_repeated() {
     watch.err.until("the file is out of date");
     fs::create_dir(&folder).unwrap();
     watch.out.until("two");
+}
+
+#[test]
+fn a_name_that_runs_code_reaches_a_watched_env_file_only_if_allowed() {
+    let daemon = fresh();
+    put(&daemon, "app", &["k=one"]);
+    let at = |name: &str| daemon.setup.folder().join(name);
+    let start = |name, options: &[&str]| {
+        let line = [&["var", "watch", "--env", "app"], options, &["--out"]].concat();
+        let watch = Follow::start(daemon.cli().args(line).arg(at(name)));
+        until("the file", || require(at(name).exists(), ()));
+        watch
+    };
+    let (strict, _lenient) = (start("strict", &[]), start("lenient", &["--allow", "NODE_OPTIONS"]));
+    put(&daemon, "app", &["k=two", "NODE_OPTIONS=x"]);
+    strict.err.until("use --allow NODE_OPTIONS");
+    until("the change", || require(fs::read_to_string(at("lenient")).unwrap().contains("NODE_OPTIONS=x"), ()));
+    assert_eq!(fs::read_to_string(at("strict")).unwrap(), "k=one\n");
 }
 
 #[test]

@@ -148,7 +148,9 @@ function viewer(section, path, signal) {
 			h('table', { class: 'items', 'aria-label': 'Items' }, h('tbody', null, sorted(now.Items).map(([name, value]) => h('tr', null, rowHead(name),
 				h('td', null, revealed ? h('pre', null, value) : h('span', { class: 'quiet' }, '••••••••')),
 				h('td', { class: 'end' }, copier(value, `Copy the value of ${name}`)))))),
-			h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast var get ${space}${path}`)),
+			// The names come from the address, which a stranger may have sent.
+			[session.namespace, path].every(word => /^\w[\w/~-]*$/.test(word))
+				&& h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast var get ${space}${path}`)),
 		]);
 	}
 

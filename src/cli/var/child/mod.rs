@@ -287,7 +287,7 @@ impl<M: Send + 'static> Supervisor<M> {
         let Some(run) = &self.run else { return };
         match action {
             Action::Send(signal) => {
-                if signal == Signal::KILL {
+                if signal == Signal::KILL && run.groups[1] == run.pid {
                     shell_jobs::kill_jobs_of(run.pid);
                 }
                 run.signal(signal);

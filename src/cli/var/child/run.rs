@@ -50,6 +50,8 @@ impl Run {
 
     /// Records the end of the command, and gives its leftovers their time, which never outlasts the lock.
     pub(super) fn begin_grace(&mut self, end: End) {
+        // The ID of a command that has made no group is free now, and another process may get it.
+        self.groups[1] = self.current_group();
         let is_late = self.job.is_killed() || self.lock_ends.is_some_and(|(_, kill)| now() >= kill);
         let has_grace = !is_late && self.move_guard_out();
         self.ended = Some((end, if has_grace { now() + self.kill_after } else { now() }));

@@ -348,8 +348,8 @@ impl LivenessWatch {
         for contact in Contact::ALL {
             let (level, text) = match contact {
                 Contact::Heard => (Level::Info, "node agent is heard again"),
-                Contact::Silent => (Level::Warn, "node agent is silent, its instances are unlisted"),
-                Contact::Stopped => (Level::Info, "node agent has stopped, its instances are unlisted"),
+                Contact::Silent => (Level::Warn, "node agent is silent, its instances are unhealthy"),
+                Contact::Stopped => (Level::Info, "node agent has stopped, its instances are unhealthy"),
                 Contact::MassSilent => (Level::Warn, "node agent is silent together with many others"),
             };
             let nodes: Vec<_> = news.iter().filter(|(_, its)| *its == contact).collect();

@@ -103,7 +103,7 @@ pub(crate) fn rpc_address(member: &Member) -> String {
 }
 
 /// Prints the health of all servers as the leader sees it, and their conditions. The exit status is 1 unless all are
-/// healthy and none has a condition, for the use of scripts.
+/// healthy and none has more than a notice, for the use of scripts.
 ///
 /// # Errors
 /// Fails if the call fails. The conditions are printed even then, since they say why there is no leader.
@@ -124,6 +124,7 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
         // The leader has heard from every server. Another server's reports can be a heartbeat older than that.
         reports.iter_mut().for_each(|report| report.conditions.retain(|condition| condition.name != STARTING));
     }
+    let is_degraded = each_condition(&reports).any(|(_, condition)| !condition.is_notice());
     if context.json {
         let value = json!({
             "healthy": reply.healthy, "failure_tolerance": reply.failure_tolerance, "leader": reply.leader,
@@ -133,7 +134,7 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
         output::json(out, &value)?;
     } else {
         let has_conditions = each_condition(&reports).next().is_some();
-        let healthy = if reply.healthy && has_conditions { "degraded".to_owned() } else { yes_no(reply.healthy) };
+        let healthy = if reply.healthy && is_degraded { "degraded".to_owned() } else { yes_no(reply.healthy) };
         writeln!(out, "Healthy: {healthy}, failure tolerance: {}\n", reply.failure_tolerance)?;
         let head = [
             "Name",
@@ -169,8 +170,14 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
             writeln!(out, "{}", output::clean(&one.refuses_writes))?;
         }
         print_conditions(out, &reports)?;
+        if !reply.healthy && !is_degraded && reply.servers.iter().all(|one| status(one.serf_status) == "alive") {
+            writeln!(
+                out,
+                "\nA server is not in step with the leader. One that has just started needs about 10 seconds."
+            )?;
+        }
     }
-    Ok(if reply.healthy && each_condition(&reports).next().is_none() { Exit::Done } else { Exit::Failed })
+    Ok(if reply.healthy && !is_degraded { Exit::Done } else { Exit::Failed })
 }
 
 /// Returns the conditions of all servers. There are none from an older server.
@@ -190,8 +197,9 @@ fn condition_json((server, condition): (&str, &HealthCondition)) -> Value {
 }
 
 fn print_conditions(out: &mut dyn Write, reports: &[HealthResponse]) -> std::io::Result<()> {
-    for (server, HealthCondition { name, severity, cause, remedy }) in each_condition(reports) {
-        writeln!(out, "{}", output::clean(&format!("{server} is {severity} ({name}): {cause}")))?;
+    for (server, condition @ HealthCondition { name, severity, cause, remedy }) in each_condition(reports) {
+        let verb = if condition.is_notice() { "has a" } else { "is" };
+        writeln!(out, "{}", output::clean(&format!("{server} {verb} {severity} ({name}): {cause}")))?;
         writeln!(out, "  Remedy: {}", output::clean(remedy))?;
     }
     Ok(())

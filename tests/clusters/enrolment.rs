@@ -12,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use self::fleet::{Fleet, Machine};
-use crate::rig::cli::Ran;
+use crate::rig::cli::{Follow, Ran};
 use crate::rig::{Peer, RpcConn, Value, json, require, throughout, until};
 
 #[test]
@@ -303,6 +303,62 @@ fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
         assert_eq!(ran.err.contains("knew the CA's key"), is_retired);
         assert_eq!(fleet.ok(&["ca", "show"]).contains(saved_ca.trim()), !is_retired);
     }
+}
+
+#[test]
+fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
+    let (fleet, mut hf1) = Fleet::init(&["--region", "eu"]);
+    let web = fleet.join("web", &fleet.agent_token);
+    let older = back_up(&fleet, &hf1);
+    fleet.ok(&["ca", "rotate"]);
+    for (_kept, [snapshot, key_ring]) in [older, back_up(&fleet, &hf1)] {
+        hf1.kill();
+        let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
+        assert!(
+            hf1.holdfast(&fleet, &[&restore[..], &["--region", "us"]].concat()).failed(2).contains("are of the region")
+        );
+        let ran = hf1.holdfast(&fleet, &restore);
+        assert!(!ran.err.contains("retired") && ran.status == Some(0), "{}", ran.err);
+    }
+    hf1.start();
+    web.register("after", 200);
+    web.until_found("after");
+}
+
+#[test]
+fn a_repeated_join_leaves_a_running_agent_its_ports() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let web = fleet.join("web", &fleet.agent_token);
+    let (before, ip) = (fs::read(web.config()).unwrap(), web.rpc.ip().to_string());
+    fleet.ok(&["join", "--advertise", &ip, "--dir", web.dir().to_str().unwrap(), &fleet.agent_token]);
+    assert_eq!(fs::read(web.config()).unwrap(), before);
+}
+
+#[test]
+fn a_running_command_follows_its_profile_to_a_new_ca() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let file = hf1.dir().join("watched");
+    let has = |text| until(text, || require(fs::read_to_string(&file).is_ok_and(|found| found == text), ()));
+    fleet.ok(&["var", "put", "a", "k=before"]);
+    let _watch = Follow::start(fleet.cli().args(["var", "watch", "--item", "k", "--out"]).arg(&file).arg("a"));
+    has("before");
+    fleet.ok(&["ca", "rotate", "--compromised"]);
+    hf1.kill();
+    hf1.start();
+    fleet.until_voters(1);
+    fleet.ok(&["var", "put", "--force", "a", "k=after"]);
+    has("after");
+}
+
+#[test]
+fn an_unused_profile_near_its_end_is_only_a_notice() {
+    let (fleet, hf1) = Fleet::init(&["--certificate-lifetime", "60s"]);
+    let file = hf1.dir().join("idle.json");
+    fleet.ok(&["profile", "create", "--admin", "--out", file.to_str().unwrap(), "idle"]);
+    crate::rig::within(Duration::from_secs(90), "the notice", || {
+        let shown = fleet.ok(&["server", "health"]);
+        require(shown.starts_with("Healthy: yes") && shown.contains("has a notice (enrolments_expiring)"), shown)
+    });
 }
 
 #[test]

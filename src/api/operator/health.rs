@@ -45,7 +45,7 @@ pub(super) fn conditions_of<'a>(server: &'a ServerEntry, ctx: &'a Ctx) -> Option
 fn response(name: &str, conditions: Option<&[HealthCondition]>) -> HealthResponse {
     let status = match conditions {
         None => "unknown",
-        Some([]) => "ok",
+        Some(all) if all.iter().all(HealthCondition::is_notice) => "ok",
         Some(all) if all.iter().any(HealthCondition::is_unavailable) => "unavailable",
         Some(_) => "degraded",
     };

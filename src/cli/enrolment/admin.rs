@@ -239,9 +239,12 @@ pub(in crate::cli) fn ca(
         log_line("the old CA is no longer trusted, and all join tokens are revoked");
         for row in behind {
             let remedy = if row.role == EnrolledRole::Profile {
-                "a new one"
+                format!(
+                    "a new one; its token stays valid until \"holdfast enrolment revoke {}\"",
+                    output::clean(&row.id)
+                )
             } else {
-                "\"holdfast join --reset\" with a new token"
+                "\"holdfast join --reset\" with a new token".to_owned()
             };
             log_line(&format!("{} {} has not followed, and needs {remedy}", row.role.word(), output::clean(&row.name)));
         }

@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::base::suggest::shell_path;
 use crate::cli::args::InitArgs;
 use crate::cli::{Context, Exit, Failure, output};
+use crate::edge::enrolment::backup::Backup;
 use crate::edge::enrolment::found::{Founding, JOIN_TOKEN_SECS, found};
 use crate::edge::sys::service_user;
 use crate::wire::body::query::GenericRequest;
@@ -29,8 +30,9 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let lifetime_secs = lifetime_secs(args.certificate_lifetime)?;
     let machine = Machine::find(true, args.machine.dir.as_deref())?;
     let held = machine.credentials()?;
-    let region =
-        held.as_ref().filter(|_| !args.machine.reset).map_or(&context.region, |held| &held.record.region).clone();
+    let mut backup = read_backup(args, &context.region)?;
+    let enrolled = held.as_ref().filter(|_| !args.machine.reset).map(|held| held.record.region.as_str());
+    let region = backup.as_ref().and_then(Backup::region).or(enrolled).unwrap_or(&context.region).to_owned();
     let plan = machine.plan(&args.machine, &region)?;
     let has_cluster = machine.has_cluster();
     if held.is_some() && !args.machine.reset {
@@ -41,7 +43,6 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
             (false, Some(_)) => {}
         }
     }
-    let mut backup = read_backup(args)?;
     held.iter().filter(|_| !args.force).try_for_each(|held| quorum::check_left(&machine, held, &plan))?;
     if let Some(backup) = backup.as_ref().filter(|_| !args.force) {
         // This server answers too while it waits without data.

@@ -158,7 +158,12 @@ impl Machine {
                 Failure::Usage("--advertise needs this machine's name or address, and may have a port".to_owned())
             })
         });
-        let plan = match (given.transpose()?, old) {
+        // A running agent's own ports would count as taken.
+        let is_unmoved = |(host, port): &(Host, Option<u16>)| {
+            let ip = loopback_of(host).unwrap_or(Ipv4Addr::LOCALHOST.into());
+            !self.is_server && port.is_none() && old.is_some_and(|old| old.listen_rpc.ip() == ip)
+        };
+        let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {
             (None, Some(old)) => {
                 let listen =
                     [old.listen_rpc, old.listen_http].into_iter().chain(old.listen_consul).chain(old.listen_dns);

@@ -168,6 +168,18 @@ impl Held {
         Ok(())
     }
 
+    /// Takes up the certificates that another command has stored since the CA was replaced. This one could no longer
+    /// get them itself once the old CA is retired.
+    fn reload(&mut self) {
+        let own = &self.profile.credentials;
+        let stored = Profile::read(&self.path).ok().flatten().map(|stored| stored.credentials);
+        if let Some(newer) = stored.filter(|it| it.key == own.key && it.record.generation > own.record.generation)
+            && let Ok(tls) = tls_settings(&newer)
+        {
+            (self.profile.credentials, self.tls) = (newer, tls);
+        }
+    }
+
     /// Stores the profile if the file is the caller's and still has this key. One that cannot be stored works all the
     /// same, since its key gets a certificate each time.
     fn save(&self) {
@@ -186,6 +198,7 @@ fn for_next_connection(shared: &Arc<Mutex<Held>>) -> TlsSettings {
         shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
     let mut held = lock(shared);
+    held.reload();
     let is_reconnecting = std::mem::replace(&mut held.connected_at, Instant::now()).elapsed() < RECONNECTING;
     let rested = held.tried_at.elapsed();
     if (rested >= DUE_RETRY && held.is_due()) || (rested >= RECONNECT_RETRY && is_reconnecting) {

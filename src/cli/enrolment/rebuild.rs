@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::base::suggest::shell_path;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::InitArgs;
-use crate::cli::{Failure, output};
+use crate::cli::{Failure, output, region};
 use crate::console::log_line;
 use crate::edge::daemon::recover::stored_state;
 use crate::edge::enrolment::backup::Backup;
@@ -22,11 +22,16 @@ use crate::wire::entry::enrolment::EnrolledRole::Server;
 use super::admin::SERVER_KNEW;
 use super::machine::Machine;
 
-/// Reads the files of `--restore`.
-pub(super) fn read_backup(args: &InitArgs) -> Result<Option<Backup>, Failure> {
+/// Reads the files of `--restore`. `region` is the value of `--region`.
+pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup>, Failure> {
     let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
     let mut backup = Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
+    if let Some(saved) = backup.region().filter(|saved| ![saved, region::DEFAULT].contains(&region)) {
+        return Err(Failure::Usage(format!(
+            "--region: the snapshot's machines and profiles are of the region {saved:?}"
+        )));
+    }
     if let Some(name) = args.revoke.iter().find(|name| !backup.revoke(name)) {
         return Err(Failure::Usage(format!("--revoke: the snapshot has no enrolment with the name or ID {name:?}")));
     }

@@ -50,6 +50,11 @@ impl Backup {
         Ok(Backup { state, servers, keys, revoked, outdated, is_ca_retired: false, has_revoked_server: false })
     }
 
+    /// Returns the region of the snapshot's cluster, if `init` has made it.
+    pub(crate) fn region(&self) -> Option<&str> {
+        self.state.enrolments().map(|row| row.region.as_str()).find(|region| !region.is_empty())
+    }
+
     /// Revokes the enrolments that have this name or ID. Returns whether there is one.
     pub(crate) fn revoke(&mut self, name: &str) -> bool {
         let named: Vec<&Enrolment> = self.state.enrolments().filter(|row| row.name == name || row.id == name).collect();
@@ -80,7 +85,8 @@ impl Backup {
             }
         }
         let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
-        let is_kept = later.all.iter().any(|one| saved.all.first().is_some_and(|ca| ca.certificate == one.certificate));
+        // A retirement leaves none of the earlier CAs. A cluster that was rebuilt from an older snapshot has only those.
+        let is_kept = later.all.iter().any(|one| saved.all.iter().any(|ca| ca.certificate == one.certificate));
         self.is_ca_retired |= later.generation > saved.generation && !is_kept;
         let in_force = self.state.enrolments().filter(|row| self.is_ca_retired && row.revoked_at.is_none());
         self.outdated.extend(in_force.map(|row| row.id.clone()));

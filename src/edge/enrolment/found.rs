@@ -139,8 +139,8 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     }
     revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
 
-    let (role, name) = (EnrolledRole::Server, founding.name.to_owned());
-    let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };
+    let (role, name, region) = (EnrolledRole::Server, founding.name.to_owned(), founding.region.to_owned());
+    let row = Enrolment { role, name, region, machine_id: server_id.clone(), ..Enrolment::default() };
     let server = new.enrol((row, None), &founding, &keyring)?;
     let administrator = enrol_administrator(&mut new, &founding, &keyring)?;
     let roles = [EnrolledRole::Server, EnrolledRole::Server, EnrolledRole::Agent];

@@ -1,7 +1,7 @@
 //! The leader's walk over the enrolments, a part at a time. It counts the certificates that near their end, and finds
 //! the nodes of revoked agents that a restore has brought back.
 
-use crate::base::health::Condition;
+use crate::base::health::{Condition, Severity};
 use crate::base::time::WallTime;
 use crate::state::State;
 use crate::wire::certificate::Validity;
@@ -51,9 +51,10 @@ impl Scan {
     }
 
     pub(in crate::server) fn condition(&self) -> Option<Condition> {
-        let (cause, remedy) = match self.overdue {
+        let (severity, cause, remedy) = match self.overdue {
             Overdue { running: 0, unused: 0 } => return None,
             Overdue { running: 0, unused } => (
+                Severity::Notice,
                 format!(
                     "the certificates of {unused} of the servers, absent agents and unused profiles near their end"
                 ),
@@ -61,11 +62,12 @@ impl Scan {
                  revoke those that are not needed",
             ),
             Overdue { running, .. } => (
+                Severity::Degraded,
                 format!("{running} of the running agents have not renewed their certificates in time"),
                 "find them with \"holdfast enrolment list\", and read their logs",
             ),
         };
-        Some(Condition::degraded("enrolments_expiring", cause, remedy))
+        Some(Condition { name: "enrolments_expiring", severity, cause, remedy: remedy.to_owned() })
     }
 }
 
@@ -81,7 +83,8 @@ mod tests {
             for (left, is_reported) in [(101, false), (100, true), (0, is_running), (600, false)] {
                 let wall = WallTime::from_unix_nanos((AGENT_EXPIRES - left) * 1_000_000_000);
                 assert!(scan.step(&state, wall).is_empty());
-                assert_eq!(scan.condition().is_some(), is_reported, "{is_running} {left}");
+                let severity = if is_running { Severity::Degraded } else { Severity::Notice };
+                assert_eq!(scan.condition().map(|it| it.severity), is_reported.then_some(severity), "{left}");
             }
         }
     }

@@ -81,6 +81,9 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
 fn adopt(tables: &mut Enrolments, index: Index) {
     let Some(authorities) = tables.authorities.as_deref().cloned() else { return };
     // The machines may know a later CA, and follow only a higher generation.
+    tables.rows.rewrite(|_, row| {
+        (row.generation == authorities.generation).then(|| Enrolment { generation: index.0, ..row.clone() })
+    });
     tables.set_authorities(index, authorities);
     // Any token may have been used or revoked since the snapshot.
     tables.remove_join_tokens(index, |_| true);

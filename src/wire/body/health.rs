@@ -39,6 +39,12 @@ impl HealthCondition {
     pub fn is_unavailable(&self) -> bool {
         self.severity == "unavailable"
     }
+
+    /// Whether the server counts as healthy in spite of this.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_notice(&self) -> bool {
+        self.severity == "notice"
+    }
 }
 
 #[cfg(feature = "server")]

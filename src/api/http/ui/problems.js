@@ -16,6 +16,13 @@ const ABOVE = [
 	['namespace.fullest', 0.9, 'warn', 'A namespace is close to its variable quota.', 'Once it is full, new variables are refused.', 'holdfast var list'],
 ];
 
+/**
+ * Returns the conditions without the notices, which are no problems.
+ * @param {import('./link.js').Condition[] | null | undefined} conditions
+ * @returns {any[]}
+ */
+const faultsOf = conditions => (conditions ?? []).filter(one => one.Severity !== 'notice');
+
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
 export function problems({ relay, own, reports, health, servers, members, reading, before, down, isMany, now }) {
 	const found = [];
@@ -24,15 +31,15 @@ export function problems({ relay, own, reports, health, servers, members, readin
 	const sayOwn = (level, ...texts) => say(level, ...texts.map(text => (relay
 		? text.replace(/(This|the) server\b/, '$1 relay').replace('holdfastd', 'holdfast-relay').replace('doctor', 'doctor -c /etc/holdfast/relay.toml') : text)));
 
-	for (const one of own?.Conditions ?? []) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
+	for (const one of faultsOf(own?.Conditions)) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
 	for (const { Name, Conditions } of reports) {
-		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
+		for (const one of faultsOf(Conditions)) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
 	}
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');
 		const behind = Math.max(...servers.map(each => each.LastIndex)) - one.LastIndex;
 		if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Check it on its machine.', 'systemctl status holdfastd');
-		else if (one.Healthy === false && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
+		else if (one.Healthy === false && !reports.some(each => each.Name === name && faultsOf(each.Conditions).length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
 		else if (one.FreeBytes && one.FreeBytes < 2 * one.MinFreeBytes) say('warn', `Server ${name} has ${size(one.FreeBytes)} of disk left.`, `Below ${size(one.MinFreeBytes)} it refuses writes.`, 'df -h');
 	}
 	if (health?.FailureTolerance === 0 && health.Voters.length > 1) say('warn', 'One more server failure would stop all writes.', 'Bring back the server that is missing, or replace it: holdfast-cluster(7).', 'holdfast server health');

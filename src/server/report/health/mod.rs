@@ -150,6 +150,7 @@ impl HealthMonitor {
 
 fn word(severity: Severity) -> &'static str {
     match severity {
+        Severity::Notice => "notice",
         Severity::Degraded => "degraded",
         Severity::Unavailable => "unavailable",
     }
@@ -160,7 +161,11 @@ fn log_changes(before: &[Condition], after: &[Condition], outputs: &mut Outputs)
     let is_logged = |condition: &&Condition| !UNLOGGED.contains(&condition.name);
     for Condition { name, severity, cause, remedy } in after.iter().filter(is_logged) {
         if !before.iter().any(|old| old.name == *name && old.severity == *severity) {
-            let level = if *severity == Severity::Unavailable { Level::Error } else { Level::Warn };
+            let level = match severity {
+                Severity::Notice => Level::Info,
+                Severity::Degraded => Level::Warn,
+                Severity::Unavailable => Level::Error,
+            };
             let severity = word(*severity);
             let text = format!("health condition began: name={name} severity={severity} cause={cause:?}");
             outputs.log(level, format!("{text} remedy={remedy:?}"));
@@ -174,7 +179,11 @@ fn log_changes(before: &[Condition], after: &[Condition], outputs: &mut Outputs)
 }
 
 fn set_gauges(before: &[Condition], after: &[Condition], outputs: &mut Outputs) {
-    let level = |condition: &Condition| if condition.severity == Severity::Unavailable { 2.0 } else { 1.0 };
+    let level = |condition: &Condition| match condition.severity {
+        Severity::Notice => 0.0,
+        Severity::Degraded => 1.0,
+        Severity::Unavailable => 2.0,
+    };
     for condition in before {
         outputs.metrics.set_labelled(Id::HealthCondition, condition.name, 0.0);
     }

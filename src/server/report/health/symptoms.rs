@@ -178,7 +178,7 @@ impl Observations {
     /// Returns the symptom that keeps this process from serving or forwarding the calls that need a leader.
     fn service(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Symptom> {
         let obstacle = match subjects.relay {
-            Some(relay) => relay_obstacle(relay, subjects.forwarding),
+            Some(relay) => relay_obstacle(relay, subjects.forwarding, cx.settings.enrolment.is_some()),
             None => self.obstacle(cx, subjects),
         };
         self.has_served |= obstacle.is_none();
@@ -377,7 +377,7 @@ impl Observations {
     }
 }
 
-fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding) -> Option<Condition> {
+fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding, is_enrolled: bool) -> Option<Condition> {
     if forwarding.servers.alive().next().is_none() || !relay.discovery.reaches_a_server(&forwarding.servers) {
         if relay.discovery.refuses_another_cluster() {
             let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
@@ -385,8 +385,13 @@ fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding) -> Option<Conditio
                           relay.servers and send the relay SIGHUP";
             return Some(Condition::unavailable("wrong_cluster", cause, remedy));
         }
-        let remedy = "check that the servers run, that relay.servers names their RPC ports, and that region, TLS and \
-                      relay.proxy_protocol match them; the log has the error";
+        let remedy = if is_enrolled {
+            "check that the servers run and can be reached; if \"holdfast enrolment list\" shows this agent as revoked, \
+             run \"holdfast join --reset\" with a new token"
+        } else {
+            "check that the servers run, that relay.servers names their RPC ports, and that region, TLS and \
+             relay.proxy_protocol match them; the log has the error"
+        };
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
     }
     relay.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))

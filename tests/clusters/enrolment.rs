@@ -307,22 +307,28 @@ fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
 
 #[test]
 fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
-    let (fleet, mut hf1) = Fleet::init(&["--region", "eu"]);
-    let web = fleet.join("web", &fleet.agent_token);
-    let older = back_up(&fleet, &hf1);
-    fleet.ok(&["ca", "rotate"]);
-    for (_kept, [snapshot, key_ring]) in [older, back_up(&fleet, &hf1)] {
-        hf1.kill();
-        let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
-        assert!(
-            hf1.holdfast(&fleet, &[&restore[..], &["--region", "us"]].concat()).failed(2).contains("are of the region")
-        );
-        let ran = hf1.holdfast(&fleet, &restore);
-        assert!(!ran.err.contains("retired") && ran.status == Some(0), "{}", ran.err);
+    for options in [&[][..], &["--compromised"]] {
+        let (fleet, mut hf1) = Fleet::init(&["--region", "eu"]);
+        let older = back_up(&fleet, &hf1);
+        fleet.ok(&[&["ca", "rotate"], options].concat());
+        let web = fleet.join("web", &fleet.token(&["--agent"]));
+        for (is_older, (_kept, [snapshot, key_ring])) in [(true, older), (false, back_up(&fleet, &hf1))] {
+            hf1.kill();
+            let restore = ["init", "--reset", "--restore", &snapshot, "--keyring", &key_ring];
+            let refusal = hf1.holdfast(&fleet, &[&restore[..], &["--region", "us"]].concat()).failed(2);
+            assert!(refusal.contains("are of the region"), "{refusal}");
+            let ran = hf1.holdfast(&fleet, &restore);
+            assert_eq!(
+                (ran.err.contains("retired"), ran.status),
+                (is_older && !options.is_empty(), Some(0)),
+                "{ran:?}"
+            );
+        }
+        hf1.start();
+        web.register("after", 200);
+        web.until_found("after");
+        assert!(fleet.enrolments().iter().all(|row| row["name"] != "admin@hf1" || row["status"] == "valid"));
     }
-    hf1.start();
-    web.register("after", 200);
-    web.until_found("after");
 }
 
 #[test]

@@ -232,10 +232,9 @@ pub(in crate::cli) fn ca(
         index = write(context, "Holdfast.CARetire", &request)?;
         // A server trusts the old CA until it has renewed again.
         profile_use::apply(global, true, context)?;
-        let is_done = |row: &EnrolmentStub| row.has_present_ca || !(row.is_member && row.is_running);
         let late =
             || Failure::Other("the old CA is retired, but a running server still trusts it; see its log".to_owned());
-        wait_for(|| enrolments(context).ok().filter(|all| all.iter().all(is_done))).ok_or_else(late)?;
+        await_servers(context).ok_or_else(late)?;
         log_line("the old CA is no longer trusted, and all join tokens are revoked");
         for row in behind {
             let remedy = if row.role == EnrolledRole::Profile {
@@ -248,11 +247,19 @@ pub(in crate::cli) fn ca(
             };
             log_line(&format!("{} {} has not followed, and needs {remedy}", row.role.word(), output::clean(&row.name)));
         }
+    } else if await_servers(context).is_none() {
+        log_line("warning: a running server has not followed yet, and new join tokens fail at it; see its log");
     }
     log_line(
         "keep a new snapshot off these machines, since a cluster that is rebuilt from an older one has the old CA",
     );
     context.print(out, &json!({ "index": index }), &format!("Replaced the CA, index {index}"))
+}
+
+/// Waits until the running servers have certificates of the present CA. Returns `None` if that takes too long.
+fn await_servers(context: &Context) -> Option<()> {
+    let is_done = |row: &EnrolmentStub| row.has_present_ca || !(row.is_member && row.is_running);
+    wait_for(|| enrolments(context).ok().filter(|all| all.iter().all(is_done))).map(drop)
 }
 
 /// Waits for the running machines to follow the present CA, as long as some do. Returns all who have not.

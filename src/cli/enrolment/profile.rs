@@ -154,7 +154,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
         }
         ProfileCommand::Create { policy, admin, out: path, name } => {
             if path.is_file() {
-                return Err(Failure::in_file(path, "the file exists already"));
+                return Err(Failure::in_file(path, "the file exists already; remove it, or choose another --out"));
             }
             let (file, cluster) = (PrivateFile::create(path)?, admin::read_authority(context)?);
             let record = Record::new(EnrolledRole::Profile, name, &context.region, &cluster.servers);

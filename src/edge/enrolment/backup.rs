@@ -22,6 +22,8 @@ pub(crate) struct Backup {
     pub(crate) outdated: BTreeSet<String>,
     /// Whether the cluster has stopped trusting the snapshot's CA.
     pub(crate) is_ca_retired: bool,
+    /// Whether it has stopped trusting those that the snapshot's CA had replaced.
+    pub(super) are_replaced_cas_retired: bool,
     /// Whether a server has been revoked since the snapshot, which may not even have it.
     pub(crate) has_revoked_server: bool,
 }
@@ -47,12 +49,21 @@ impl Backup {
         }
         let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
         let (revoked, outdated) = Default::default();
-        Ok(Backup { state, servers, keys, revoked, outdated, is_ca_retired: false, has_revoked_server: false })
+        Ok(Backup {
+            state,
+            servers,
+            keys,
+            revoked,
+            outdated,
+            is_ca_retired: false,
+            are_replaced_cas_retired: false,
+            has_revoked_server: false,
+        })
     }
 
     /// Returns the region of the snapshot's cluster, if `init` has made it.
     pub(crate) fn region(&self) -> Option<&str> {
-        self.state.enrolments().map(|row| row.region.as_str()).find(|region| !region.is_empty())
+        self.state.origin().map(|origin| origin.region.as_str())
     }
 
     /// Revokes the enrolments that have this name or ID. Returns whether there is one.
@@ -69,7 +80,10 @@ impl Backup {
         if former.enrolments().all(|row| self.state.enrolment(&row.id).is_none()) {
             return;
         }
-        for row in former.enrolments().filter(|row| row.revoked_at.is_some()) {
+        // An earlier rebuild may have used another snapshot. What it found outdated is judged anew.
+        let rebuild = former.origin().filter(|origin| self.state.origin() != Some(origin));
+        let is_revoked = |row: &&Enrolment| row.revoked_at.is_some() && !rebuild.is_some_and(|it| it.has_outdated(row));
+        for row in former.enrolments().filter(is_revoked) {
             let (saved, is_server) = (self.state.enrolment(&row.id), row.role == EnrolledRole::Server);
             // The entry that enrols a namesake ends the former enrolment, and clears its server ID.
             let replaces = |new: &Enrolment| {
@@ -85,7 +99,14 @@ impl Backup {
             }
         }
         let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
-        // A retirement leaves none of the earlier CAs. A cluster that was rebuilt from an older snapshot has only those.
+        // A cluster that was rebuilt from an older snapshot, with another CA, has never known this one.
+        let is_stranger =
+            rebuild.is_some_and(|it| it.restored_generation < saved.generation && it.restored_key != saved.key);
+        if is_stranger {
+            return;
+        }
+        self.are_replaced_cas_retired |= later.key == saved.key && later.all.len() < saved.all.len();
+        // A retirement leaves none of the earlier CAs.
         let is_kept = later.all.iter().any(|one| saved.all.iter().any(|ca| ca.certificate == one.certificate));
         self.is_ca_retired |= later.generation > saved.generation && !is_kept;
         let in_force = self.state.enrolments().filter(|row| self.is_ca_retired && row.revoked_at.is_none());

@@ -19,6 +19,7 @@ use crate::edge::storage::files::{DataFolder, unusable};
 use crate::edge::sys::{clock, entropy};
 use crate::edge::workers::keyring::Keyring;
 use crate::server::io::ClusterFile;
+use crate::state::enrolment::Origin;
 use crate::state::first_index::first_index;
 use crate::state::secret::commands::{Source, with_digests};
 use crate::state::{ApplyResult, State};
@@ -111,13 +112,20 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
-    let (mut state, mut revoked, mut is_ca_retired) = (State::new(), Vec::new(), false);
+    let (mut state, mut revoked, mut is_ca_retired, mut retires) = (State::new(), Vec::new(), false, false);
+    let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
     if let Some(backup) = founding.backup.take() {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
         let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
+        if let Some(saved) = backup.state.authorities() {
+            (origin.restored_key, origin.restored_generation) = (saved.key.clone(), saved.generation);
+        }
+        (origin.is_ca_retired, origin.revoked) = (backup.is_ca_retired, backup.revoked.keys().cloned().collect());
+        retires = backup.is_ca_retired || backup.are_replaced_cas_retired;
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
         (revoked, is_ca_retired) = (backup.revoked.into_keys().chain(backup.outdated).collect(), backup.is_ca_retired);
     }
+    state.set_origin(origin);
     let signer = keyring.load_or_make(state.signing_keys().last().map(|key| key.key_id.as_str()))?;
     let mut new = Builder { state, now, cipher: keyring.cipher(signer.key_id())? };
     if !new.state.stores_digests() {
@@ -134,13 +142,13 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         let authority = new_authority(replaced.as_ref(), lifetime, now.unix_seconds(), entropy::number()?)?;
         new.apply(Command::AuthorityReplace(authority))?;
     }
-    if is_ca_retired {
+    if retires {
         new.apply(Command::AuthoritiesRetire)?;
     }
     revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
 
-    let (role, name, region) = (EnrolledRole::Server, founding.name.to_owned(), founding.region.to_owned());
-    let row = Enrolment { role, name, region, machine_id: server_id.clone(), ..Enrolment::default() };
+    let (role, name) = (EnrolledRole::Server, founding.name.to_owned());
+    let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };
     let server = new.enrol((row, None), &founding, &keyring)?;
     let administrator = enrol_administrator(&mut new, &founding, &keyring)?;
     let roles = [EnrolledRole::Server, EnrolledRole::Server, EnrolledRole::Agent];

@@ -109,7 +109,8 @@ impl Identity {
     /// keeps serving.
     pub(super) fn other_cluster(&self) -> Option<Condition> {
         let cause = "servers of another cluster have a member at this address, and this server has different data";
-        let remedy = "if it lost its data and founded a cluster by mistake, empty its data directory and start it with \
+        let remedy = "after a rebuild, stop the old servers and run \"holdfast join --reset\" on them; if this one lost its \
+                      data and founded a cluster by mistake, empty its data directory and start it with \
                       cluster.join and the other servers' cluster.bootstrap_expect; otherwise remove that member there";
         self.mistaken_at.map(|_| Condition::degraded("other_cluster", cause, remedy))
     }

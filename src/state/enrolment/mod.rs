@@ -7,6 +7,7 @@
 //! **Invariant:** the CA's key is a digest here, and its copy is encrypted under the key ring.
 
 mod admission;
+mod origin;
 pub(super) mod rows;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Ne
 use crate::wire_structs;
 
 pub(crate) use self::admission::{JoinTokenStatus, common_name};
+pub(crate) use self::origin::Origin;
 
 const DAY: i64 = 86_400;
 /// The lifetimes that the CA can give its certificates, in seconds.
@@ -67,6 +69,7 @@ impl Authorities {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Enrolments {
     authorities: Option<Arc<Authorities>>,
+    origin: Option<Arc<Origin>>,
     join_tokens: Table<JoinTokenRecord>,
     /// The enrolments by ID. This table's index stands for all three.
     rows: Table<Enrolment>,

@@ -10,12 +10,13 @@ use crate::wire::entry::CommandTag;
 use crate::wire::entry::enrolment::{Enrolment, JoinTokenRecord};
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 
-use super::{Authorities, Enrolments};
+use super::{Authorities, Enrolments, Origin};
 
 /// Tags of rows. Never reuse one.
 const ROW_AUTHORITIES: u64 = 1;
 const ROW_JOIN_TOKEN: u64 = 2;
 const ROW_ENROLMENT: u64 = 3;
+const ROW_ORIGIN: u64 = 4;
 
 pub(in crate::state) const SECTION: Section = Section {
     tag: tag::ENROLMENTS,
@@ -36,7 +37,8 @@ fn rows(state: &State) -> Rows<'_> {
     let authorities = state.authorities().map(|authorities| row(ROW_AUTHORITIES, authorities));
     let tokens = state.enrolments.join_tokens.rows().map(|token| row(ROW_JOIN_TOKEN, &**token));
     let enrolments = state.enrolments.rows.rows().map(|enrolment| row(ROW_ENROLMENT, &**enrolment));
-    Box::new(authorities.into_iter().chain(tokens).chain(enrolments))
+    let origin = state.origin().map(|origin| row(ROW_ORIGIN, origin));
+    Box::new(authorities.into_iter().chain(origin).chain(tokens).chain(enrolments))
 }
 
 fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
@@ -47,6 +49,7 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
                 let authorities = Authorities::decode(d)?;
                 !authorities.all.is_empty() && tables.authorities.replace(Arc::new(authorities)).is_none()
             }
+            ROW_ORIGIN => tables.origin.replace(Arc::new(Origin::decode(d)?)).is_none(),
             ROW_JOIN_TOKEN => {
                 let token = JoinTokenRecord::decode(d)?;
                 let is_last = tables.join_tokens.last().is_none_or(|(last, _)| **last < *token.id());
@@ -81,9 +84,6 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
 fn adopt(tables: &mut Enrolments, index: Index) {
     let Some(authorities) = tables.authorities.as_deref().cloned() else { return };
     // The machines may know a later CA, and follow only a higher generation.
-    tables.rows.rewrite(|_, row| {
-        (row.generation == authorities.generation).then(|| Enrolment { generation: index.0, ..row.clone() })
-    });
     tables.set_authorities(index, authorities);
     // Any token may have been used or revoked since the snapshot.
     tables.remove_join_tokens(index, |_| true);

@@ -100,8 +100,6 @@ wire_structs! {
         generation: u64 = "g",
         /// Time of the revocation, if there was one.
         revoked_at: Option<i64> = "v",
-        /// For a server that has founded or rebuilt the cluster, the region in the names of all certificates.
-        region: String = "o",
     }
 
     /// The record of a certificate that was issued to an enrolment.

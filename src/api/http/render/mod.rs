@@ -326,7 +326,7 @@ fn strings(body: &[u8], pretty: bool) -> Result<HttpReply> {
 /// none, and whether the server is available.
 fn causes(body: &[u8], warning: &str) -> Result<(String, bool)> {
     let conditions = HealthResponse::from_bytes(body)?.conditions;
-    let causes = conditions.iter().map(|condition| condition.cause.as_str());
+    let causes = conditions.iter().filter(|condition| !condition.is_notice()).map(|condition| condition.cause.as_str());
     let causes: Vec<&str> = causes.chain([warning]).filter(|text| !text.is_empty()).collect();
     let text = if causes.is_empty() { "ok".to_owned() } else { causes.join("; ") };
     Ok((text, !conditions.iter().any(HealthCondition::is_unavailable)))

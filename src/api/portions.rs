@@ -15,7 +15,7 @@ const RESERVED_UNITS: usize = EVENTS.0 + LOOKUPS.0 + DNS.0 + PROPOSALS.0 + PROCE
 /// whole copy.
 pub(crate) const DATA: Cap = Cap(48);
 /// The part of [`DATA`] beyond which each client session may keep only an equal share of it in results.
-pub(crate) const RESULTS: Cap = Cap(2);
+pub(crate) const RESULTS: Cap = Cap(8);
 pub(crate) const CONNECTIONS: Cap = Cap(32);
 /// The buffer of past events.
 pub(crate) const EVENTS: Cap = Cap(4);

@@ -148,7 +148,7 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         }
         Finish::Decided(ReplyResult::Error(text) | ReplyResult::BadArguments(text)) => {
             /// An error may quote its request, and every session may store one.
-            const TEXT_BYTES_MAX: usize = 1024;
+            const TEXT_BYTES_MAX: usize = 512;
             head(Kind::Refused, 1);
             e.str(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
         }

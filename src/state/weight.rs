@@ -132,7 +132,7 @@ impl State {
     /// Returns whether a registration would enlarge its node. Sizes count in steps, since the attributes of an agent that
     /// restarts differ a little.
     pub(crate) fn would_enlarge_node(&self, node: &[u8]) -> bool {
-        const STEP_BYTES: usize = 2048;
+        const STEP_BYTES: usize = 512;
         let Ok(new) = Registration::read(node) else { return true };
         let Some(old) = self.node(new.id) else { return true };
         let steps = |rest: usize, texts: [&str; 6]| (rest + texts.map(str::len).iter().sum::<usize>()) / STEP_BYTES;

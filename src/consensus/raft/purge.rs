@@ -7,8 +7,8 @@
 use super::{RaftReplica, io};
 use crate::base::id::Index;
 
-/// Most bytes of log after the snapshot at an erasure, which copies them through memory.
-const TAIL_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of log after the snapshot that never postpone an erasure.
+const SHORT_TAIL_BYTES: u64 = 32 << 20;
 
 /// The progress of the removal.
 #[derive(Debug, Default)]
@@ -41,18 +41,27 @@ impl RaftReplica {
         // A snapshot that is being written may be older than one that was installed meanwhile.
         let is_busy = self.applier.is_writing_snapshot() || self.disk.is_installing() || self.failed;
         let tail_bytes = self.applier.bytes_since_snapshot();
-        if snapshot >= *clean_from && !is_busy && tail_bytes <= TAIL_BYTES_MAX && self.space.fits(tail_bytes) {
+        if snapshot >= *clean_from && !is_busy && !self.is_tail_long() && self.space.fits(tail_bytes) {
             self.purge = Purge { clean_from: None, left: Some(snapshot) };
             self.compact(snapshot);
             self.outputs.push_back(io::Output::EraseSecrets(snapshot).into());
         }
     }
 
+    /// Whether the log after the snapshot is too long for an erasure, which copies it through memory. The limit grows
+    /// with the state, as the time of a snapshot does, so that ordinary writes cannot postpone the erasure for ever.
+    fn is_tail_long(&self) -> bool {
+        let bytes = self.applier.bytes_since_snapshot();
+        bytes > SHORT_TAIL_BYTES && bytes > self.applier.state().bytes_about() / 3
+    }
+
     /// Whether the removal waits for a snapshot of the current state.
     pub(super) fn is_purge_snapshot_due(&self) -> bool {
         let last = self.applier.last_snapshot();
-        let is_tail_long = self.applier.bytes_since_snapshot() > TAIL_BYTES_MAX;
         self.purge.left == Some(last)
-            || self.purge.clean_from.is_some_and(|from| (last < from || is_tail_long) && from <= self.applier.index())
+            || self
+                .purge
+                .clean_from
+                .is_some_and(|from| (last < from || self.is_tail_long()) && from <= self.applier.index())
     }
 }

@@ -14,6 +14,8 @@ const AGENTS_REMEDY: &str = "purge the nodes that you do not know and require cl
 /// Bytes of writes after which the state is measured again, and the least that a write counts as.
 const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;
+/// Bytes by which a known node can grow without being refused: its own events, a drain, and slightly longer attributes.
+const NODE_RESERVE_BYTES: usize = 4096;
 
 /// The memory that the state takes.
 #[derive(Default)]
@@ -76,6 +78,7 @@ impl StateMemory {
         self.all.measure(bytes, most, |to| cause("the data", bytes, "3/8", to));
         let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
         let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
+        let own = if own > 0 { own + state.node_count() * NODE_RESERVE_BYTES } else { 0 };
         self.of_agents.measure(own, share, |to| cause("the data of nodes and services", own, "its share", to));
         self.unmeasured_bytes = 0;
         let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {

@@ -10,7 +10,7 @@ use crate::api::{Ctx, portions};
 use crate::base::id::CallId;
 use crate::state::State;
 use crate::state::session::results::StoredResult;
-use crate::state::session::{MAX_SESSIONS, SequenceStatus};
+use crate::state::session::{MAX_SESSIONS, SequenceStatus, Session};
 use crate::wire::body::session::WriteStamp;
 use crate::wire::class::{Class, SESSION_FULL, SESSION_OUTDATED};
 use crate::wire::entry::session::SessionStamp;
@@ -45,23 +45,23 @@ pub(in crate::server) fn before_run(
     }
 }
 
-/// Refuses a write in a client's session that keeps more than its share of results, once all sessions together have
-/// used up their memory. The results therefore stay within twice that, and one more for each session.
+/// Limits the writes that a client's session leaves unacknowledged, once all results together have used up their memory.
+/// It counts sequence numbers, because the results of writes in flight are not stored yet. Sessions without a token are
+/// limited first, so that they cannot slow down the others.
 fn check_share(stamp: &WriteStamp, state: &State, ctx: &Ctx) -> Result<(), String> {
-    /// Size up to which results are never too many, in bytes.
+    /// Size up to which results are never too many, and the size that one counts as, in bytes.
     const FEW_BYTES: usize = 256 * 1024;
+    const RESULT_BYTES: usize = 640;
     let bytes = state.session_answer_bytes();
-    if bytes <= FEW_BYTES {
+    let is_clients = |session: &&Arc<Session>| session.open.server_id.is_empty();
+    let Some(session) = (bytes > FEW_BYTES).then(|| state.session(stamp.id)).flatten().filter(is_clients) else {
         return Ok(());
-    }
-    let most = portions::RESULTS.of(smallest_limit(ctx).0);
-    let share = most / MAX_SESSIONS;
-    let session = state.session(stamp.id).filter(|session| bytes > most && session.open.server_id.is_empty());
-    if session.is_some_and(|session| session.keeps_more_than(share, stamp.acknowledged_below)) {
-        return Err(format!(
-            "session {} has {SESSION_FULL} of over {share} bytes, its share of limits.memory",
-            stamp.id
-        ));
+    };
+    let is_stranger = ctx.server.acl_enabled && state.token(&session.open.accessor_id).is_none();
+    let most = portions::RESULTS.of(smallest_limit(ctx).0) / if is_stranger { 4 } else { 1 };
+    let share = (most / MAX_SESSIONS / RESULT_BYTES) as u64;
+    if bytes > most && stamp.sequence.saturating_sub(stamp.acknowledged_below.max(1)) > share {
+        return Err(format!("session {} has more {SESSION_FULL} than its share of limits.memory", stamp.id));
     }
     Ok(())
 }

@@ -246,7 +246,7 @@ fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
     assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()) && publish(&mut rig, true, 1));
     let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
-    assert!((25..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
+    assert!((20..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
     // A check's result still gets through, and an agent that restarts is not shut out.
     assert_eq!([publish(&mut rig, false, 1), publish(&mut rig, true, 2)], [true, false]);
     assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 60_000).is_ok());

@@ -447,8 +447,9 @@ fn a_registration_is_repeated_only_to_a_caller_with_the_secret_of_its_node() {
 
 #[test]
 fn sessions_that_never_acknowledge_keep_only_their_share_of_results() {
-    let mut rig = Rig::with(Settings { memory_bytes: 32 << 20, ..settings() }, State::new(), Default::default());
+    let mut rig = Rig::with(Settings { memory_bytes: 8 << 20, ..settings() }, State::new(), Default::default());
     let sessions = [(); 4].map(|()| open(&mut rig, Duration::ZERO));
+    let fresh = open(&mut rig, Duration::ZERO);
     // The refusal quotes the operation, and is stored because the write is resent.
     let var = Some(Variable { path: "a".to_owned(), ..Variable::default() });
     let bad = VariablesApplyRequest { op: "x".repeat(5000), var, write: write(), ..Default::default() }.to_bytes();
@@ -458,7 +459,8 @@ fn sessions_that_never_acknowledge_keep_only_their_share_of_results() {
         let conn = rig.call("Variables.Apply", &Raw(body.into()));
         !class_of(&mut rig, conn).1.contains("its share of limits.memory")
     };
-    let stored = sessions.each_ref().map(|session| (1..900).take_while(|nth| send(session, *nth, 1)).count());
-    assert!((400..520).contains(&stored[0]) && stored[1..] == [1; 3], "{stored:?}");
-    assert!(send(&sessions[0], 1000, 1000));
+    let stored = sessions.each_ref().map(|session| (1..1200).take_while(|nth| send(session, *nth, 1)).count());
+    assert!((800..950).contains(&stored[0]) && stored[1..] == [1; 3], "{stored:?}");
+    // A session without results may not have many writes in flight either.
+    assert!(!send(&fresh, 2, 1) && send(&sessions[0], 2000, 2000));
 }

@@ -85,15 +85,6 @@ pub(super) struct Sessions {
 }
 
 impl Session {
-    /// Returns whether the stored results from this sequence number on exceed `bytes`.
-    pub(crate) fn keeps_more_than(&self, bytes: usize, from: u64) -> bool {
-        let mut sum = 0;
-        self.answers.range(from..).any(|(_, answer)| {
-            sum += size_of(answer);
-            sum > bytes
-        })
-    }
-
     /// Builds a session from a snapshot row. `times` are those of its opening and of its last activity.
     pub(super) fn restored(
         id: u64,

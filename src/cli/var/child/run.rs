@@ -65,6 +65,10 @@ impl Run {
             outside.set_deadline(kill);
         }
         std::mem::replace(&mut self.guard, outside).dismiss();
+        // The first group may have had only its guard, whose ID is free now too.
+        if !has_members(self.groups[0]) {
+            self.groups[0] = self.groups[1];
+        }
         true
     }
 

@@ -10,6 +10,8 @@
 //! flight; the crate's random election timeout is overridden before each tick, so that a run replays from its seed; no
 //! message from a peer reaches the crate until `check.rs` has validated it. (Raft dissertation, chapters 3, 4, 6.4 and
 //! 9.6; raft crate 0.7.)
+//!
+//! The file exceeds 500 lines because it declares all of the replica's state, which the modules below share.
 
 mod apply;
 mod catch_up;

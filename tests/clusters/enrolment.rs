@@ -332,6 +332,27 @@ fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
 }
 
 #[test]
+fn a_rebuild_trusts_no_earlier_ca_of_its_snapshot_that_has_been_retired() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let (first_ca, older) = (fleet.ok(&["ca", "show"]), back_up(&fleet, &hf1));
+    fleet.ok(&["ca", "rotate"]);
+    let (both, newer) = (fleet.ok(&["ca", "show"]), back_up(&fleet, &hf1));
+    for (is_older, (_kept, [snapshot, key_ring])) in [(true, older), (false, newer)] {
+        hf1.kill();
+        let files = ["--restore", &snapshot, "--keyring", &key_ring];
+        let ran = hf1.holdfast(&fleet, &[&["init", "--reset", "--certificate-lifetime", "30d"], &files[..]].concat());
+        assert_eq!((ran.err.contains("dropped an earlier CA"), ran.status), (!is_older, Some(0)), "{ran:?}");
+        hf1.start();
+        fleet.until_voters(1);
+        if is_older {
+            fleet.ok(&["ca", "rotate", "--compromised"]);
+        }
+    }
+    let (trusted, second_ca) = (fleet.ok(&["ca", "show"]), both.replace(first_ca.trim(), ""));
+    assert!(trusted.contains(second_ca.trim()) && !trusted.contains(first_ca.trim()));
+}
+
+#[test]
 fn a_repeated_join_leaves_a_running_agent_its_ports() {
     let (fleet, _hf1) = Fleet::init(&[]);
     let web = fleet.join("web", &fleet.agent_token);

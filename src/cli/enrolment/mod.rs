@@ -18,8 +18,9 @@ use crate::server::io::{RenewalError, RenewalErrorKind};
 use crate::state::enrolment::LIFETIMES;
 
 /// The warning about a cluster of two servers.
-pub(super) const TWO_SERVERS: &str = "warning: two servers survive no failure, since both are needed for a majority; unless \
-                                      a third is starting, join one with an unused server token, or one from \"holdfast join-token --server\"";
+pub(super) const TWO_SERVERS: &str = "\
+warning: two servers survive no failure, since both are needed for a majority; unless a third is starting, join one \
+with an unused server token, or one from \"holdfast join-token --server\"";
 /// Time limit for a machine to start, to join or to follow a new CA.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

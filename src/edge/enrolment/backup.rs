@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::edge::storage::files::read_start;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
+use crate::state::enrolment::Authority;
 use crate::state::{State, snapshot};
 use crate::wire::archive;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment};
@@ -18,12 +19,12 @@ pub(crate) struct Backup {
     pub(super) keys: Vec<(String, Vec<u8>)>,
     /// The enrolments that are in force in the snapshot, and are revoked before the cluster starts, by ID.
     pub(crate) revoked: BTreeMap<String, Enrolment>,
-    /// Like `revoked`, for those that a newer enrolment of their server has replaced, or whose CA is retired.
+    /// Like `revoked`, for those that a newer enrolment of their server has replaced.
     pub(crate) outdated: BTreeSet<String>,
-    /// Whether the cluster has stopped trusting the snapshot's CA.
+    /// Whether the cluster has stopped trusting the snapshot's CA, which ends all enrolments.
     pub(crate) is_ca_retired: bool,
     /// Whether it has stopped trusting those that the snapshot's CA had replaced.
-    pub(super) are_replaced_cas_retired: bool,
+    pub(crate) are_replaced_cas_retired: bool,
     /// Whether a server has been revoked since the snapshot, which may not even have it.
     pub(crate) has_revoked_server: bool,
 }
@@ -102,14 +103,12 @@ impl Backup {
         // A cluster that was rebuilt from an older snapshot, with another CA, has never known this one.
         let is_stranger =
             rebuild.is_some_and(|it| it.restored_generation < saved.generation && it.restored_key != saved.key);
-        if is_stranger {
-            return;
-        }
-        self.are_replaced_cas_retired |= later.key == saved.key && later.all.len() < saved.all.len();
+        let is_kept = |ca: &Authority| later.all.iter().any(|one| one.certificate == ca.certificate);
         // A retirement leaves none of the earlier CAs.
-        let is_kept = later.all.iter().any(|one| saved.all.iter().any(|ca| ca.certificate == one.certificate));
-        self.is_ca_retired |= later.generation > saved.generation && !is_kept;
-        let in_force = self.state.enrolments().filter(|row| self.is_ca_retired && row.revoked_at.is_none());
-        self.outdated.extend(in_force.map(|row| row.id.clone()));
+        let has_none = !saved.all.iter().any(is_kept);
+        let is_later = later.generation > saved.generation;
+        self.is_ca_retired |= is_later && has_none && !is_stranger;
+        self.are_replaced_cas_retired |=
+            is_later && (has_none || !is_stranger) && !saved.all.iter().skip(1).all(is_kept);
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
-    let (mut state, mut revoked, mut is_ca_retired, mut retires) = (State::new(), Vec::new(), false, false);
+    let (mut state, mut are_replaced_cas_retired) = (State::new(), false);
     let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
     if let Some(backup) = founding.backup.take() {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
@@ -120,11 +120,13 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         if let Some(saved) = backup.state.authorities() {
             (origin.restored_key, origin.restored_generation) = (saved.key.clone(), saved.generation);
         }
-        (origin.is_ca_retired, origin.revoked) = (backup.is_ca_retired, backup.revoked.keys().cloned().collect());
-        retires = backup.is_ca_retired || backup.are_replaced_cas_retired;
+        origin.revoked = backup.revoked.into_keys().chain(backup.outdated).collect();
+        (origin.is_ca_retired, are_replaced_cas_retired) = (backup.is_ca_retired, backup.are_replaced_cas_retired);
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
-        (revoked, is_ca_retired) = (backup.revoked.into_keys().chain(backup.outdated).collect(), backup.is_ca_retired);
     }
+    let is_ca_retired = origin.is_ca_retired;
+    let revoked =
+        if is_ca_retired { state.enrolments().map(|row| row.id.clone()).collect() } else { origin.revoked.clone() };
     state.set_origin(origin);
     let signer = keyring.load_or_make(state.signing_keys().last().map(|key| key.key_id.as_str()))?;
     let mut new = Builder { state, now, cipher: keyring.cipher(signer.key_id())? };
@@ -135,6 +137,9 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         let (key_id, public_key) = (signer.key_id().to_owned(), signer.public_key().to_vec());
         new.apply(Command::SigningKeyAdd { key_id, public_key, create_time: now.unix_nanos() })?;
     }
+    if are_replaced_cas_retired {
+        new.apply(Command::AuthoritiesRetire)?;
+    }
     let kept = new.state.authorities().map(|present| present.lifetime_secs);
     let lifetime = founding.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
     if kept != Some(lifetime) || is_ca_retired {
@@ -142,7 +147,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         let authority = new_authority(replaced.as_ref(), lifetime, now.unix_seconds(), entropy::number()?)?;
         new.apply(Command::AuthorityReplace(authority))?;
     }
-    if retires {
+    if is_ca_retired {
         new.apply(Command::AuthoritiesRetire)?;
     }
     revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;

@@ -9,8 +9,8 @@ use crate::base::health::Condition;
 use crate::state::State;
 
 const MEMORY: &str = "memory";
-const AGENTS_REMEDY: &str = "purge the nodes that you do not know and require client certificates, delete variables or keys, or restart the \
-     servers with more memory";
+const AGENTS_REMEDY: &str = "purge the nodes that you do not know and require client certificates, delete variables \
+                             or keys, or restart the servers with more memory";
 /// Bytes of writes after which the state is measured again, and the least that a write counts as.
 const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;

@@ -19,7 +19,7 @@ wire_structs! {
         restored_generation: u64 = "g",
         /// Whether that CA was retired, so that the rebuild has ended all enrolments.
         is_ca_retired: bool = "c",
-        /// The enrolments that the rebuild has ended because an operator had revoked them.
+        /// The enrolments that the rebuild has ended because they had been revoked or replaced.
         revoked: Vec<String> = "v",
     }
 }

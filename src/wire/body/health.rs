@@ -9,7 +9,7 @@ wire_structs! {
     pub struct HealthCondition {
         /// Stable name in snake case. Later versions may add names.
         name: String = "Name",
-        /// `degraded` or `unavailable`.
+        /// `notice`, `degraded` or `unavailable`.
         severity: String = "Severity",
         /// Description of what is wrong.
         cause: String = "Cause",
@@ -21,7 +21,7 @@ wire_structs! {
     pub struct HealthResponse {
         /// Name of the server, without the region.
         name: String = "Name",
-        /// `ok`, or the worst severity of the conditions. In a list of servers, `unknown` for one that is silent.
+        /// `ok`, or the worst severity above a notice. In a list of servers, `unknown` for one that is silent.
         status: String = "Status",
         /// The conditions, the worst first.
         conditions: Vec<HealthCondition> = "Conditions",

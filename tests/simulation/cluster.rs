@@ -55,15 +55,15 @@ fn a_hundred_leaders_lose_nothing() {
 // R7.2
 mutants! {
     CLUSTER, all of Mutant::OF_CLUSTER;
-    double_vote_is_caught: VoteTwice, 11;
+    double_vote_is_caught: VoteTwice, 22;
     ack_from_the_wrong_follower_is_caught: SwapSender;
     commit_without_a_quorum_is_caught: CommitEarly;
-    follower_serving_as_leader_is_caught: ServeAsFollower;
+    follower_serving_as_leader_is_caught: ServeAsFollower, 10;
     endless_lease_is_caught: EndlessLease;
     clock_stopped_during_a_pause_is_caught: ClockStopsInPause;
     bootstrap_by_a_single_server_is_caught: FoundAlone;
     damaged_snapshot_install_is_caught: SnapshotWithoutTail;
-    unwritten_snapshot_install_is_caught: ForgetInstall;
+    unwritten_snapshot_install_is_caught: ForgetInstall, 28;
     corrupted_state_is_caught: FlipState;
     ack_of_unwritten_entries_is_caught: AckUnwritten;
     forgotten_term_is_caught: ForgetTerm;
@@ -72,11 +72,11 @@ mutants! {
     leading_without_heartbeat_replies_is_caught: LeadAlone;
     entry_corrupted_in_transit_is_caught: AlterEntry;
     // R1.67, R2.20
-    retry_of_a_sent_write_is_caught: RetrySentWrite, 4;
+    retry_of_a_sent_write_is_caught: RetrySentWrite, 1;
     uncommitted_membership_change_is_caught: ChangeAtOnce;
     early_vote_after_a_restart_is_caught: VoteAtOnce, 4;
     // R1.89, R1.99
-    stale_reply_at_a_deadline_is_caught: StaleAtDeadline;
+    stale_reply_at_a_deadline_is_caught: StaleAtDeadline, 5;
     // R1.83
     false_last_contact_is_caught: SayJustHeard;
     // R2.25, R2.32

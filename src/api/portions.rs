@@ -14,7 +14,7 @@ const RESERVED_UNITS: usize = EVENTS.0 + LOOKUPS.0 + DNS.0 + PROPOSALS.0 + PROCE
 /// The state with its stored results. It must fit twice: a snapshot is installed beside it, and a slow save can become a
 /// whole copy.
 pub(crate) const DATA: Cap = Cap(48);
-/// The part of [`DATA`] beyond which each client session may keep only an equal share of it in results.
+/// The stored results of sessions, which are part of [`DATA`]. Beyond this cap, each session has an equal share of it.
 pub(crate) const RESULTS: Cap = Cap(8);
 pub(crate) const CONNECTIONS: Cap = Cap(32);
 /// The buffer of past events.

@@ -6,7 +6,7 @@ pub(crate) const STARTING: &str = "starting";
 /// The effect of a condition on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {
-    /// Nothing fails or will. It is listed, but the server counts as healthy.
+    /// No call is at risk. The condition is listed, but the server counts as healthy.
     Notice,
     /// Some calls fail or redundancy is reduced, but the server is still worth sending requests to.
     Degraded,

@@ -168,12 +168,17 @@ impl Held {
         Ok(())
     }
 
+    /// Returns the credentials in the profile's file, if it still has this key.
+    fn stored(&self) -> Option<Credentials> {
+        let stored = Profile::read(&self.path).ok()??.credentials;
+        (stored.key == self.profile.credentials.key).then_some(stored)
+    }
+
     /// Takes up the certificates that another command has stored since the CA was replaced. This one could no longer
     /// get them itself once the old CA is retired.
     fn reload(&mut self) {
-        let own = &self.profile.credentials;
-        let stored = Profile::read(&self.path).ok().flatten().map(|stored| stored.credentials);
-        if let Some(newer) = stored.filter(|it| it.key == own.key && it.record.generation > own.record.generation)
+        let generation = self.profile.credentials.record.generation;
+        if let Some(newer) = self.stored().filter(|stored| stored.record.generation > generation)
             && let Ok(tls) = tls_settings(&newer)
         {
             (self.profile.credentials, self.tls) = (newer, tls);
@@ -184,8 +189,7 @@ impl Held {
     /// same, since its key gets a certificate each time.
     fn save(&self) {
         let is_own = self.path.metadata().is_ok_and(|file| file.uid() == rustix::process::geteuid().as_raw());
-        let stored = Profile::read(&self.path).ok().flatten();
-        if is_own && stored.is_some_and(|stored| stored.credentials.key == self.profile.credentials.key) {
+        if is_own && self.stored().is_some() {
             let _ = PrivateFile::create(&self.path).and_then(|file| self.profile.write(file));
         }
     }

@@ -28,7 +28,7 @@ const NO_LIMITS: Limits = Limits {
     max_waiting_bytes: 0,
 };
 
-/// What a replica must know of the entries that were applied before it started.
+/// The record of the log entries that were applied before a replica started.
 #[derive(Clone)]
 pub struct Replayed {
     /// Index and term of the snapshot on disk; zeros if there is none.

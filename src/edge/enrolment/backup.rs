@@ -101,14 +101,14 @@ impl Backup {
         }
         let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
         // A cluster that was rebuilt from an older snapshot, with another CA, has never known this one.
-        let is_stranger =
+        let is_older_fork =
             rebuild.is_some_and(|it| it.restored_generation < saved.generation && it.restored_key != saved.key);
         let is_kept = |ca: &Authority| later.all.iter().any(|one| one.certificate == ca.certificate);
         // A retirement leaves none of the earlier CAs.
         let has_none = !saved.all.iter().any(is_kept);
         let is_later = later.generation > saved.generation;
-        self.is_ca_retired |= is_later && has_none && !is_stranger;
+        self.is_ca_retired |= is_later && has_none && !is_older_fork;
         self.are_replaced_cas_retired |=
-            is_later && (has_none || !is_stranger) && !saved.all.iter().skip(1).all(is_kept);
+            is_later && (has_none || !is_older_fork) && !saved.all.iter().skip(1).all(is_kept);
     }
 }

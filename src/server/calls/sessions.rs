@@ -46,8 +46,8 @@ pub(in crate::server) fn before_run(
 }
 
 /// Limits the writes that a client's session leaves unacknowledged, once all results together have used up their memory.
-/// It counts sequence numbers, because the results of writes in flight are not stored yet. Sessions without a token are
-/// limited first, so that they cannot slow down the others.
+/// The limit counts sequence numbers, because the results of writes in flight are not stored yet. Sessions without a
+/// token are limited first, so that they cannot slow down the others.
 fn check_share(stamp: &WriteStamp, state: &State, ctx: &Ctx) -> Result<(), String> {
     /// Size up to which results are never too many, and the size that one counts as, in bytes.
     const FEW_BYTES: usize = 256 * 1024;
@@ -57,8 +57,8 @@ fn check_share(stamp: &WriteStamp, state: &State, ctx: &Ctx) -> Result<(), Strin
     let Some(session) = (bytes > FEW_BYTES).then(|| state.session(stamp.id)).flatten().filter(is_clients) else {
         return Ok(());
     };
-    let is_stranger = ctx.server.acl_enabled && state.token(&session.open.accessor_id).is_none();
-    let most = portions::RESULTS.of(smallest_limit(ctx).0) / if is_stranger { 4 } else { 1 };
+    let lacks_token = ctx.server.acl_enabled && state.token(&session.open.accessor_id).is_none();
+    let most = portions::RESULTS.of(smallest_limit(ctx).0) / if lacks_token { 4 } else { 1 };
     let share = (most / MAX_SESSIONS / RESULT_BYTES) as u64;
     if bytes > most && stamp.sequence.saturating_sub(stamp.acknowledged_below.max(1)) > share {
         return Err(format!("session {} has more {SESSION_FULL} than its share of limits.memory", stamp.id));

@@ -8,14 +8,17 @@ use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 
 /// The start of the last line, which has a checksum of the others.
 const SEAL: &str = "# holdfast replaces this file only while it is unedited: ";
-/// The settings that the package's configuration has.
-const PACKAGED: [&str; 2] = ["data_dir = \"/var/lib/holdfast\"", "purge_after = \"72h\""];
+/// The package's configuration. An upgrade replaces an earlier one that is unedited.
+const PACKAGED: &str = include_str!("../../../packaging/holdfastd.toml");
+/// The comment with which `packaging/configure` marks the line that it comments out.
+const UPGRADE_MARK: &str = "; off since an upgrade";
 
-/// Whether a file has nothing that an operator has written: it is the package's, or one from here.
+/// Whether a file has nothing that an operator has written, not even a comment: it is the package's, or one from here.
 pub(super) fn is_replaceable(text: &str) -> bool {
-    let mut settings = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    let is_packaged = settings.all(|line| line.is_empty() || line.starts_with('[') || PACKAGED.contains(&line));
-    is_packaged || text.rsplit_once(SEAL).is_some_and(|(body, _)| sealed(body) == text)
+    let as_packaged = |line| str::strip_suffix(line, UPGRADE_MARK).and_then(|it| it.strip_prefix('#')).unwrap_or(line);
+    text.trim().is_empty()
+        || text.lines().map(as_packaged).eq(PACKAGED.lines())
+        || text.rsplit_once(SEAL).is_some_and(|(body, _)| sealed(body) == text)
 }
 
 fn sealed(body: &str) -> String {
@@ -136,7 +139,6 @@ mod tests {
         let common = Common { name: "hf1", region: "global", data_dir: dir, enrolment_dir: dir };
         let ports = [4647, 4646, 4650, 4653].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let advertised = ["a:4647".to_owned(), "a:4646".to_owned()];
-        let packaged = include_str!("../../../packaging/holdfastd.toml");
         let written =
             [common.server([ports[0], ports[1]], &advertised, dir, dir), common.agent(ports, &advertised, dir)];
         for text in &written {
@@ -145,8 +147,19 @@ mod tests {
             assert!(is_replaceable(text) && !is_replaceable(&text.replace("hf1", "hf2")));
             assert!(!is_replaceable(&format!("{text}# a note\n")));
         }
-        assert!(is_replaceable(packaged) && is_replaceable(&packaged.replace("purge_after", "#purge_after")));
-        assert!(!is_replaceable(&packaged.replace("#ui = true", "ui = false")));
+        let without_purging = PACKAGED.replace("\npurge_after", "\n#purge_after");
+        let upgraded = without_purging.replace("0s, never", &format!("0s, never{UPGRADE_MARK}"));
+        assert!(is_replaceable("") && is_replaceable(PACKAGED) && is_replaceable(&upgraded));
+        assert!(include_str!("../../../packaging/configure").contains(UPGRADE_MARK));
+        for edited in [
+            without_purging,
+            PACKAGED.replace("#ui = true", "ui = false"),
+            PACKAGED.replace("10.0.0.2", "10.7.0.2"),
+            format!("{PACKAGED}# a note\n"),
+            "# a note\n".to_owned(),
+        ] {
+            assert!(!is_replaceable(&edited), "{edited}");
+        }
         let open = written[0].replace("enabled = true", "enabled = false");
         let errors = Config::parse("", &open, &Overrides::default(), "host").unwrap_err();
         assert!(errors[0].to_string().contains("acl.enabled: must be true, since enrolment.dir is set"), "{errors:?}");

@@ -8,7 +8,6 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use rustix::process::geteuid;
 
@@ -28,6 +27,7 @@ use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::{clock, service_user};
 
 use super::config_file::{Common, is_replaceable};
+use super::unit::Unit;
 
 /// The enrolment of the package's server. It is outside the data directory, so that it outlasts a loss of the data.
 const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
@@ -53,7 +53,7 @@ pub(super) struct Machine {
     is_edited: bool,
     /// The service's user and group, if they are not the caller's.
     user: Option<(u32, u32)>,
-    unit: Option<&'static str>,
+    unit: Option<Unit>,
 }
 
 /// The name and the addresses that a machine is to have.
@@ -94,19 +94,9 @@ impl Machine {
         let (user, unit) =
             if is_server { ("holdfast", "holdfastd.service") } else { ("holdfast-relay", "holdfast-relay.service") };
         let user = dir.is_none().then(|| service_user::by_name(user)).flatten();
-        let has_unit = user.is_some() && Path::new("/run/systemd/system").exists() && systemctl(&["cat", unit]).is_ok();
+        let unit = user.as_ref().and_then(|_| Unit::find(unit, &config_file));
         let (user, is_edited) = (user.and_then(|user| Some((user.uid, *user.gids.first()?))), !is_replaceable(&text));
-        Ok(Machine {
-            is_server,
-            dir,
-            config_file,
-            data_dir,
-            enrolment_dir,
-            config,
-            is_edited,
-            user,
-            unit: has_unit.then_some(unit),
-        })
+        Ok(Machine { is_server, dir, config_file, data_dir, enrolment_dir, config, is_edited, user, unit })
     }
 
     /// Runs file operations as the service's user.
@@ -149,6 +139,11 @@ impl Machine {
             )));
         }
         let old = self.config.as_ref();
+        if let Some(Unit { name, .. }) = self.unit.filter(|unit| unit.is_edited && old.is_none()) {
+            return Err(Failure::Other(format!(
+                "the ExecStart of {name} has been edited, so it may not run with {file}; undo that, or use --dir"
+            )));
+        }
         let name = args.name.clone().or(old.map(|old| old.name.clone())).unwrap_or_else(host_name);
         let parse = |text: &str| Host::parse(text).map(|host| (host, None)).or_else(|| Host::parse_with_port(text));
         let given = args.advertise.as_deref().map(|text| {
@@ -379,18 +374,17 @@ impl Machine {
 
     /// Stops the unit. Returns whether it was running.
     pub(super) fn stop(&self) -> Result<bool, Failure> {
-        let was_running = self.unit.is_some_and(|unit| systemctl(&["is-active", unit]).is_ok());
-        self.unit.map_or(Ok(()), |unit| systemctl(&["stop", unit]))?;
-        Ok(was_running)
+        self.unit.map_or(Ok(false), Unit::stop)
     }
 
     /// Stops the package's server for good, if it is untouched and empty.
     pub(super) fn retire_if_unused(&self) -> Result<(), Failure> {
-        let Some(unit) = self.unit.filter(|_| !self.is_edited && self.config.is_none()) else { return Ok(()) };
-        let was_running = self.stop()?;
+        let is_untouched = |unit: &Unit| !unit.is_edited && !self.is_edited && self.config.is_none();
+        let Some(unit) = self.unit.filter(is_untouched) else { return Ok(()) };
+        let was_running = unit.stop()?;
         match self.as_user(|| holds_data(&self.data_dir)) {
-            Ok(false) => systemctl(&["disable", unit]),
-            _ if was_running => systemctl(&["start", unit]),
+            Ok(false) => unit.disable(),
+            _ if was_running => unit.start(),
             _ => Ok(()),
         }
     }
@@ -398,12 +392,12 @@ impl Machine {
     /// Starts the unit, now and at every boot. Without one, returns the command that starts the process.
     pub(super) fn start(&self) -> Result<Option<String>, Failure> {
         let Some(unit) = self.unit else { return Ok(Some(format!("holdfastd -c {}", shell_path(&self.config_file)))) };
-        systemctl(&["enable", unit]).and_then(|()| systemctl(&["--no-block", "start", unit])).map(|()| None)
+        unit.enable().map(|()| None)
     }
 
     /// Returns the failure of a process that has not come up in time.
     pub(super) fn is_late(&self, what: &str) -> Failure {
-        let unit = self.unit.unwrap_or_default();
+        let unit = self.unit.map_or("", |unit| unit.name);
         Failure::Other(format!("{what} within a minute, and goes on trying; see \"journalctl -u {unit}\""))
     }
 }
@@ -429,14 +423,6 @@ pub(super) fn remove(path: &Path) -> Result<(), String> {
         Err(error) => Err(unusable("removing", path, &error)),
         Ok(()) => path.parent().map_or(Ok(()), sync_folder),
     }
-}
-
-/// Runs `systemctl`, whose jobs have the time limits of their units.
-fn systemctl(words: &[&str]) -> Result<(), Failure> {
-    let failed = |why: &str| Failure::Other(format!("\"systemctl {}\" has failed: {}", words.join(" "), why.trim()));
-    let output = Command::new("systemctl").arg("--no-pager").args(words).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| failed(&error.to_string()))?;
-    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
 }
 
 fn loopback_of(host: &Host) -> Option<IpAddr> {

@@ -9,6 +9,7 @@ pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;
 mod rebuild;
+mod unit;
 
 use std::thread;
 use std::time::{Duration, Instant};

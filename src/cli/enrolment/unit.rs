@@ -1,0 +1,79 @@
+//! Controls the systemd unit of the package's server or relay.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::cli::Failure;
+
+/// A unit that systemd knows.
+#[derive(Clone, Copy)]
+pub(super) struct Unit {
+    pub(super) name: &'static str,
+    /// Whether it runs another command than the package's, which may use another configuration or data directory.
+    pub(super) is_edited: bool,
+}
+
+impl Unit {
+    /// Returns the unit, if systemd runs and has it. The package's command reads `config_file`.
+    pub(super) fn find(name: &'static str, config_file: &Path) -> Option<Unit> {
+        let text = Path::new("/run/systemd/system").exists().then(|| systemctl(&["cat", name]).ok())??;
+        Some(Unit { name, is_edited: !runs_packaged_command(&text, config_file) })
+    }
+
+    /// Stops the unit. Returns whether it was running.
+    pub(super) fn stop(self) -> Result<bool, Failure> {
+        let was_running = systemctl(&["is-active", self.name]).is_ok();
+        systemctl(&["stop", self.name]).map(|_| was_running)
+    }
+
+    /// Starts the unit, and waits until it is ready.
+    pub(super) fn start(self) -> Result<(), Failure> {
+        systemctl(&["start", self.name]).map(drop)
+    }
+
+    /// Starts the unit at every boot, and now without waiting.
+    pub(super) fn enable(self) -> Result<(), Failure> {
+        systemctl(&["enable", self.name]).and_then(|_| systemctl(&["--no-block", "start", self.name])).map(drop)
+    }
+
+    /// Keeps the unit from starting at boot.
+    pub(super) fn disable(self) -> Result<(), Failure> {
+        systemctl(&["disable", self.name]).map(drop)
+    }
+}
+
+/// Whether the last `ExecStart` of a unit's file and its drop-ins is the package's.
+fn runs_packaged_command(text: &str, config_file: &Path) -> bool {
+    let mut settings = text.lines().filter_map(|line| line.split_once('='));
+    let command = settings.rfind(|(key, _)| key.trim() == "ExecStart").map_or("", |(_, command)| command);
+    command.split_whitespace().eq(["/usr/sbin/holdfastd", "-c", &config_file.to_string_lossy()])
+}
+
+/// Runs `systemctl`, whose jobs have the time limits of their units. Returns its output.
+fn systemctl(words: &[&str]) -> Result<String, Failure> {
+    let failed = |why: &str| Failure::Other(format!("\"systemctl {}\" has failed: {}", words.join(" "), why.trim()));
+    let output = Command::new("systemctl").arg("--no-pager").args(words).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| failed(&error.to_string()))?;
+    if !output.status.success() {
+        return Err(failed(&String::from_utf8_lossy(&output.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_drop_in_with_another_command_counts_as_an_edit() {
+        for (unit, file) in [
+            (include_str!("../../../packaging/holdfastd.service"), "/etc/holdfast/holdfastd.toml"),
+            (include_str!("../../../packaging/holdfast-relay.service"), "/etc/holdfast/relay.toml"),
+        ] {
+            let with = |drop_in: &str| runs_packaged_command(&format!("{unit}\n[Service]\n{drop_in}"), Path::new(file));
+            assert!(with("") && with("MemoryMax=1G\nExecStartPre=/bin/true\n#ExecStart=/bin/true\n"));
+            assert!(!with("ExecStart=\n  ExecStart = /usr/sbin/holdfastd -c /srv/own.toml\n"));
+            assert!(!with(&format!("ExecStart=\nExecStart=/usr/sbin/holdfastd -c {file} \\\n  --data-dir /srv\n")));
+        }
+    }
+}

@@ -411,6 +411,8 @@ pub struct Ctx {
     pub node_heard: Option<Duration>,
     /// The reason why the state may not grow, if any. The server sets it for Holdfast.ServicePublish.
     pub growth_refusal: Option<Arc<str>>,
+    /// The reason why even the stored instances may not grow, if any. The server sets it together with `growth_refusal`.
+    pub enlargement_refusal: Option<Arc<str>>,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
@@ -453,6 +455,7 @@ impl Ctx {
             node_conn_established: None,
             node_heard: None,
             growth_refusal: None,
+            enlargement_refusal: None,
             connections: None,
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,

@@ -38,6 +38,10 @@ const QUOTED_CHARS_MAX: usize = 128;
 const NO_RESULT: &str = "the check has no result yet";
 const REGISTRANT_DENIED: &str =
     "the token that registered the instance is deleted or expired, or may no longer publish this name";
+/// The reason for a stored instance that may not change. The cause is left out, since its figures vary with each attempt.
+const CHANGE_REFUSED: &str = "the servers cannot store its new tags or metadata; the node agent's log has the cause";
+/// The reason for refusing a registration while a member cannot store it.
+pub(super) const UNSUPPORTED: &str = "all servers must run this version first";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
 
 /// The namespace and name of a service, and the ID that a program has registered it under.
@@ -65,7 +69,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         },
         None => (old, None),
     };
-    let mut difference = Difference::new(node, grant, state, ctx.growth_refusal.as_deref());
+    let mut difference = Difference::new(node, grant, state, ctx);
     let stale = BTreeSet::from_iter(stale);
     let mut refused = Vec::new();
     for (position, service) in (0..).zip(&args.services) {
@@ -112,9 +116,8 @@ struct Difference<'a> {
     node: &'a Node,
     grant: Grant,
     state: &'a State,
-    /// The reason for refusing new instances. The stored ones still follow their checks.
-    growth_refusal: Option<&'a str>,
-    /// IDs of the accepted instances.
+    ctx: &'a Ctx,
+    /// IDs of the instances that are stored after the update.
     accepted: BTreeSet<Arc<str>>,
     /// The usage of each namespace that the accepted instances enlarge.
     usage: BTreeMap<Arc<str>, ServiceUsage>,
@@ -126,9 +129,9 @@ struct Difference<'a> {
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Grant, state: &'a State, growth_refusal: Option<&'a str>) -> Difference<'a> {
+    fn new(node: &'a Node, grant: Grant, state: &'a State, ctx: &'a Ctx) -> Difference<'a> {
         let (accepted, usage, put, details, denied) = Default::default();
-        Difference { node, grant, state, growth_refusal, accepted, usage, put, details, denied }
+        Difference { node, grant, state, ctx, accepted, usage, put, details, denied }
     }
 
     /// Accepts an instance, or returns the reason for refusing it. A registered one has details and its own token.
@@ -168,9 +171,15 @@ impl<'a> Difference<'a> {
                 spec.failure.clone_from(&stored.spec.failure);
             }
         }
-        self.reserve(&spec, details.as_ref().map_or(0, InstanceDetails::meta_bytes), stored)?;
-        self.accepted.insert(Arc::clone(&spec.name.id));
         let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
+        if let Err(reason) = self.reserve(&spec, details.as_ref(), stored) {
+            // With its former tags, the instance could get traffic that is no longer meant for it.
+            if let Some(stored) = stored {
+                self.keep_unlisted(&stored.spec, CHANGE_REFUSED);
+            }
+            return Err(reason);
+        }
+        self.accepted.insert(Arc::clone(&spec.name.id));
         if details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
             self.details.extend(details.map(|details| (spec.name.id.to_string(), details)));
             self.put.push(spec);
@@ -178,11 +187,24 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
-    /// Counts an instance towards the limits of its namespace, unless it takes no more than the stored one.
-    fn reserve(&mut self, spec: &InstanceSpec, meta_bytes: usize, stored: Option<&Instance>) -> Result<(), String> {
-        if let Some(reason) = self.growth_refusal.filter(|_| stored.is_none()) {
+    /// Checks that the servers can store an instance, with its details if they have changed, and counts its growth towards
+    /// the limits of its namespace.
+    fn reserve(
+        &mut self,
+        spec: &InstanceSpec,
+        details: Option<&InstanceDetails>,
+        stored: Option<&Instance>,
+    ) -> Result<(), String> {
+        let shortage = match stored {
+            Some(stored) => self.ctx.enlargement_refusal.as_deref().filter(|_| stored.is_smaller_than(spec, details)),
+            None => self.ctx.growth_refusal.as_deref(),
+        };
+        if let Some(reason) =
+            shortage.or((details.is_some() && !self.ctx.supports_registrations).then_some(UNSUPPORTED))
+        {
             return Err(reason.to_owned());
         }
+        let meta_bytes = details.or_else(|| stored?.details.as_deref()).map_or(0, InstanceDetails::meta_bytes);
         let instances = usize::from(stored.is_none());
         let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(stored.map_or(0, Instance::tag_bytes));
         if instances == 0 && tag_bytes == 0 {
@@ -202,16 +224,22 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
-    /// Keeps the stored instances of the denied services, unlisted, so that operators and alerts see them. Nothing of
-    /// the request enters them.
+    /// Keeps a stored instance, unlisted, so that operators and alerts see it. Nothing of the request enters it.
+    fn keep_unlisted(&mut self, spec: &InstanceSpec, reason: &str) {
+        self.accepted.insert(Arc::clone(&spec.name.id));
+        let failure = Some(printable_reason(reason).into());
+        if spec.failure != failure {
+            self.put.push(InstanceSpec { failure, ..spec.clone() });
+        }
+    }
+
+    /// Keeps the stored instances of the denied services.
     fn keep_denied(&mut self) {
+        let denied = std::mem::take(&mut self.denied);
         for Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
-            let reason = self.denied.get(&service_key(&spec.name, details.as_deref()));
-            let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) else { continue };
-            self.accepted.insert(Arc::clone(&spec.name.id));
-            let failure = Some(printable_reason(reason).into());
-            if spec.failure != failure {
-                self.put.push(InstanceSpec { failure, ..spec.clone() });
+            let reason = denied.get(&service_key(&spec.name, details.as_deref()));
+            if let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) {
+                self.keep_unlisted(spec, reason);
             }
         }
     }

@@ -6,6 +6,7 @@ use super::*;
 use crate::state::events::{Event, Payload};
 use crate::state::service::Scope;
 use crate::wire::body::namespace::Namespace;
+use crate::wire::body::node_agent::{AgentPublication, RegisteredService};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::*;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
@@ -201,6 +202,42 @@ fn a_full_disk_refuses_only_new_instances() {
     world.ctx.growth_refusal = Some("full".into());
     let refused = world.publish_with("", &[failing("x", service("web", 80, &[])), service("db", 1, &[])]).refused;
     assert!(matches!(&refused[..], [one] if one.position == 1 && one.reason == "full"), "{refused:?}");
+    assert_eq!((world.listed("", &[]).len(), world.instances(&[]).len()), (0, 1));
+}
+
+#[test]
+fn an_instance_that_may_not_grow_is_unlisted_and_the_others_follow_their_checks() {
+    let mut world = World::with_node().for_services();
+    let long = "x".repeat(300);
+    world.publish(&[service("api", 1, &["a"]), service("db", 2, &["master"]), service("web", 3, &[])]);
+    (world.ctx.growth_refusal, world.ctx.enlargement_refusal) = (Some("full".into()), Some("overfull".into()));
+    let changed = [service("api", 1, &[&long]), service("db", 2, &["replica"]), failing("x", service("web", 3, &[]))];
+    for is_written in [true, false] {
+        let reply = world.publish_with("", &changed);
+        assert_eq!(reply.refused, [RefusedService { position: 0, reason: "overfull".to_owned() }]);
+        assert_eq!((reply.meta.index > 0, world.listed("", &[])), (is_written, vec!["default/db:replica".to_owned()]));
+    }
+    assert!(world.instances(&[])[0].reason.starts_with("the servers cannot store"));
+    world.ctx.enlargement_refusal = None;
+    world.publish(&changed);
+    assert_eq!(world.listed("", &[]), [format!("default/api:{long}"), "default/db:replica".to_owned()]);
+}
+
+#[test]
+fn a_registration_that_a_member_cannot_store_does_not_hide_a_failed_check() {
+    let mut world = World::with_node().for_services();
+    world.publish(&[service("web", 80, &[])]);
+    let request = ServicePublishRequest {
+        node_id: NODE.to_owned(),
+        services: vec![failing("x", service("web", 80, &[]))],
+        write: WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() },
+        ..ServicePublishRequest::default()
+    };
+    let registered =
+        vec![RegisteredService { id: "db".to_owned(), service: service("db", 1, &[]), ..Default::default() }];
+    let request = AgentPublication { registered, request, ..AgentPublication::default() };
+    let refused = world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>().refused;
+    assert!(matches!(&refused[..], [one] if one.position == 1 && one.reason.contains("this version")), "{refused:?}");
     assert_eq!((world.listed("", &[]).len(), world.instances(&[]).len()), (0, 1));
 }
 

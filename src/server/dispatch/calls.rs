@@ -4,8 +4,6 @@
 //! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
 //! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
 //! [`Next`], which `advance_call` carries out.
-//!
-//! The file exceeds 500 lines because it has all of these steps, which call each other.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,7 +16,6 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
-use crate::server::budget::state::Growth;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, is_heavy};
@@ -288,16 +285,8 @@ impl Server {
                     return;
                 }
                 let state = self.current_state.load();
-                let level = space::refused_from_for_call(&command, &finish, &state);
-                let refusal = self.space.refusal_from(level).or_else(|| {
-                    let (call, is_favoured) = (self.calls.active(id)?, level != Shortage::Reserve);
-                    let (bytes, is_of_agent) = (call.query.body.len(), space::is_of_agent(&command));
-                    let growth = (!is_favoured || is_of_agent).then_some(Growth { bytes, is_favoured, is_of_agent })?;
-                    let text = self.budget.state.refusal(&state, &self.ctx, growth)?;
-                    (!is_favoured || space::enlarges_known(&command, &state)).then_some(text)
-                });
-                if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
-                    return self.answer_error(now, id, &text);
+                if let Some(next) = self.refuse_write(id, &command, &finish, &state) {
+                    return self.advance_call(now, id, next);
                 }
                 if !self.claim_kv_reads(now, id, &state, &command) {
                     return;

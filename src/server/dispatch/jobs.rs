@@ -13,7 +13,6 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
-use crate::server::budget::state::Growth;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
@@ -83,11 +82,7 @@ impl Server {
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }
-            "Holdfast.ServicePublish" => {
-                let growth = Growth { bytes: query.body.len(), is_favoured: false, is_of_agent: true };
-                let of_memory = self.budget.state.refusal(&self.current_state.load(), &self.ctx, growth);
-                self.ctx.growth_refusal = self.space.refusal().or(of_memory).map(Into::into);
-            }
+            "Holdfast.ServicePublish" => self.add_growth_refusals(query.body.len()),
             "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {

@@ -10,7 +10,7 @@ use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::Part;
 use crate::server::budget::pool::WAIT_MAX;
 use crate::server::conns::StreamUse;
-use crate::server::io::{Input, Listener, Settings};
+use crate::server::io::{Input, Listener, Settings, Work};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
@@ -212,15 +212,52 @@ fn register(rig: &mut Rig, nth: u64, bytes: usize) -> Result<Raw, String> {
     rig.answer(conn)
 }
 
-/// Returns whether the first node may publish its instance with this result and so many tags.
-fn publish(rig: &mut Rig, is_passing: bool, tags: usize) -> bool {
-    let (name, address, tags) = ("web".to_owned(), "192.0.2.1".to_owned(), vec!["t".to_owned(); tags]);
-    let service = PublishedService { name, address, port: 80, tags, passing: Some(is_passing), ..Default::default() };
+/// Begins a publication of the first node: `web` with this result, and `db` with so many tags.
+fn begin_publication(rig: &mut Rig, is_passing: bool, tags: usize) -> ConnId {
+    let service = |name: &str, tags, is_passing| {
+        let (name, address) = (name.to_owned(), "192.0.2.1".to_owned());
+        let tags = (0..tags).map(|nth: usize| nth.to_string()).collect();
+        // A failure makes the request large enough for a handler thread.
+        let (passing, reason) = (Some(is_passing), "r".repeat(if is_passing { 0 } else { 20_000 }));
+        PublishedService { name, address, port: 80, tags, passing, reason, ..Default::default() }
+    };
+    let services = vec![service("web", 1, is_passing), service("db", tags, true)];
     let write = WriteRequest { auth_token: node_id(0), ..write() };
-    let request =
-        ServicePublishRequest { node_id: node_id(0), service_token: ROOT.into(), services: vec![service], write };
-    let conn = rig.call("Holdfast.ServicePublish", &request);
-    rig.answer::<ServicePublishResponse>(conn).is_ok_and(|reply| reply.refused.is_empty() && reply.meta.index > 0)
+    let request = ServicePublishRequest { node_id: node_id(0), service_token: ROOT.into(), services, write };
+    rig.call("Holdfast.ServicePublish", &request)
+}
+
+/// Returns the positions that a publication has refused, and the services that are listed after it.
+fn published(rig: &mut Rig, conn: ConnId) -> (Vec<u64>, Vec<String>) {
+    let refused = rig.answer::<ServicePublishResponse>(conn).unwrap().refused;
+    let state = rig.current_state.load_full();
+    let listed = state.instances_on(&node_id(0)).filter(|one| one.spec.failure.is_none());
+    (refused.iter().map(|one| one.position).collect(), listed.map(|one| one.spec.name.service.to_string()).collect())
+}
+
+fn publish(rig: &mut Rig, is_passing: bool, tags: usize) -> (Vec<u64>, Vec<String>) {
+    let conn = begin_publication(rig, is_passing, tags);
+    published(rig, conn)
+}
+
+#[test]
+fn a_shortage_that_begins_while_a_publication_is_handled_does_not_hide_a_failed_check() {
+    let mut rig = small();
+    learn_members(&mut rig);
+    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
+    assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
+    rig.held_jobs = Some(Vec::new());
+    let conn = begin_publication(&mut rig, false, 60);
+    while !rig.held_jobs.iter().flatten().any(|job| matches!(job.work, Work::Call { .. })) {
+        assert!(!rig.run_jobs().is_empty());
+    }
+    let held = rig.held_jobs.take();
+    assert!((50..150).any(|nth| register(&mut rig, nth, 60_000).is_err()));
+    assert!((1..50).any(|nth| register(&mut rig, nth, 60_000).is_err()));
+    rig.held_jobs = held;
+    jobs_of(&mut rig, |_| ());
+    rig.wait(SECOND);
+    assert_eq!(published(&mut rig, conn), (vec![1], vec![]));
 }
 
 #[test]
@@ -243,12 +280,14 @@ fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
         let conn = send(&mut rig, Listener::Http, request(&format!("PUT /v1/var/v{nth}"), ROOT, &items));
         assert_eq!(response(&mut rig, conn).0, 200);
     }
-    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()) && publish(&mut rig, true, 1));
+    assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
+    assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
     let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     assert!((20..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
     // A check's result still gets through, and an agent that restarts is not shut out.
-    assert_eq!([publish(&mut rig, false, 1), publish(&mut rig, true, 2)], [true, false]);
+    assert_eq!(publish(&mut rig, false, 60), (vec![1], vec![]));
+    assert_eq!(publish(&mut rig, true, 60), (vec![1], vec!["web".to_owned()]));
     assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 60_000).is_ok());
     assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("new nodes and instances are refused"));
     let conn = send(&mut rig, Listener::Http, request("PUT /v1/var/a", ROOT, r#"{"Items":{"k":"v"}}"#));

@@ -109,12 +109,16 @@ impl Instance {
         self.spec.tag_bytes() + self.details.as_deref().map_or(0, InstanceDetails::meta_bytes)
     }
 
-    /// Returns whether the instance would take more memory with this specification and these details.
+    /// Returns whether the instance would take more memory with this specification, and with these details if they are
+    /// given. Sizes count in steps, since a program that changes its role replaces a tag with a slightly longer one.
     pub(crate) fn is_smaller_than(&self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> bool {
-        let meta = |details: Option<&InstanceDetails>| details.map_or(0, |details| details.meta.weight());
-        spec.tags.len() > self.spec.tags.len()
-            || spec.tag_bytes() > self.spec.tag_bytes()
-            || meta(details) > meta(self.details.as_deref())
+        const STEP_BYTES: usize = 256;
+        let steps = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
+            let meta = details.map_or(0, |details| details.meta.weight());
+            (spec.tags.len() * size_of::<Arc<str>>() + spec.tag_bytes() + meta) / STEP_BYTES
+        };
+        let stored = self.details.as_deref();
+        steps(spec, details.or(stored)) > steps(&self.spec, stored)
     }
 
     /// Returns the status. The node's condition takes precedence over the check.

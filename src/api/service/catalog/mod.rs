@@ -42,7 +42,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let obstacle = match state.namespace(namespace) {
         None => Some(format!("consul.namespace {namespace:?} does not exist; create it")),
         Some(_) if ctx.supports_registrations => None,
-        Some(_) => Some("all servers must run this version first".to_owned()),
+        Some(_) => Some(super::write::UNSUPPORTED.to_owned()),
     };
     Ok(body(&ServiceRights {
         namespace: namespace.clone(),

@@ -1,7 +1,8 @@
-//! Classifies writes by the level of disk shortage from which they are refused.
+//! Classifies writes by the shortage of disk space or memory from which they are refused.
 
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
+use crate::server::budget::state::Growth;
 use crate::state::State;
 use crate::state::weight::Weight;
 use crate::wire::body::kv::MAX_KEY_BYTES;
@@ -92,36 +93,26 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     }
 }
 
-/// Whether a write that keeps a known node or instance alive also enlarges it. Others go on however full the state is, or
-/// traffic would keep going to instances that have failed.
-pub(in crate::server) fn enlarges_known(command: &Command, state: &State) -> bool {
-    let grows = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
-        state.instance(&spec.name).is_none_or(|stored| stored.is_smaller_than(spec, details))
-    };
-    match command {
-        Command::NodeRegister { node } => state.would_enlarge_node(&node.0),
-        Command::NodeUpdateStatus { event, .. } => event.is_some(),
-        Command::ServicesUpdate(update) => update.put.iter().any(|spec| grows(spec, None)),
-        Command::ServicesRegister { update, details } => {
-            update.put.iter().any(|spec| grows(spec, details.get(&*spec.name.id)))
-        }
-        _ => false,
-    }
-}
-
-/// Whether a command adds to a node or an instance, which an agent may do without a token.
-pub(in crate::server) fn is_of_agent(command: &Command) -> bool {
+/// Describes a write of `bytes` that is refused from `level`, if it may enlarge the state. A write that only keeps a known
+/// node or instance alive goes on however full the state is.
+pub(in crate::server) fn growth_of(command: &Command, level: Shortage, bytes: usize, state: &State) -> Option<Growth> {
     /// Weight of the metadata with which an operator explains a drain, in bytes.
     const REMARK_BYTES: usize = 1024;
-    match command {
-        Command::NodeRegister { .. }
-        | Command::NodeUpdateStatus { event: Some(_), .. }
-        | Command::NodeEmitEvents { .. }
-        | Command::ServicesUpdate(_)
-        | Command::ServicesRegister { .. } => true,
-        Command::NodeUpdateDrain { meta, .. } => meta.weight() > REMARK_BYTES,
-        _ => false,
-    }
+    let is_favoured = level != Shortage::Reserve;
+    let grows = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
+        state.instance(&spec.name).is_some_and(|stored| stored.is_smaller_than(spec, details))
+    };
+    let (is_of_agent, enlarges_known) = match command {
+        Command::NodeRegister { node } => (true, is_favoured && state.would_enlarge_node(&node.0)),
+        Command::NodeUpdateStatus { event: Some(_), .. } | Command::NodeEmitEvents { .. } => (true, true),
+        Command::NodeUpdateDrain { meta, .. } if meta.weight() > REMARK_BYTES => (true, true),
+        Command::ServicesUpdate(update) => (true, update.put.iter().any(|spec| grows(spec, None))),
+        Command::ServicesRegister { update, details } => {
+            (true, update.put.iter().any(|spec| grows(spec, details.get(&*spec.name.id))))
+        }
+        _ => (false, false),
+    };
+    (!is_favoured || enlarges_known).then_some(Growth { bytes, is_favoured, is_of_agent })
 }
 
 /// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the

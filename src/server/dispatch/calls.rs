@@ -27,7 +27,7 @@ use crate::server::calls::reply;
 use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::context::{Next, context, space};
+use crate::server::context::{Next, context};
 use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
 use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;

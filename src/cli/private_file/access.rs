@@ -185,6 +185,9 @@ mod tests {
         };
         assert_eq!(written(Some(54_321), Some(54_322)), (54_321, 54_322, 0o640));
         assert_eq!(written(None, None), (54_321, 54_322, 0o640));
+        // The former group's right to write does not pass to another.
+        set_mode(&file, 0o660);
+        assert_eq!([54_322, 54_323, 54_322].map(|group| written(None, Some(group)).2), [0o660, 0o640, 0o640]);
         set_mode(folder.path(), 0o1777);
         assert_eq!(written(None, None), (0, 0, 0o600));
         set_mode(folder.path(), 0o755);

@@ -189,7 +189,7 @@ pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx
         return Err(coded(400, "the lifetime of certificates must be between 5 seconds and 366 days"));
     }
     let replaced = signing_authority(state, ctx)?;
-    let new = new_authority(Some(&replaced), lifetime, ctx.wall.unix_seconds(), secret_bits(ctx, 0))?;
+    let new = new_authority(Some(&replaced), lifetime, ctx.wall.unix_seconds(), 0, secret_bits(ctx, 0))?;
     propose(Command::AuthorityReplace(new))
 }
 

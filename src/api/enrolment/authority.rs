@@ -9,7 +9,7 @@ use rcgen::string::Ia5String;
 use rcgen::{BasicConstraints, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType};
 
 use crate::base::host::Host;
-use crate::state::enrolment::{Authorities, common_name};
+use crate::state::enrolment::{Authorities, Authority, common_name};
 use crate::wire::certificate::{Validity, key_pair, new_key, template};
 use crate::wire::enrolment::IssuedCertificate;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, NewAuthority};
@@ -87,6 +87,7 @@ impl<'a> SigningAuthority<'a> {
 }
 
 /// Makes a CA with a new key. The CA that it replaces signs it too, so that machines can follow from one to the other.
+/// Whatever the clock says, it expires after that one and after `outlasts`, since a rebuild orders CAs by their expiry.
 ///
 /// # Errors
 /// The system's random number generator, or signing, has failed.
@@ -94,10 +95,12 @@ pub(crate) fn new_authority(
     replaced: Option<&SigningAuthority<'_>>,
     lifetime_secs: i64,
     now: i64,
+    outlasts: i64,
     random: u128,
 ) -> Result<NewAuthority, String> {
     let key = new_key()?;
-    let validity = Validity { begins: now - BACKDATING_MAX, ends: now + AUTHORITY_LIFETIME };
+    let after = replaced.and_then(|old| old.authorities.all.first()).map_or(0, Authority::expiry).max(outlasts);
+    let validity = Validity { begins: now - BACKDATING_MAX, ends: (now + AUTHORITY_LIFETIME).max(after + 1) };
     let (pair, mut params) = (key_pair(&key)?, template("holdfast cluster CA", random, validity));
     // Verifiers look for an issuer by its name, so no two CAs may have the same.
     params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{random:032x}"));

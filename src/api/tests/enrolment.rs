@@ -19,7 +19,7 @@ fn cluster() -> World {
     let info =
         ServerInfo { is_enrolled: true, acl_enabled: true, verify_tls_names: true, ..(*world.ctx.server).clone() };
     world.ctx.server = Arc::new(info);
-    world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 1).unwrap()));
+    world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 0, 1).unwrap()));
     for role in [EnrolledRole::Agent, EnrolledRole::Server] {
         let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default").unwrap();
         let (digest, is_reusable) = (join_token::digest_of(role.word()), role == EnrolledRole::Agent);

@@ -52,7 +52,10 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let profile_file = profile::file_for(&machine, args.machine.dir.as_deref())?;
     machine.make_directories()?;
     machine.clear_data(&plan, args.machine.reset)?;
-    backup.iter_mut().try_for_each(|backup| keep_revocations(backup, &machine))?;
+    match &mut backup {
+        Some(backup) => keep_revocations(backup, &machine)?,
+        None => machine.set_backups_aside()?,
+    }
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;
     let hosts = server_hosts(plan.advertised.each_ref(), &plan.name);

@@ -85,6 +85,10 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     if is_server && (is_new || args.machine.reset) {
         quorum::check_joined(&machine, &held, &plan)?;
         machine.clear_data(&plan, args.machine.reset)?;
+        // An edited configuration may name a directory that the cluster's other servers use too.
+        if is_new && !former.as_ref().map_or(machine.is_edited, |former| share_a_ca(former, &held)) {
+            machine.set_backups_aside()?;
+        }
     } else if is_new {
         machine.stop()?;
         server.retire_if_unused()?;
@@ -124,6 +128,11 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
         log_line(TWO_SERVERS);
     }
     print(context, out, (&machine, &plan), is_server, command.as_deref())
+}
+
+fn share_a_ca(one: &Credentials, other: &Credentials) -> bool {
+    let [one, other] = [one, other].map(|held| pem::authorities(held.authorities.as_bytes()).unwrap_or_default());
+    one.iter().any(|ca| other.contains(ca))
 }
 
 /// Reads a token that is given as such, or as a file.

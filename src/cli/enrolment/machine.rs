@@ -3,6 +3,8 @@
 //! All files but the configuration are handled as the service's user. No file of an operator's is ever overwritten:
 //! data is set aside, and an edited configuration stays.
 
+mod set_aside;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -19,12 +21,12 @@ use crate::config::{Config, Overrides};
 use crate::console::log_line;
 use crate::edge::daemon::host_name;
 use crate::edge::daemon::recover::holds_data;
-use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, Credentials, KEY, RECORD, TOKEN, read_text, write_text};
+use crate::edge::enrolment::store::{Credentials, KEY, RECORD, TOKEN, read_text, write_text};
 use crate::edge::net::own_address::Advertised;
 use crate::edge::storage::cluster_file;
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
 use crate::edge::sys::as_user::as_user;
-use crate::edge::sys::{clock, service_user};
+use crate::edge::sys::service_user;
 
 use super::config_file::{Common, is_replaceable};
 use super::unit::Unit;
@@ -34,8 +36,6 @@ const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
 /// A file among the enrolment's, which exists while the data directory is being replaced and holds nothing of value.
 /// While the data is being set aside, it has the name of the folder.
 const UNFINISHED: &str = "unfinished";
-/// The start of the name of a folder with data that was set aside.
-const SET_ASIDE: &str = "set-aside-";
 const RPC_PORT: u16 = 4647;
 
 /// A server or an agent, whether it is set up or not.
@@ -50,7 +50,7 @@ pub(super) struct Machine {
     /// The configuration, if it is that of an enrolled process.
     config: Option<Config>,
     /// Whether an operator has written in the configuration.
-    is_edited: bool,
+    pub(super) is_edited: bool,
     /// The service's user and group, if they are not the caller's.
     user: Option<(u32, u32)>,
     unit: Option<Unit>,
@@ -95,7 +95,8 @@ impl Machine {
             if is_server { ("holdfast", "holdfastd.service") } else { ("holdfast-relay", "holdfast-relay.service") };
         let user = dir.is_none().then(|| service_user::by_name(user)).flatten();
         let unit = user.as_ref().and_then(|_| Unit::find(unit, &config_file));
-        let (user, is_edited) = (user.and_then(|user| Some((user.uid, *user.gids.first()?))), !is_replaceable(&text));
+        let user = user.and_then(|user| Some((user.uid, *user.gids.first()?)));
+        let is_edited = !is_replaceable(&text) || config_file.is_symlink();
         Ok(Machine { is_server, dir, config_file, data_dir, enrolment_dir, config, is_edited, user, unit })
     }
 
@@ -121,13 +122,6 @@ impl Machine {
         self.as_user(|| cluster_file::read(&self.data_dir)).is_ok_and(|file| !file.cluster_id.is_empty())
     }
 
-    /// Whether an earlier run was interrupted while it replaced the data directory, and no server can have run since.
-    fn is_unfinished(&self) -> bool {
-        self.is_configured()
-            && self.enrolment_dir.join(UNFINISHED).exists()
-            && !self.enrolment_dir.join(RECORD).exists()
-    }
-
     /// Chooses the name and the addresses: those of the flags, else those of the configuration, else the defaults.
     pub(super) fn plan(&self, args: &MachineArgs, region: &str) -> Result<Plan, Failure> {
         let file = shell_path(&self.config_file);
@@ -139,9 +133,13 @@ impl Machine {
             )));
         }
         let old = self.config.as_ref();
-        if let Some(Unit { name, .. }) = self.unit.filter(|unit| unit.is_edited && old.is_none()) {
+        if let Some(Unit { name, .. }) = self.unit.filter(|unit| unit.is_masked) {
+            return Err(Failure::Other(format!("{name} is masked; run \"systemctl unmask {name}\" first")));
+        }
+        let is_repeated = || old.is_some() && !args.reset && (!self.is_server || self.has_cluster());
+        if let Some(Unit { name, .. }) = self.unit.filter(|unit| unit.is_edited && !is_repeated()) {
             return Err(Failure::Other(format!(
-                "the ExecStart of {name} has been edited, so it may not run with {file}; undo that, or use --dir"
+                "{name} has an edited ExecStart or mount, so its files may be elsewhere; undo that, or use --dir"
             )));
         }
         let name = args.name.clone().or(old.map(|old| old.name.clone())).unwrap_or_else(host_name);
@@ -160,13 +158,13 @@ impl Machine {
         };
         let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {
             (None, Some(old)) => {
-                let listen =
-                    [old.listen_rpc, old.listen_http].into_iter().chain(old.listen_consul).chain(old.listen_dns);
                 let advertised = [&old.advertise_rpc, &old.advertise_http].map(|one| one.clone().unwrap_or_default());
-                Plan { name, advertised, listen: listen.collect() }
+                Plan { name, advertised, listen: listen_addresses(old).collect() }
             }
             (given, _) if self.is_server => server_plan(name, given)?,
-            (given, _) => Plan { name, advertised: Default::default(), listen: agent_ports(given) },
+            (given, _) => {
+                Plan { name, advertised: Default::default(), listen: agent_ports(given, &self.server_ports()?) }
+            }
         };
         let differs = |old: &Config| {
             let is_moved = self.is_server && old.advertise_rpc.as_deref().unwrap_or_default() != plan.advertised[0];
@@ -255,98 +253,18 @@ impl Machine {
     /// Writes the configuration, unless it has been edited. Returns whether it has changed.
     pub(super) fn write_config(&self, plan: &Plan, region: &str, servers: &[String]) -> Result<bool, Failure> {
         let (path, text) = (&self.config_file, self.config_text(plan, region, servers));
-        let is_written = read_text(path).map_err(Failure::Other)?.as_ref() == Some(&text);
-        if !self.is_edited && !is_written {
-            write_text(path, &text).map_err(Failure::Other)?;
+        if self.is_edited || read_text(path).map_err(Failure::Other)?.as_ref() == Some(&text) {
+            return Ok(false);
         }
-        if !self.is_edited {
-            let shared = chown(path, None, self.user.map(|(_, gid)| gid));
-            let shared = shared.and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o640)));
-            shared.map_err(|error| Failure::Other(unusable("writing", path, &error)))?;
-        }
-        Ok(!self.is_edited && !is_written)
-    }
-
-    /// Stops the server and empties its data directory, by setting the contents and the enrolment aside.
-    ///
-    /// Unless `is_reset`, refuses a directory that has data, and starts the server again.
-    pub(super) fn clear_data(&self, plan: &Plan, is_reset: bool) -> Result<(), Failure> {
-        let (data_dir, was_running) = (shell_path(&self.data_dir), self.stop()?);
-        if service_user::is_in_use(&self.data_dir) {
-            return Err(Failure::Other(format!("a server is running on {data_dir}; stop it first")));
-        }
-        // Opening a directory that is partly moved would add files to it.
-        let has_data = self.begun_folder()?.is_some() || self.as_user(|| holds_data(&self.data_dir)).unwrap_or(true);
-        let is_busy = |address: &&SocketAddr| TcpListener::bind(address).is_err();
-        let refusal = match plan.listen.iter().find(is_busy) {
-            _ if has_data && !is_reset && !self.is_unfinished() => {
-                format!("{data_dir} has a server's data, which is never overwritten; --reset sets it aside")
-            }
-            Some(busy) => format!(
-                "this server cannot listen on {busy}; stop the program that does, or choose another port with --advertise"
-            ),
-            None => return self.set_aside(has_data),
-        };
-        if was_running {
-            self.start()?;
-        }
-        Err(Failure::Other(refusal))
-    }
-
-    /// Returns the name of the folder into which an interrupted run was moving the data.
-    fn begun_folder(&self) -> Result<Option<String>, Failure> {
-        let name = self.as_user(|| read_text(&self.enrolment_dir.join(UNFINISHED)))?;
-        Ok(name.filter(|name| name.starts_with(SET_ASIDE) && !name.contains('/')))
-    }
-
-    fn set_aside(&self, is_worth_telling: bool) -> Result<(), Failure> {
-        let marker = self.enrolment_dir.join(UNFINISHED);
-        // An interrupted move goes on into the same folder, since its parts are of no use apart.
-        let name = self
-            .begun_folder()?
-            .unwrap_or_else(|| format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id()));
-        let aside = self.data_dir.join(&name);
-        self.as_user(|| {
-            let failed = |path: &Path, error| unusable("setting aside", path, &error);
-            write_text(&marker, &name)?;
-            let stays = |name: &str| name.starts_with(SET_ASIDE) || ["lost+found", "backups"].contains(&name);
-            let entries = fs::read_dir(&self.data_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let mut entries = entries.map_err(|error| failed(&self.data_dir, error))?;
-            entries.retain(|entry| {
-                !stays(&entry.file_name().to_string_lossy()) && !self.enrolment_dir.starts_with(entry.path())
-            });
-            let record = self.enrolment_dir.join(RECORD);
-            if entries.is_empty() && !record.exists() {
-                return Ok(());
-            }
-            make_private_folder(&aside).map_err(|error| failed(&aside, error))?;
-            for entry in entries {
-                // A server that started after an interruption may have made the file anew.
-                let new = aside.join(entry.file_name());
-                let new = if new.exists() { new.with_extension(format!("later-{}", std::process::id())) } else { new };
-                fs::rename(entry.path(), new).map_err(|error| failed(&entry.path(), error))?;
-            }
-            for name in [KEY, CERTIFICATE, AUTHORITIES, RECORD] {
-                read_text(&self.enrolment_dir.join(name))?
-                    .map_or(Ok(()), |text| write_text(&aside.join(name), &text))?;
-            }
-            sync_folder(&self.data_dir)
-        })?;
-        self.as_user(|| write_text(&marker, ""))?;
-        if is_worth_telling {
-            log_line(&format!("the former data is in {}; delete it once it is not needed", shell_path(&aside)));
-        }
-        Ok(())
-    }
-
-    /// Returns the folders with data that was set aside.
-    pub(super) fn set_aside_folders(&self) -> Result<Vec<PathBuf>, Failure> {
-        self.as_user(|| {
-            let entries = fs::read_dir(&self.data_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let entries = entries.map_err(|error| unusable("reading", &self.data_dir, &error))?;
-            let is_aside = |entry: &&fs::DirEntry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE);
-            Ok(entries.iter().filter(is_aside).map(fs::DirEntry::path).collect())
-        })
+        // No operator keeps a draft under this name. The file gets its own name only once the service can read it.
+        let part = path.with_file_name(".holdfast.part");
+        write_text(&part, &text).map_err(Failure::Other)?;
+        let shared = chown(&part, None, self.user.map(|(_, gid)| gid));
+        let shared = shared.and_then(|()| fs::set_permissions(&part, fs::Permissions::from_mode(0o640)));
+        shared
+            .and_then(|()| fs::rename(&part, path))
+            .map_err(|error| Failure::Other(unusable("writing", path, &error)))?;
+        path.parent().map_or(Ok(()), sync_folder).map(|()| true).map_err(Failure::Other)
     }
 
     /// Removes the enrolment's record, so that the process cannot start before [`Machine::install`].
@@ -377,16 +295,41 @@ impl Machine {
         self.unit.map_or(Ok(false), Unit::stop)
     }
 
+    /// Whether the package's server is as it was installed, apart from its data.
+    fn is_untouched(&self) -> bool {
+        !self.is_edited && self.config.is_none() && self.unit.is_none_or(|it| !it.is_edited && it.sockets().is_empty())
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self.as_user(|| holds_data(&self.data_dir)), Ok(false))
+    }
+
     /// Stops the package's server for good, if it is untouched and empty.
     pub(super) fn retire_if_unused(&self) -> Result<(), Failure> {
-        let is_untouched = |unit: &Unit| !unit.is_edited && !self.is_edited && self.config.is_none();
-        let Some(unit) = self.unit.filter(is_untouched) else { return Ok(()) };
+        let Some(unit) = self.unit.filter(|unit| !unit.is_masked && self.is_untouched()) else { return Ok(()) };
         let was_running = unit.stop()?;
-        match self.as_user(|| holds_data(&self.data_dir)) {
-            Ok(false) => unit.disable(),
-            _ if was_running => unit.start(),
-            _ => Ok(()),
+        if self.is_empty() { unit.disable() } else { self.resume(was_running) }
+    }
+
+    /// Starts a server again that was stopped to look at its data.
+    fn resume(&self, was_running: bool) -> Result<(), Failure> {
+        let Some(unit) = self.unit.filter(|_| was_running) else { return Ok(()) };
+        unit.start().inspect(|()| log_line(&format!("{} was restarted to look at its data, and runs on", unit.name)))
+    }
+
+    /// Returns the ports of the package's server, which it keeps while it is stopped, unless it is unused and disabled.
+    fn server_ports(&self) -> Result<Vec<u16>, Failure> {
+        let usual = vec![RPC_PORT, RPC_PORT - 1];
+        if self.dir.is_some() {
+            return Ok(if has_enrolled_server() { usual } else { Vec::new() });
         }
+        let server = Machine::find(true, None)?;
+        if server.is_untouched() && !server.unit.is_some_and(Unit::is_enabled) && server.is_empty() {
+            return Ok(Vec::new());
+        }
+        let config = config_source(&server.config_file, &[]).read().ok();
+        let config = config.filter(|_| !server.unit.is_some_and(|unit| unit.is_edited));
+        Ok(config.map_or(usual, |config| listen_addresses(&config).map(|address| address.port()).collect()))
     }
 
     /// Starts the unit, now and at every boot. Without one, returns the command that starts the process.
@@ -423,6 +366,10 @@ pub(super) fn remove(path: &Path) -> Result<(), String> {
         Err(error) => Err(unusable("removing", path, &error)),
         Ok(()) => path.parent().map_or(Ok(()), sync_folder),
     }
+}
+
+fn listen_addresses(config: &Config) -> impl Iterator<Item = SocketAddr> {
+    [config.listen_rpc, config.listen_http].into_iter().chain(config.listen_consul).chain(config.listen_dns)
 }
 
 fn loopback_of(host: &Host) -> Option<IpAddr> {
@@ -462,20 +409,18 @@ fn server_plan(name: String, given: Option<(Host, Option<u16>)>) -> Result<Plan,
 }
 
 /// Returns an agent's addresses for RPC, HTTP, Consul and DNS. Without a given port, each is the first of the usual one
-/// and those 1000, 2000 and so on above it that is free.
-fn agent_ports(given: Option<(Host, Option<u16>)>) -> Vec<SocketAddr> {
+/// and those 1000, 2000 and so on above it that is free and not `reserved`.
+fn agent_ports(given: Option<(Host, Option<u16>)>, reserved: &[u16]) -> Vec<SocketAddr> {
     let (host, port) = given.unzip();
     let ip = host.as_ref().and_then(loopback_of);
     if host.is_some() && ip.is_none() {
         log_line("warning: an agent listens only on loopback, so the host of --advertise is ignored");
     }
     let (ip, rpc) = (ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port.flatten().unwrap_or(RPC_PORT));
-    // A server of this machine keeps its ports while it is stopped.
-    let has_server = has_enrolled_server();
-    let free = |(usual, is_servers): (u16, bool)| {
-        let steps = (u16::from(is_servers && has_server)..10).filter(|_| port.flatten().is_none());
-        let mut candidates = steps.map(|step| SocketAddr::new(ip, usual + 1000 * step));
+    let free = |usual: u16| {
+        let ports = (0..10).filter(|_| port.flatten().is_none()).map(|step| usual + 1000 * step);
+        let mut candidates = ports.filter(|port| !reserved.contains(port)).map(|port| SocketAddr::new(ip, port));
         candidates.find(|address| TcpListener::bind(address).is_ok()).unwrap_or(SocketAddr::new(ip, usual))
     };
-    [(rpc, true), (rpc - 1, true), (rpc + 3, false), (rpc + 6, false)].map(free).to_vec()
+    [rpc, rpc - 1, rpc + 3, rpc + 6].map(free).to_vec()
 }

@@ -92,20 +92,20 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
     for row in backup.revoked.values() {
         log_line(&format!("{} {} stays revoked", row.role.word(), output::clean(&row.name)));
     }
-    if backup.is_ca_retired {
+    if backup.is_ca_retired() {
         log_line(
             "the cluster had retired the snapshot's CA, so it gets a new one: every machine needs \"holdfast join \
              --reset\" with a new token, and every profile must be replaced",
         );
-    } else if backup.are_replaced_cas_retired {
+    } else if backup.has_retired_ca() {
         log_line("the cluster had dropped an earlier CA of the snapshot, so only holders of its newest one can return");
     }
-    if backup.is_ca_retired || backup.has_revoked_server {
+    if backup.is_ca_retired() || backup.has_revoked_server {
         log_line(SERVER_KNEW);
     }
     let stays = |id: &String| !backup.revoked.contains_key(id) && !backup.outdated.contains(id);
     let admitted = backup.state.enrolments().filter(|row| row.revoked_at.is_none() && stays(&row.id)).count();
-    if admitted > 0 && !backup.is_ca_retired {
+    if admitted > 0 && !backup.is_ca_retired() {
         let time = format_rfc3339(backup.state.date_unix_nanos() / 1_000_000_000, 0);
         log_line(&format!(
             "{admitted} enrolments and the ACL tokens are valid as they were at {time}: look in \"holdfast enrolment \

@@ -9,15 +9,30 @@ use crate::cli::Failure;
 #[derive(Clone, Copy)]
 pub(super) struct Unit {
     pub(super) name: &'static str,
-    /// Whether it runs another command than the package's, which may use another configuration or data directory.
+    /// Whether it may use another configuration or data directory than the package's.
     pub(super) is_edited: bool,
+    /// Whether it is masked, so that nothing can start it.
+    pub(super) is_masked: bool,
 }
 
 impl Unit {
     /// Returns the unit, if systemd runs and has it. The package's command reads `config_file`.
     pub(super) fn find(name: &'static str, config_file: &Path) -> Option<Unit> {
         let text = Path::new("/run/systemd/system").exists().then(|| systemctl(&["cat", name]).ok())??;
-        Some(Unit { name, is_edited: !runs_packaged_command(&text, config_file) })
+        let is_masked = systemctl(&["show", "--property=LoadState", name]).is_ok_and(|state| state.contains("=masked"));
+        Some(Unit { name, is_edited: !is_masked && !uses_packaged_files(&text, config_file), is_masked })
+    }
+
+    /// Whether the unit starts at boot.
+    pub(super) fn is_enabled(self) -> bool {
+        systemctl(&["is-enabled", self.name]).is_ok()
+    }
+
+    /// Returns the socket units that start this one, now or after a boot.
+    pub(super) fn sockets(self) -> Vec<String> {
+        let stem = self.name.trim_end_matches(".service");
+        let is_on = |name: &String| ["is-active", "is-enabled"].iter().any(|verb| systemctl(&[verb, name]).is_ok());
+        ["", "-http", "-consul"].into_iter().map(|port| format!("{stem}{port}.socket")).filter(is_on).collect()
     }
 
     /// Stops the unit. Returns whether it was running.
@@ -42,11 +57,19 @@ impl Unit {
     }
 }
 
-/// Whether the last `ExecStart` of a unit's file and its drop-ins is the package's.
-fn runs_packaged_command(text: &str, config_file: &Path) -> bool {
-    let mut settings = text.lines().filter_map(|line| line.split_once('='));
-    let command = settings.rfind(|(key, _)| key.trim() == "ExecStart").map_or("", |(_, command)| command);
+/// Whether a unit's file and its drop-ins run the package's command, and mount nothing in place of its files.
+fn uses_packaged_files(text: &str, config_file: &Path) -> bool {
+    let settings = || text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.trim(), value));
+    let moves_files = |(key, value): (&str, &str)| match key {
+        "RootDirectory" | "RootImage" => true,
+        "BindPaths" | "BindReadOnlyPaths" | "MountImages" => {
+            value.contains(":/var/lib") || value.contains(":/etc/holdfast")
+        }
+        _ => false,
+    };
+    let command = settings().rfind(|(key, _)| *key == "ExecStart").map_or("", |(_, command)| command);
     command.split_whitespace().eq(["/usr/sbin/holdfastd", "-c", &config_file.to_string_lossy()])
+        && !settings().any(moves_files)
 }
 
 /// Runs `systemctl`, whose jobs have the time limits of their units. Returns its output.
@@ -65,13 +88,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_drop_in_with_another_command_counts_as_an_edit() {
+    fn only_a_drop_in_with_other_files_counts_as_an_edit() {
         for (unit, file) in [
             (include_str!("../../../packaging/holdfastd.service"), "/etc/holdfast/holdfastd.toml"),
             (include_str!("../../../packaging/holdfast-relay.service"), "/etc/holdfast/relay.toml"),
         ] {
-            let with = |drop_in: &str| runs_packaged_command(&format!("{unit}\n[Service]\n{drop_in}"), Path::new(file));
+            let with = |drop_in: &str| uses_packaged_files(&format!("{unit}\n[Service]\n{drop_in}"), Path::new(file));
             assert!(with("") && with("MemoryMax=1G\nExecStartPre=/bin/true\n#ExecStart=/bin/true\n"));
+            assert!(with("BindPaths=/var/log/holdfast-relay:/var/log/holdfast\n"));
+            assert!(!with("BindPaths=/srv/holdfast:/var/lib/holdfast\n") && !with("RootDirectory=/srv\n"));
             assert!(!with("ExecStart=\n  ExecStart = /usr/sbin/holdfastd -c /srv/own.toml\n"));
             assert!(!with(&format!("ExecStart=\nExecStart=/usr/sbin/holdfastd -c {file} \\\n  --data-dir /srv\n")));
         }

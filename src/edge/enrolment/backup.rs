@@ -21,10 +21,8 @@ pub(crate) struct Backup {
     pub(crate) revoked: BTreeMap<String, Enrolment>,
     /// Like `revoked`, for those that a newer enrolment of their server has replaced.
     pub(crate) outdated: BTreeSet<String>,
-    /// Whether the cluster has stopped trusting the snapshot's CA, which ends all enrolments.
-    pub(crate) is_ca_retired: bool,
-    /// Whether it has stopped trusting those that the snapshot's CA had replaced.
-    pub(crate) are_replaced_cas_retired: bool,
+    /// As [`State::cas_retired_before`], for the snapshot and all former data.
+    pub(super) cas_retired_before: i64,
     /// Whether a server has been revoked since the snapshot, which may not even have it.
     pub(crate) has_revoked_server: bool,
 }
@@ -50,16 +48,22 @@ impl Backup {
         }
         let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
         let (revoked, outdated) = Default::default();
-        Ok(Backup {
-            state,
-            servers,
-            keys,
-            revoked,
-            outdated,
-            is_ca_retired: false,
-            are_replaced_cas_retired: false,
-            has_revoked_server: false,
-        })
+        let cas_retired_before = state.cas_retired_before();
+        Ok(Backup { state, servers, keys, revoked, outdated, cas_retired_before, has_revoked_server: false })
+    }
+
+    /// Whether the cluster has stopped trusting the snapshot's CA, which ends all enrolments.
+    pub(crate) fn is_ca_retired(&self) -> bool {
+        self.is_retired(self.state.authorities().and_then(|saved| saved.all.first()))
+    }
+
+    /// Whether the cluster has stopped trusting one of the CAs that the snapshot trusts.
+    pub(crate) fn has_retired_ca(&self) -> bool {
+        self.is_retired(self.state.authorities().and_then(|saved| saved.all.last()))
+    }
+
+    fn is_retired(&self, ca: Option<&Authority>) -> bool {
+        ca.is_some_and(|ca| ca.expiry() < self.cas_retired_before)
     }
 
     /// Returns the region of the snapshot's cluster, if `init` has made it.
@@ -99,16 +103,6 @@ impl Backup {
                 None => {}
             }
         }
-        let Some((saved, later)) = self.state.authorities().zip(former.authorities()) else { return };
-        // A cluster that was rebuilt from an older snapshot, with another CA, has never known this one.
-        let is_older_fork =
-            rebuild.is_some_and(|it| it.restored_generation < saved.generation && it.restored_key != saved.key);
-        let is_kept = |ca: &Authority| later.all.iter().any(|one| one.certificate == ca.certificate);
-        // A retirement leaves none of the earlier CAs.
-        let has_none = !saved.all.iter().any(is_kept);
-        let is_later = later.generation > saved.generation;
-        self.is_ca_retired |= is_later && has_none && !is_older_fork;
-        self.are_replaced_cas_retired |=
-            is_later && (has_none || !is_older_fork) && !saved.all.iter().skip(1).all(is_kept);
+        self.cas_retired_before = self.cas_retired_before.max(former.cas_retired_before());
     }
 }

@@ -26,7 +26,7 @@ use crate::state::{ApplyResult, State};
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
 use crate::wire::certificate::{inspect_first, new_key};
-use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Renewal};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use crate::wire::entry::{Command, Entry};
 use crate::wire::join_token::JoinToken;
 
@@ -112,19 +112,18 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
-    let (mut state, mut are_replaced_cas_retired) = (State::new(), false);
+    let (mut state, mut has_retired_ca) = (State::new(), false);
     let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
     if let Some(backup) = founding.backup.take() {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
         let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
-        if let Some(saved) = backup.state.authorities() {
-            (origin.restored_key, origin.restored_generation) = (saved.key.clone(), saved.generation);
-        }
+        origin.restored_generation = backup.state.authorities().map_or(0, |saved| saved.generation);
+        origin.cas_retired_before = backup.cas_retired_before;
+        (origin.is_ca_retired, has_retired_ca) = (backup.is_ca_retired(), backup.has_retired_ca());
         origin.revoked = backup.revoked.into_keys().chain(backup.outdated).collect();
-        (origin.is_ca_retired, are_replaced_cas_retired) = (backup.is_ca_retired, backup.are_replaced_cas_retired);
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
     }
-    let is_ca_retired = origin.is_ca_retired;
+    let Origin { is_ca_retired, cas_retired_before, .. } = origin;
     let revoked =
         if is_ca_retired { state.enrolments().map(|row| row.id.clone()).collect() } else { origin.revoked.clone() };
     state.set_origin(origin);
@@ -137,15 +136,18 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         let (key_id, public_key) = (signer.key_id().to_owned(), signer.public_key().to_vec());
         new.apply(Command::SigningKeyAdd { key_id, public_key, create_time: now.unix_nanos() })?;
     }
-    if are_replaced_cas_retired {
+    if has_retired_ca {
         new.apply(Command::AuthoritiesRetire)?;
     }
     let kept = new.state.authorities().map(|present| present.lifetime_secs);
     let lifetime = founding.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
     if kept != Some(lifetime) || is_ca_retired {
-        let replaced = kept.map(|_| signing_authority(&new.state, &keyring)).transpose()?;
-        let authority = new_authority(replaced.as_ref(), lifetime, now.unix_seconds(), entropy::number()?)?;
-        new.apply(Command::AuthorityReplace(authority))?;
+        // A retired CA does not sign its successor, which then says nothing about the CAs of newer snapshots.
+        let replaced = kept.filter(|_| !is_ca_retired).map(|_| signing_authority(&new.state, &keyring)).transpose()?;
+        let (time, random) = (now.unix_seconds(), entropy::number()?);
+        let authority = new_authority(replaced.as_ref(), lifetime, time, cas_retired_before, random)?;
+        let replaces = new.state.authorities().map_or(0, |present| present.generation);
+        new.apply(Command::AuthorityReplace(NewAuthority { replaces, ..authority }))?;
     }
     if is_ca_retired {
         new.apply(Command::AuthoritiesRetire)?;

@@ -17,6 +17,7 @@ use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::AclPolicy;
+use crate::wire::certificate::inspect_first;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use crate::wire_structs;
 
@@ -54,6 +55,13 @@ wire_structs! {
         lifetime_secs: i64 = "l",
         /// Index of the last change, which tells machines that their certificates are outdated.
         generation: u64 = "g",
+    }
+}
+
+impl Authority {
+    /// Returns the end of the CA's validity in seconds since the Unix epoch, or 0 if its certificate cannot be read.
+    pub(crate) fn expiry(&self) -> i64 {
+        inspect_first(&self.certificate).map_or(0, |(_, validity)| validity.ends)
     }
 }
 

@@ -102,12 +102,19 @@ pub struct Fleet {
     _home: TempDir,
 }
 
+impl Default for Fleet {
+    /// An operator who has no profile yet.
+    fn default() -> Fleet {
+        let home = tempfile::tempdir().unwrap();
+        let profile = home.path().join("holdfast/profile.json");
+        Fleet { profile, server_tokens: Vec::new(), agent_token: String::new(), _home: home }
+    }
+}
+
 impl Fleet {
     /// Creates a cluster, and starts its server.
     pub fn init(options: &[&str]) -> (Fleet, Machine) {
-        let (home, mut first) = (tempfile::tempdir().unwrap(), Machine::new("hf1"));
-        let profile = home.path().join("holdfast/profile.json");
-        let mut fleet = Fleet { profile, server_tokens: Vec::new(), agent_token: String::new(), _home: home };
+        let (mut fleet, mut first) = (Fleet::default(), Machine::new("hf1"));
         let made = first.holdfast(&fleet, &[&["init"], options].concat()).json();
         fleet.server_tokens = serde_json::from_value(made["server_tokens"].clone()).unwrap();
         fleet.agent_token = made["agent_token"].as_str().unwrap().to_owned();

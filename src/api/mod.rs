@@ -352,6 +352,18 @@ impl ServerEntry {
 /// Numbers of callers that wait for locks, by namespace and path.
 pub type WaitersByLock = BTreeMap<(Arc<str>, Arc<str>), u64>;
 
+/// The instances of services that a shortage refuses. Each scope includes the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RefusalScope {
+    /// Those that are not stored yet.
+    New,
+    /// Those that would take more memory.
+    Larger,
+    /// Those that would change, unless they only become unlisted.
+    Changed,
+}
+
 /// A handler's read-only context beside the state. Except for the per-request fields, it is the same for all requests
 /// in one turn of the event loop.
 #[derive(Clone, Debug)]
@@ -411,8 +423,8 @@ pub struct Ctx {
     pub node_heard: Option<Duration>,
     /// The reason why the state may not grow, if any. The server sets it for Holdfast.ServicePublish.
     pub growth_refusal: Option<Arc<str>>,
-    /// The reason why even the stored instances may not grow, if any. The server sets it together with `growth_refusal`.
-    pub enlargement_refusal: Option<Arc<str>>,
+    /// The instances to which `growth_refusal` applies.
+    pub refusal_scope: RefusalScope,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
@@ -455,7 +467,7 @@ impl Ctx {
             node_conn_established: None,
             node_heard: None,
             growth_refusal: None,
-            enlargement_refusal: None,
+            refusal_scope: RefusalScope::New,
             connections: None,
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,

@@ -12,7 +12,7 @@ use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
 use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
+use crate::api::{Ctx, RefusalScope, Request};
 use crate::base::id::Index;
 use crate::base::service::{
     REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_id, check_meta, check_name, check_tags, parse_address,
@@ -39,7 +39,7 @@ const NO_RESULT: &str = "the check has no result yet";
 const REGISTRANT_DENIED: &str =
     "the token that registered the instance is deleted or expired, or may no longer publish this name";
 /// The reason for a stored instance that may not change. The cause is left out, since its figures vary with each attempt.
-const CHANGE_REFUSED: &str = "the servers cannot store its new tags or metadata; the node agent's log has the cause";
+const CHANGE_REFUSED: &str = "the servers cannot store a change of this instance; the node agent's log has the cause";
 /// The reason for refusing a registration while a member cannot store it.
 pub(super) const UNSUPPORTED: &str = "all servers must run this version first";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
@@ -195,14 +195,18 @@ impl<'a> Difference<'a> {
         details: Option<&InstanceDetails>,
         stored: Option<&Instance>,
     ) -> Result<(), String> {
-        let shortage = match stored {
-            Some(stored) => self.ctx.enlargement_refusal.as_deref().filter(|_| stored.is_smaller_than(spec, details)),
-            None => self.ctx.growth_refusal.as_deref(),
+        let is_in_scope = |stored: &Instance| match self.ctx.refusal_scope {
+            RefusalScope::New => false,
+            RefusalScope::Larger => stored.is_smaller_than(spec, details),
+            RefusalScope::Changed => {
+                details.is_some() || (is_worth_writing(spec, stored) && !stored.is_only_unlisted_by(spec))
+            }
         };
-        if let Some(reason) =
-            shortage.or((details.is_some() && !self.ctx.supports_registrations).then_some(UNSUPPORTED))
-        {
+        if let Some(reason) = self.ctx.growth_refusal.as_deref().filter(|_| stored.is_none_or(is_in_scope)) {
             return Err(reason.to_owned());
+        }
+        if details.is_some() && !self.ctx.supports_registrations {
+            return Err(UNSUPPORTED.to_owned());
         }
         let meta_bytes = details.or_else(|| stored?.details.as_deref()).map_or(0, InstanceDetails::meta_bytes);
         let instances = usize::from(stored.is_none());
@@ -228,7 +232,8 @@ impl<'a> Difference<'a> {
     fn keep_unlisted(&mut self, spec: &InstanceSpec, reason: &str) {
         self.accepted.insert(Arc::clone(&spec.name.id));
         let failure = Some(printable_reason(reason).into());
-        if spec.failure != failure {
+        let keeps_reason = spec.failure.is_some() && self.ctx.refusal_scope == RefusalScope::Changed;
+        if spec.failure != failure && !keeps_reason {
             self.put.push(InstanceSpec { failure, ..spec.clone() });
         }
     }

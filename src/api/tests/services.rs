@@ -3,6 +3,7 @@
 use super::acl_world::*;
 use super::outcome::StreamOutcome;
 use super::*;
+use crate::api::RefusalScope;
 use crate::state::events::{Event, Payload};
 use crate::state::service::Scope;
 use crate::wire::body::namespace::Namespace;
@@ -210,7 +211,7 @@ fn an_instance_that_may_not_grow_is_unlisted_and_the_others_follow_their_checks(
     let mut world = World::with_node().for_services();
     let long = "x".repeat(300);
     world.publish(&[service("api", 1, &["a"]), service("db", 2, &["master"]), service("web", 3, &[])]);
-    (world.ctx.growth_refusal, world.ctx.enlargement_refusal) = (Some("full".into()), Some("overfull".into()));
+    (world.ctx.growth_refusal, world.ctx.refusal_scope) = (Some("overfull".into()), RefusalScope::Larger);
     let changed = [service("api", 1, &[&long]), service("db", 2, &["replica"]), failing("x", service("web", 3, &[]))];
     for is_written in [true, false] {
         let reply = world.publish_with("", &changed);
@@ -218,7 +219,7 @@ fn an_instance_that_may_not_grow_is_unlisted_and_the_others_follow_their_checks(
         assert_eq!((reply.meta.index > 0, world.listed("", &[])), (is_written, vec!["default/db:replica".to_owned()]));
     }
     assert!(world.instances(&[])[0].reason.starts_with("the servers cannot store"));
-    world.ctx.enlargement_refusal = None;
+    world.ctx.refusal_scope = RefusalScope::New;
     world.publish(&changed);
     assert_eq!(world.listed("", &[]), [format!("default/api:{long}"), "default/db:replica".to_owned()]);
 }

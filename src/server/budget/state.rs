@@ -24,6 +24,8 @@ pub(in crate::server) struct StateMemory {
     /// With ACLs, the part that needs no token. It may take two thirds of what the rest leaves, so that strangers who
     /// register nodes leave room for the other writes.
     of_agents: Fill,
+    /// The size of that part when its shortage began. Other data can cause the shortage, by making the share smaller.
+    agent_bytes_before: usize,
     unmeasured_bytes: usize,
 }
 
@@ -37,11 +39,12 @@ struct Fill {
 }
 
 impl Fill {
-    /// Records the size of the data. `cause` describes a shortage, given the size at which it ends.
-    fn measure(&mut self, bytes: usize, most: usize, cause: impl FnOnce(usize) -> String) {
+    /// Records the size of the data, and those above which it is full and overfull. `cause` describes a shortage, given the
+    /// size at which it ends.
+    fn measure(&mut self, bytes: usize, [most, utmost]: [usize; 2], cause: impl FnOnce(usize) -> String) {
         let resumes_at = most - most / 20;
         let allowed = if self.cause.is_some() { resumes_at } else { most };
-        *self = Fill { cause: (bytes > allowed).then(|| cause(resumes_at)), is_overfull: bytes > most + most / 8 };
+        *self = Fill { cause: (bytes > allowed).then(|| cause(resumes_at)), is_overfull: bytes > utmost };
     }
 }
 
@@ -75,18 +78,28 @@ impl StateMemory {
             )
         };
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
-        self.all.measure(bytes, most, |to| cause("the data", bytes, "3/8", to));
+        self.all.measure(bytes, [most, most + most / 8], |to| cause("the data", bytes, "3/8", to));
         let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
         let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
         let own = if own > 0 { own + state.node_count() * NODE_RESERVE_BYTES } else { 0 };
-        self.of_agents.measure(own, share, |to| cause("the data of nodes and services", own, "its share", to));
+        if self.of_agents.cause.is_none() {
+            self.agent_bytes_before = own;
+        }
+        let base = share.max(self.agent_bytes_before);
+        // A few small instances need more than an eighth of their size to get metadata.
+        let utmost = base + (base / 8).max(most / 64);
+        self.of_agents
+            .measure(own, [share, utmost], |to| cause("the data of nodes and services", own, "its share", to));
         self.unmeasured_bytes = 0;
         let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
             (Some(cause), _) => (cause, "; only deletions, lock renewals and heartbeats go on", remedy),
             (None, Some(cause)) => (cause, "; new nodes and instances are refused", AGENTS_REMEDY),
             (None, None) => return None,
         };
-        Some(Condition::degraded(MEMORY, format!("{cause}{}", if ctx.is_leader { effect } else { "" }), remedy))
+        let is_overfull = self.all.is_overfull || self.of_agents.is_overfull;
+        let more = if is_overfull { ", and an instance that grows becomes unhealthy" } else { "" };
+        let cause = if ctx.is_leader { format!("{cause}{effect}{more}") } else { cause.clone() };
+        Some(Condition::degraded(MEMORY, cause, remedy))
     }
 
     /// Returns the error for a write, if it is refused.
@@ -96,9 +109,9 @@ impl StateMemory {
         if is_short || self.unmeasured_bytes >= MEASURE_AFTER_BYTES {
             self.check(state, ctx);
         }
-        let fills = [Some(&self.all), growth.is_of_agent.then_some(&self.of_agents)].into_iter().flatten();
-        let cause = fills.filter(|fill| !growth.is_favoured || fill.is_overfull).find_map(|fill| fill.cause.as_ref());
-        cause.map(|cause| format!("writes are refused: {cause}"))
+        let fills = || [Some(&self.all), growth.is_of_agent.then_some(&self.of_agents)].into_iter().flatten();
+        let cause = fills().find_map(|fill| fill.cause.as_ref())?;
+        (!growth.is_favoured || fills().any(|fill| fill.is_overfull)).then(|| format!("writes are refused: {cause}"))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Refuses the writes for which there is no disk space or memory, or that a member does not support.
 
+use crate::api::RefusalScope;
 use crate::api::outcome::Finish;
 use crate::base::id::CallId;
 use crate::server::Server;
@@ -7,6 +8,7 @@ use crate::server::budget::state::Growth;
 use crate::server::context::{Next, space};
 use crate::state::State;
 use crate::wire::entry::Command;
+use crate::wire::raft::disk::Shortage;
 
 impl Server {
     /// Returns the next step of a call whose write may not be proposed.
@@ -23,7 +25,7 @@ impl Server {
             self.budget.state.refusal(state, &self.ctx, growth)
         });
         let is_publication = matches!(finish, Finish::ServicePublish(_) | Finish::ServicePublishWithToken(..));
-        if shortage.is_some() && is_publication && self.space.takes_renewals() {
+        if shortage.is_some() && is_publication && self.space.refusal_from(Shortage::Exhausted).is_none() {
             // The shortage began after the handler ran. Its next run refuses single instances, and keeps the results of
             // the others' checks.
             return Some(Next::Hold);
@@ -39,7 +41,11 @@ impl Server {
         };
         let of_new = of_memory(bytes, false);
         let of_known = of_new.as_ref().and_then(|_| of_memory(0, true));
-        self.ctx.growth_refusal = self.space.refusal().or(of_new).map(Into::into);
-        self.ctx.enlargement_refusal = of_known.map(Into::into);
+        let (scope, reason) = match (self.space.refusal_from(Shortage::Critical), of_known) {
+            (Some(reason), _) => (RefusalScope::Changed, Some(reason)),
+            (None, Some(reason)) => (RefusalScope::Larger, Some(reason)),
+            (None, None) => (RefusalScope::New, self.space.refusal().or(of_new)),
+        };
+        (self.ctx.refusal_scope, self.ctx.growth_refusal) = (scope, reason.map(Into::into));
     }
 }

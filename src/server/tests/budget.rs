@@ -261,6 +261,36 @@ fn a_shortage_that_begins_while_a_publication_is_handled_does_not_hide_a_failed_
 }
 
 #[test]
+fn a_disk_that_takes_only_deletions_takes_failed_checks_too() {
+    let mut rig = with_settings(Settings { min_free_bytes: 64 << 20, ..roomy() });
+    learn_members(&mut rig);
+    assert!(register(&mut rig, 0, 1).is_ok());
+    assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
+    rig.feed(Input::DiskSpace { free_bytes: 4 << 20, surplus_bytes: 0 });
+    assert_eq!(publish(&mut rig, false, 1), (vec![], vec!["db".to_owned()]));
+    // Each instance is unlisted once, so that these writes end.
+    assert_eq!(publish(&mut rig, true, 2), (vec![0, 1], vec![]));
+    let written = rig.proposed.len();
+    assert_eq!((publish(&mut rig, true, 3).0, rig.proposed.len()), (vec![0, 1], written));
+    rig.feed(Input::DiskSpace { free_bytes: 1 << 30, surplus_bytes: 0 });
+    assert_eq!(publish(&mut rig, true, 3).1, ["db", "web"]);
+}
+
+#[test]
+fn other_data_does_not_take_the_room_in_which_known_instances_grow() {
+    let mut rig = with_acls_and(Settings { memory_bytes: 16 << 20, ..roomy() });
+    learn_members(&mut rig);
+    assert!(register(&mut rig, 0, 1).is_ok());
+    assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
+    let items = format!(r#"{{"Items":{{"k":"{}"}}}}"#, "v".repeat(60_000));
+    assert!((0..200).any(|nth| {
+        let conn = send(&mut rig, Listener::Http, request(&format!("PUT /v1/var/v{nth}"), ROOT, &items));
+        response(&mut rig, conn).0 != 200
+    }));
+    assert_eq!(publish(&mut rig, true, 60).1, ["db", "web"]);
+}
+
+#[test]
 fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
     let mut rig = small();
     assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));

@@ -121,6 +121,11 @@ impl Instance {
         steps(spec, details.or(stored)) > steps(&self.spec, stored)
     }
 
+    /// Returns whether this specification ends the passing of the check, and changes nothing else.
+    pub(crate) fn is_only_unlisted_by(&self, spec: &InstanceSpec) -> bool {
+        self.spec.failure.is_none() && spec.failure.is_some() && self.spec.tags == spec.tags
+    }
+
     /// Returns the status. The node's condition takes precedence over the check.
     pub(crate) fn status(&self) -> Status {
         if (!self.node.is_ready || self.node.contact != Contact::Heard) && self.kept_from.is_none() {

@@ -58,8 +58,8 @@ pub(super) struct Publisher {
     pub(super) token: ServiceToken,
     /// The error of the last publication.
     error: Option<Refusal>,
-    /// The instances that the last publication was refused for, with the reasons, as they were logged.
-    refused: Vec<String>,
+    /// The instances that the last publication was refused for, each with the wording of its reason.
+    refused: Vec<(String, String)>,
     /// The registered ID of each instance in the last publication that was sent, and those that were last refused.
     sent_ids: Vec<Option<String>>,
     pub(super) refused_ids: Vec<String>,
@@ -176,15 +176,15 @@ impl Publisher {
         if self.error.take().is_some() && !sent.is_empty() {
             step.log(Level::Info, "the services are published again".to_owned());
         }
-        let line = |one: &RefusedService| {
-            let instance = sent.get(usize::try_from(one.position).ok()?)?;
-            Some(format!("the servers refuse a service: {instance} reason={:?}", one.reason))
-        };
-        let lines: Vec<String> = refused.iter().filter_map(line).collect();
-        for line in lines.iter().filter(|line| !self.refused.contains(line)) {
-            step.log(Level::Error, line.clone());
+        let before = std::mem::take(&mut self.refused);
+        for RefusedService { position, reason } in refused {
+            let Some(instance) = usize::try_from(*position).ok().and_then(|at| sent.get(at)) else { continue };
+            let refusal = (instance.clone(), wording(reason));
+            if !before.contains(&refusal) {
+                step.log(Level::Error, format!("the servers refuse a service: {instance} reason={reason:?}"));
+            }
+            self.refused.push(refusal);
         }
-        self.refused = lines;
         let positions = refused.iter().filter_map(|one| usize::try_from(one.position).ok());
         self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned().flatten()).collect();
         self.is_current = self.is_sent;
@@ -208,10 +208,14 @@ impl Publisher {
         if !error.class.surely_not_applied() {
             self.repeat_after = Some(REPEAT_MIN);
         }
-        if !sent.is_empty() && self.error.as_ref().is_none_or(|last| is_refused && last.text != error.text) {
+        if !sent.is_empty()
+            && self.error.as_ref().is_none_or(|last| is_refused && wording(&last.text) != wording(&error.text))
+        {
             step.log(Level::Warn, format!("the services are not published: error={:?}", error.text));
         }
-        let at = step.back_off(&mut self.backoff, if is_refused { REFUSED } else { UNAVAILABLE });
+        // A failed check must not wait long after a shortage has ended.
+        let is_lasting = is_refused && !matches!(error.kind, ErrorKind::Overloaded | ErrorKind::OverBudget);
+        let at = step.back_off(&mut self.backoff, if is_lasting { REFUSED } else { UNAVAILABLE });
         (self.due, self.not_before, self.error) = (Some(at), at, Some(error));
     }
 
@@ -234,4 +238,9 @@ impl Publisher {
         let cause = "changes of this machine's services do not reach the servers";
         self.error.as_ref().map(|_| Condition::degraded(UNPUBLISHED, cause, "see the log for the reason"))
     }
+}
+
+/// Returns an error without its figures, such as the free bytes, which change while the cause stays the same.
+fn wording(error: &str) -> String {
+    error.replace(|one: char| one.is_ascii_digit(), "")
 }

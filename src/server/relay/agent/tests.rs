@@ -305,6 +305,22 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
 }
 
 #[test]
+fn a_shortage_is_logged_once_and_delays_a_failed_check_only_briefly() {
+    for round in 0..8 {
+        let mut rig = Rig::settled();
+        rig.probe = Some(Err("refused".into()));
+        for error in ["writes are refused: 20 bytes are free", "writes are refused: 7 bytes are free"] {
+            rig.fail(PUBLISH, error);
+            rig.run(seconds(100 + 3 * round));
+        }
+        assert_eq!(rig.log.iter().filter(|line| line.contains("writes are refused")).count(), 1);
+        rig.recover();
+        rig.run(seconds(4));
+        assert_eq!((rig.conditions(), rig.healths().pop()), (vec![], Some(Some(false))));
+    }
+}
+
+#[test]
 fn with_older_servers_a_new_token_is_tried_and_given_up_if_refused() {
     let mut rig = Rig::settled();
     let last_token = |rig: &Rig| rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().service_token;

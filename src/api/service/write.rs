@@ -173,9 +173,10 @@ impl<'a> Difference<'a> {
         }
         let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
         if let Err(reason) = self.reserve(&spec, details.as_ref(), stored) {
-            // With its former tags, the instance could get traffic that is no longer meant for it.
+            // With a part of its tags, the instance could get traffic that is not meant for it.
             if let Some(stored) = stored {
-                self.keep_unlisted(&stored.spec, CHANGE_REFUSED);
+                let tags = stored.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
+                self.keep_unlisted(stored, InstanceSpec { tags, ..stored.spec.clone() }, CHANGE_REFUSED);
             }
             return Err(reason);
         }
@@ -228,23 +229,23 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
-    /// Keeps a stored instance, unlisted, so that operators and alerts see it. Nothing of the request enters it.
-    fn keep_unlisted(&mut self, spec: &InstanceSpec, reason: &str) {
+    /// Keeps a stored instance, unlisted, so that operators and alerts see it. `kept` adds nothing to it.
+    fn keep_unlisted(&mut self, stored: &Instance, kept: InstanceSpec, reason: &str) {
+        let spec = InstanceSpec { failure: Some(printable_reason(reason).into()), ..kept };
         self.accepted.insert(Arc::clone(&spec.name.id));
-        let failure = Some(printable_reason(reason).into());
-        let keeps_reason = spec.failure.is_some() && self.ctx.refusal_scope == RefusalScope::Changed;
-        if spec.failure != failure && !keeps_reason {
-            self.put.push(InstanceSpec { failure, ..spec.clone() });
+        let writes_reasons = self.ctx.refusal_scope != RefusalScope::Changed;
+        if stored.is_only_unlisted_by(&spec) || (writes_reasons && stored.spec.failure != spec.failure) {
+            self.put.push(spec);
         }
     }
 
     /// Keeps the stored instances of the denied services.
     fn keep_denied(&mut self) {
         let denied = std::mem::take(&mut self.denied);
-        for Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
+        for stored @ Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
             let reason = denied.get(&service_key(&spec.name, details.as_deref()));
             if let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) {
-                self.keep_unlisted(spec, reason);
+                self.keep_unlisted(stored, spec.clone(), reason);
             }
         }
     }

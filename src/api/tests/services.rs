@@ -210,18 +210,20 @@ fn a_full_disk_refuses_only_new_instances() {
 fn an_instance_that_may_not_grow_is_unlisted_and_the_others_follow_their_checks() {
     let mut world = World::with_node().for_services();
     let long = "x".repeat(300);
-    world.publish(&[service("api", 1, &["a"]), service("db", 2, &["master"]), service("web", 3, &[])]);
+    world.publish(&[service("api", 1, &["a", "b"]), service("db", 2, &["master"]), service("web", 3, &[])]);
     (world.ctx.growth_refusal, world.ctx.refusal_scope) = (Some("overfull".into()), RefusalScope::Larger);
-    let changed = [service("api", 1, &[&long]), service("db", 2, &["replica"]), failing("x", service("web", 3, &[]))];
+    let changed =
+        [service("api", 1, &["b", &long]), service("db", 2, &["replica"]), failing("x", service("web", 3, &[]))];
     for is_written in [true, false] {
         let reply = world.publish_with("", &changed);
         assert_eq!(reply.refused, [RefusedService { position: 0, reason: "overfull".to_owned() }]);
         assert_eq!((reply.meta.index > 0, world.listed("", &[])), (is_written, vec!["default/db:replica".to_owned()]));
     }
     assert!(world.instances(&[])[0].reason.starts_with("the servers cannot store"));
+    assert_eq!(world.state.instances_on(NODE).next().unwrap().spec.tags[..], ["b".into()]);
     world.ctx.refusal_scope = RefusalScope::New;
     world.publish(&changed);
-    assert_eq!(world.listed("", &[]), [format!("default/api:{long}"), "default/db:replica".to_owned()]);
+    assert_eq!(world.listed("", &[]), [format!("default/api:b,{long}"), "default/db:replica".to_owned()]);
 }
 
 #[test]

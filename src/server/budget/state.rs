@@ -71,10 +71,11 @@ impl StateMemory {
             ("", "delete variables, keys or nodes, or restart the servers with more memory")
         };
         let cause = |what: &str, bytes: usize, part: &str, resumes_at: usize| {
-            let [mib, limit, resumes_at] = [bytes, limit, resumes_at].map(|bytes| bytes >> 20);
+            let ([mib, resumes_at], limit) =
+                ([bytes, resumes_at].map(|it| it as f64 / f64::from(1 << 20)), limit >> 20);
             format!(
-                "{what} takes about {mib} MiB of memory; it has reached {part} of limits.memory ({limit} MiB) at server \
-                 {server}{note}, and must shrink to {resumes_at} MiB"
+                "{what} takes about {mib:.1} MiB of memory; it has reached {part} of limits.memory ({limit} MiB) at server \
+                 {server}{note}, and must shrink to {resumes_at:.1} MiB"
             )
         };
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
@@ -92,7 +93,7 @@ impl StateMemory {
             .measure(own, [share, utmost], |to| cause("the data of nodes and services", own, "its share", to));
         self.unmeasured_bytes = 0;
         let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
-            (Some(cause), _) => (cause, "; only deletions, lock renewals and heartbeats go on", remedy),
+            (Some(cause), _) => (cause, "; only deletions, lock renewals, heartbeats, checks and drains go on", remedy),
             (None, Some(cause)) => (cause, "; new nodes and instances are refused", AGENTS_REMEDY),
             (None, None) => return None,
         };

@@ -288,6 +288,9 @@ fn other_data_does_not_take_the_room_in_which_known_instances_grow() {
         response(&mut rig, conn).0 != 200
     }));
     assert_eq!(publish(&mut rig, true, 60).1, ["db", "web"]);
+    let drain = request(&format!("PUT /v1/node/{}/drain", node_id(0)), ROOT, r#"{"DrainSpec":{"Deadline":0}}"#);
+    let conn = send(&mut rig, Listener::Http, drain);
+    assert_eq!(response(&mut rig, conn).0, 200);
 }
 
 #[test]

@@ -121,9 +121,11 @@ impl Instance {
         steps(spec, details.or(stored)) > steps(&self.spec, stored)
     }
 
-    /// Returns whether this specification ends the passing of the check, and changes nothing else.
+    /// Returns whether this specification is a failing one that only takes something away: the passing check, or tags.
     pub(crate) fn is_only_unlisted_by(&self, spec: &InstanceSpec) -> bool {
-        self.spec.failure.is_none() && spec.failure.is_some() && self.spec.tags == spec.tags
+        let mut stored = self.spec.tags.iter();
+        let takes_away = self.spec.failure.is_none() || spec.tags.len() < self.spec.tags.len();
+        spec.failure.is_some() && takes_away && spec.tags.iter().all(|tag| stored.any(|own| own == tag))
     }
 
     /// Returns the status. The node's condition takes precedence over the check.

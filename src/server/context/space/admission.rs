@@ -15,6 +15,9 @@ use crate::wire::raft::disk::Shortage;
 
 use super::is_any_needed;
 
+/// Weight of the metadata with which an operator explains a drain, in bytes.
+const REMARK_BYTES: usize = 1024;
+
 /// Returns the least shortage at which a command is refused. A command that is not listed may enlarge the state.
 pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
     match command {
@@ -31,7 +34,9 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::KvTxn { ops } | Command::KvTransact { ops } => {
             ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve)
         }
+        Command::NodeUpdateDrain { meta, .. } if meta.weight() <= REMARK_BYTES => Shortage::Critical,
         Command::LockRenew(_)
+        | Command::NodeUpdateEligibility { .. }
         | Command::KvSessionRenew { .. }
         | Command::NodeUpdateStatus { .. }
         | Command::SessionKeepAlive { .. }
@@ -98,8 +103,6 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
 /// Describes a write of `bytes` that is refused from `level`, if it may enlarge the state. A write that only keeps a known
 /// node or instance alive goes on however full the state is.
 pub(in crate::server) fn growth_of(command: &Command, level: Shortage, bytes: usize, state: &State) -> Option<Growth> {
-    /// Weight of the metadata with which an operator explains a drain, in bytes.
-    const REMARK_BYTES: usize = 1024;
     let is_favoured = level != Shortage::Reserve;
     let grows = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
         state.instance(&spec.name).is_some_and(|stored| stored.is_smaller_than(spec, details))

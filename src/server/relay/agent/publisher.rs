@@ -4,6 +4,7 @@
 //! that ends without an answer may still take effect after its successor, so the current set is then repeated at
 //! growing intervals. The servers write only differences.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use log::Level;
@@ -177,13 +178,18 @@ impl Publisher {
             step.log(Level::Info, "the services are published again".to_owned());
         }
         let before = std::mem::take(&mut self.refused);
+        let mut new = BTreeMap::new();
         for RefusedService { position, reason } in refused {
             let Some(instance) = usize::try_from(*position).ok().and_then(|at| sent.get(at)) else { continue };
             let refusal = (instance.clone(), wording(reason));
             if !before.contains(&refusal) {
-                step.log(Level::Error, format!("the servers refuse a service: {instance} reason={reason:?}"));
+                new.entry(reason).and_modify(|(_, others)| *others += 1).or_insert((instance, 0));
             }
             self.refused.push(refusal);
+        }
+        for (reason, (instance, others)) in new {
+            let others = if others > 0 { format!(" others={others}") } else { String::new() };
+            step.log(Level::Error, format!("the servers refuse a service: {instance}{others} reason={reason:?}"));
         }
         let positions = refused.iter().filter_map(|one| usize::try_from(one.position).ok());
         self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned().flatten()).collect();
@@ -227,8 +233,8 @@ impl Publisher {
         }
         (!self.refused.is_empty()).then(|| {
             let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
-            let remedy = "see the log for their reason; with ACLs, node.token_file or the registering token needs submit-job \
-                          or a service rule in the namespace";
+            let remedy = "see the log for their reason: they lack memory or disk space, or node.token_file or the \
+                          registering token lacks submit-job or a service rule in the namespace";
             Condition::degraded("services_refused", cause, remedy)
         })
     }

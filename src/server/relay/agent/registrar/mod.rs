@@ -41,8 +41,8 @@ const SAVE_RETRY: Duration = Duration::from_secs(5);
 const STOPPED: &str = "the node agent is stopping or being upgraded; try again";
 const BUSY: &str = "too many requests wait at the node agent; try again";
 const ORDERED: &str = "an operator's maintenance continues; `holdfast service maintenance --disable` ends it";
-const REFUSED: &str = "the node agent has this instance, but the servers refuse it; see the agent's log, and register \
-    it again if its token has ended";
+const REFUSED: &str = "the node agent has this instance, but the servers refuse it: they have no room for it, or \
+    its token has ended and it must be registered again; the agent's log says which";
 const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
 
 /// The next step of a call, which the relay takes.

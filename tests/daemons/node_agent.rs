@@ -8,6 +8,7 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::rig::cluster::SmallDisk;
 use crate::rig::received::{ACK, Item, WINDOW, frame};
 use crate::rig::rpc::call_once;
 use crate::rig::tls::{Authority, Files};
@@ -92,6 +93,23 @@ fn token_with(server: &Daemon, management: &str, name: &str, rules: &str) -> Str
 
 fn bootstrap(server: &Daemon) -> String {
     text(&call(server, "", "ACL.Bootstrap", json!({})).ok()["Tokens"][0]["SecretID"])
+}
+
+#[test]
+fn a_disk_that_takes_only_deletions_lists_no_instance_of_an_agent_that_cannot_register() {
+    let setup = Setup::new("cluster.min_free_space = '16MiB'\nheartbeat.unlist_after = '2s'\n");
+    let disk = SmallDisk::at(&setup.data_dir(), "48m");
+    let server = setup.start();
+    let mut agent = start_agent(&server, DB);
+    until_listed(&server, "", "db", 1);
+    disk.fill(3 << 19);
+    server.log.until("writes are refused");
+    agent.kill();
+    let agent = start_agent(&server, &format!("node.meta.rack = 'r5'\n{DB}"));
+    agent.log.until("the servers refuse to register the node");
+    until_listed(&server, "", "db", 0);
+    disk.clear();
+    until_listed(&server, "", "db", 1);
 }
 
 #[test]

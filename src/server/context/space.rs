@@ -319,6 +319,11 @@ impl SpaceMonitor {
         self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Critical)
     }
 
+    /// Returns whether there is space for deletions, and for unlisting the instances of silent agents.
+    pub(in crate::server) fn takes_deletions(&self) -> bool {
+        self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Exhausted)
+    }
+
     /// Returns whether there is space for another chunk of a snapshot from the leader.
     pub(in crate::server) fn takes_snapshots(&self) -> bool {
         self.own.is_none_or(|disk| disk.shortage() < Some(Shortage::Exhausted))

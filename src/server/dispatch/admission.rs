@@ -25,7 +25,7 @@ impl Server {
             self.budget.state.refusal(state, &self.ctx, growth)
         });
         let is_publication = matches!(finish, Finish::ServicePublish(_) | Finish::ServicePublishWithToken(..));
-        if shortage.is_some() && is_publication && self.space.refusal_from(Shortage::Exhausted).is_none() {
+        if shortage.is_some() && is_publication && self.space.takes_deletions() {
             // The shortage began after the handler ran. Its next run refuses single instances, and keeps the results of
             // the others' checks.
             return Some(Next::Hold);

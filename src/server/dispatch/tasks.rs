@@ -41,7 +41,7 @@ impl Server {
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
             watches_agents: matches!(input, tasks::Input::Due { .. })
                 && self.leader.leads_with_lease(now)
-                && self.space.takes_renewals()
+                && self.space.takes_deletions()
                 && !self.shutdown.is_stopping()
                 && self.peers.check_all_support(&state, CommandTag::LivenessSet as u64).is_ok(),
             has_acl: self.settings.acl_enabled,

@@ -21,7 +21,7 @@ use crate::wire::class::{Class, ErrorKind};
 
 use super::checks::{Health, Instance, describe};
 use super::requests::{HostInfo, decode};
-use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
+use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, wording};
 use super::token::ServiceToken;
 
 /// Time allowed for a publication.
@@ -244,9 +244,4 @@ impl Publisher {
         let cause = "changes of this machine's services do not reach the servers";
         self.error.as_ref().map(|_| Condition::degraded(UNPUBLISHED, cause, "see the log for the reason"))
     }
-}
-
-/// Returns an error without its figures, such as the free bytes, which change while the cause stays the same.
-fn wording(error: &str) -> String {
-    error.replace(|one: char| one.is_ascii_digit(), "")
 }

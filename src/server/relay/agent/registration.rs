@@ -22,7 +22,7 @@ use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 
 use super::requests::{HostInfo, decode};
-use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE};
+use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, wording};
 
 /// Time allowed for a registration, for a heartbeat, for the holder's answer, and for the last heartbeat of a process.
 const REGISTER_LIMIT: Duration = Duration::from_secs(10);
@@ -280,7 +280,7 @@ impl Registration {
             step.log(Level::Warn, format!("the servers have lost the node, registering it again: error={text:?}"));
             self.start_over(step);
         } else if !is_heartbeat && error.class == Class::Refused {
-            if self.refusal.replace(error.clone()).as_ref() != Some(error) {
+            if self.refusal.replace(error.clone()).is_none_or(|last| wording(&last.text) != wording(text)) {
                 step.log(Level::Error, format!("the servers refuse to register the node: error={text:?}"));
             }
             // A holder goes on sending heartbeats for its previous registration.

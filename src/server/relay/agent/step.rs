@@ -68,3 +68,8 @@ impl Step<'_> {
 pub(super) const UNAVAILABLE: Delays = Duration::from_millis(250)..=Duration::from_secs(4);
 /// Delays after a refusal, which lasts until an operator acts.
 pub(super) const REFUSED: Delays = Duration::from_millis(250)..=Duration::from_secs(30);
+
+/// Returns an error without its figures, such as the free bytes, which change while the cause stays the same.
+pub(super) fn wording(error: &str) -> String {
+    error.replace(|one: char| one.is_ascii_digit(), "")
+}

@@ -54,7 +54,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     machine.clear_data(&plan, args.machine.reset)?;
     match &mut backup {
         Some(backup) => keep_revocations(backup, &machine)?,
-        None => machine.set_backups_aside()?,
+        None => machine.set_backups_aside(&region)?,
     }
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;

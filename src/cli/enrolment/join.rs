@@ -85,9 +85,8 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     if is_server && (is_new || args.machine.reset) {
         quorum::check_joined(&machine, &held, &plan)?;
         machine.clear_data(&plan, args.machine.reset)?;
-        // An edited configuration may name a directory that the cluster's other servers use too.
-        if is_new && !former.as_ref().map_or(machine.is_edited, |former| share_a_ca(former, &held)) {
-            machine.set_backups_aside()?;
+        if is_new && !former.as_ref().is_some_and(|former| share_a_ca(former, &held)) {
+            machine.set_backups_aside(&region)?;
         }
     } else if is_new {
         machine.stop()?;

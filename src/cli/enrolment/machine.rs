@@ -50,7 +50,7 @@ pub(super) struct Machine {
     /// The configuration, if it is that of an enrolled process.
     config: Option<Config>,
     /// Whether an operator has written in the configuration.
-    pub(super) is_edited: bool,
+    is_edited: bool,
     /// The service's user and group, if they are not the caller's.
     user: Option<(u32, u32)>,
     unit: Option<Unit>,
@@ -198,7 +198,11 @@ impl Machine {
 
     pub(super) fn backup_dir(&self) -> PathBuf {
         let configured = self.config.as_ref().and_then(|config| config.backup_dir.clone());
-        configured.unwrap_or_else(|| self.path("backups", "/var/backups/holdfast"))
+        configured.unwrap_or_else(|| self.default_backup_dir())
+    }
+
+    fn default_backup_dir(&self) -> PathBuf {
+        self.path("backups", "/var/backups/holdfast")
     }
 
     fn audit_file(&self) -> PathBuf {
@@ -307,14 +311,14 @@ impl Machine {
     /// Stops the package's server for good, if it is untouched and empty.
     pub(super) fn retire_if_unused(&self) -> Result<(), Failure> {
         let Some(unit) = self.unit.filter(|unit| !unit.is_masked && self.is_untouched()) else { return Ok(()) };
-        let was_running = unit.stop()?;
+        let was_running = unit.pause()?;
         if self.is_empty() { unit.disable() } else { self.resume(was_running) }
     }
 
     /// Starts a server again that was stopped to look at its data.
     fn resume(&self, was_running: bool) -> Result<(), Failure> {
         let Some(unit) = self.unit.filter(|_| was_running) else { return Ok(()) };
-        unit.start().inspect(|()| log_line(&format!("{} was restarted to look at its data, and runs on", unit.name)))
+        unit.resume().inspect(|()| log_line(&format!("{} was restarted to look at its data, and runs on", unit.name)))
     }
 
     /// Returns the ports of the package's server, which it keeps while it is stopped, unless it is unused and disabled.

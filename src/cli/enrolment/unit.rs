@@ -1,5 +1,6 @@
 //! Controls the systemd unit of the package's server or relay.
 
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -41,9 +42,28 @@ impl Unit {
         systemctl(&["stop", self.name]).map(|_| was_running)
     }
 
-    /// Starts the unit, and waits until it is ready.
-    pub(super) fn start(self) -> Result<(), Failure> {
-        systemctl(&["start", self.name]).map(drop)
+    /// Returns the file that exists while the unit is paused. Like the pause of an enabled unit, it ends with a reboot.
+    fn pause_file(self) -> String {
+        format!("/run/{}.paused", self.name)
+    }
+
+    /// Stops the unit for a moment. Returns whether it was running, now or before a run that was interrupted.
+    pub(super) fn pause(self) -> Result<bool, Failure> {
+        let file = self.pause_file();
+        if systemctl(&["is-active", self.name]).is_ok() {
+            fs::write(&file, "").map_err(|error| Failure::in_file(Path::new(&file), error))?;
+        }
+        self.stop().map(|_| Path::new(&file).exists())
+    }
+
+    /// Starts a paused unit, and waits until it is ready.
+    pub(super) fn resume(self) -> Result<(), Failure> {
+        systemctl(&["start", self.name]).map(|_| self.forget_pause())
+    }
+
+    /// Leaves a paused unit stopped.
+    pub(super) fn forget_pause(self) {
+        let _ = fs::remove_file(self.pause_file());
     }
 
     /// Starts the unit at every boot, and now without waiting.
@@ -53,7 +73,7 @@ impl Unit {
 
     /// Keeps the unit from starting at boot.
     pub(super) fn disable(self) -> Result<(), Failure> {
-        systemctl(&["disable", self.name]).map(drop)
+        systemctl(&["disable", self.name]).map(|_| self.forget_pause())
     }
 }
 

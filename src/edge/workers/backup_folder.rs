@@ -157,27 +157,18 @@ impl BackupFolder {
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
-            if let Some(at) = self.time_of(&name) {
+            if let Some(at) = time_of(&self.region, &name) {
                 all.push(BackupFile {
                     is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS,
                     at,
                     name,
                 });
-            } else if name.strip_suffix(UNFINISHED).and_then(|name| self.time_of(name)).is_some() {
+            } else if name.strip_suffix(UNFINISHED).and_then(|name| time_of(&self.region, name)).is_some() {
                 self.remove(&name, troubles);
             }
         }
         all.sort_unstable_by(|one, other| other.cmp(one));
         Ok(all)
-    }
-
-    /// Parses the timestamp from a backup's file name. Returns `None` for other files.
-    fn time_of(&self, name: &str) -> Option<WallTime> {
-        let rest = name.strip_prefix("holdfast-")?.strip_prefix(&self.region)?.strip_prefix('-')?;
-        let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
-        let index = rest.strip_prefix('-')?.strip_suffix(".snap")?;
-        let is_index = !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit());
-        WallTime::from_basic_utc(time).filter(|_| is_index)
     }
 
     /// Writes a backup and verifies it by reading it back.
@@ -217,7 +208,7 @@ impl BackupFolder {
                 .ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
         });
         let bytes = sound.inspect_err(|_| _ = fs::remove_file(&path))?;
-        Ok((BackupFile { is_past: true, at: self.time_of(&name).unwrap_or(at), name }, bytes))
+        Ok((BackupFile { is_past: true, at: time_of(&self.region, &name).unwrap_or(at), name }, bytes))
     }
 
     /// Writes and syncs an archive, unless it would take the space that must stay free.
@@ -265,6 +256,15 @@ impl BackupFolder {
             _ => {}
         }
     }
+}
+
+/// Parses the timestamp from the file name of a region's backup. Returns `None` for other files.
+pub(crate) fn time_of(region: &str, name: &str) -> Option<WallTime> {
+    let rest = name.strip_prefix("holdfast-")?.strip_prefix(region)?.strip_prefix('-')?;
+    let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
+    let index = rest.strip_prefix('-')?.strip_suffix(".snap")?;
+    let is_index = !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit());
+    WallTime::from_basic_utc(time).filter(|_| is_index)
 }
 
 /// Validates a backup's on-disk contents, not what the page cache holds. Returns its metadata and its size.

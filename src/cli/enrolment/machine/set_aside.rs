@@ -12,6 +12,7 @@ use crate::edge::daemon::recover::holds_data;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, RECORD, read_text, write_text};
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
 use crate::edge::sys::{clock, service_user};
+use crate::edge::workers::backup_folder::time_of;
 
 use super::{Machine, Plan, UNFINISHED};
 
@@ -23,10 +24,6 @@ const SERVER_FILES: [&str; 8] =
 
 fn new_name() -> String {
     format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id())
-}
-
-fn is_backup(name: &str) -> bool {
-    name.strip_suffix(".snap").is_some_and(|name| name.starts_with("holdfast-"))
 }
 
 impl Machine {
@@ -41,7 +38,7 @@ impl Machine {
     ///
     /// Unless `is_reset`, refuses a directory that has data, and starts the server again.
     pub(in crate::cli::enrolment) fn clear_data(&self, plan: &Plan, is_reset: bool) -> Result<(), Failure> {
-        let (data_dir, was_running) = (shell_path(&self.data_dir), self.stop()?);
+        let (data_dir, was_running) = (shell_path(&self.data_dir), self.unit.map_or(Ok(false), Unit::pause)?);
         if service_user::is_in_use(&self.data_dir) {
             return Err(Failure::Other(format!("a server is running on {data_dir}; stop it first")));
         }
@@ -59,7 +56,10 @@ impl Machine {
                 });
                 format!("this server cannot listen on {busy}; {remedy}, or choose another port with --advertise")
             }
-            None => return self.set_aside(has_data),
+            None => {
+                self.unit.iter().for_each(|unit| unit.forget_pause());
+                return self.set_aside(has_data);
+            }
         };
         self.resume(was_running)?;
         Err(Failure::Other(refusal))
@@ -112,26 +112,28 @@ impl Machine {
     }
 
     /// Moves the backups of a former cluster into a subdirectory. The new cluster would take them for its own, and delete
-    /// them in time.
-    pub(in crate::cli::enrolment) fn set_backups_aside(&self) -> Result<(), Failure> {
+    /// them in time. A directory that the operator has chosen may be in use by other servers, and only gets a warning.
+    pub(in crate::cli::enrolment) fn set_backups_aside(&self, region: &str) -> Result<(), Failure> {
         let folder = self.backup_dir();
-        let aside = folder.join(new_name());
-        let has_moved = self.as_user(|| {
+        let (aside, is_own) = (folder.join(new_name()), folder == self.default_backup_dir());
+        let has_backups = self.as_user(|| {
             let failed = |path: &Path, error| unusable("setting aside", path, &error);
             let entries = fs::read_dir(&folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
             let mut entries = entries.map_err(|error| failed(&folder, error))?;
-            entries.retain(|entry| is_backup(&entry.file_name().to_string_lossy()));
-            for entry in &entries {
+            entries.retain(|entry| time_of(region, &entry.file_name().to_string_lossy()).is_some());
+            for entry in entries.iter().filter(|_| is_own) {
                 make_private_folder(&aside).map_err(|error| failed(&aside, error))?;
                 fs::rename(entry.path(), aside.join(entry.file_name()))
                     .map_err(|error| failed(&entry.path(), error))?;
             }
             sync_folder(&folder).map(|()| !entries.is_empty())
         })?;
-        if has_moved {
+        let [aside, folder] = [aside, folder].map(|path| shell_path(&path));
+        if has_backups && is_own {
+            log_line(&format!("the former backups are in {aside}; delete them once they are not needed"));
+        } else if has_backups {
             log_line(&format!(
-                "the former backups are in {}; delete them once they are not needed",
-                shell_path(&aside)
+                "warning: if the backups in {folder} are another cluster's, move them, or they are deleted in time"
             ));
         }
         Ok(())

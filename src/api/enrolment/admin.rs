@@ -19,6 +19,7 @@ use crate::wire::enrolment::{
 };
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
+use crate::wire::entry::liveness::Contact;
 use crate::wire::join_token::digest_of;
 
 use super::authority::new_authority;
@@ -144,6 +145,10 @@ fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (authorities, meta) = read(request, state, ctx)?;
     check_list(state.enrolments().map(|row| row.name.len()), state, ctx)?;
+    // A new leader marks no node down for minutes. Agents that fell silent together may only be cut off.
+    let is_gone = |row: &Enrolment| {
+        state.agent(&row.machine_id).is_some_and(|agent| matches!(agent.contact, Contact::Silent | Contact::Stopped))
+    };
     let stub = |row: &Enrolment| EnrolmentStub {
         id: row.id.clone(),
         role: row.role,
@@ -154,7 +159,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         expires: row.expires,
         has_present_ca: row.generation == authorities.generation,
         is_member: member(row, ctx).is_some(),
-        is_running: state.is_running_agent(row)
+        is_running: (state.is_running_agent(row) && !is_gone(row))
             || member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive),
         is_revoked: row.revoked_at.is_some(),
     };

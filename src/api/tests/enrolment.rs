@@ -6,8 +6,9 @@ use super::*;
 use crate::api::enrolment::authority::new_authority;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::certificate::{enrolment_id, key_pair, new_key, signing_request, sponsorship};
-use crate::wire::enrolment::{ENROL, EnrolRequest, IssuedCertificate, RENEW, RenewRequest};
+use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolmentListResponse, IssuedCertificate, RENEW, RenewRequest};
 use crate::wire::entry::enrolment::{EnrolledRole, JoinTokenRecord};
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Bytes;
 use crate::wire::{join_token, pem};
 
@@ -87,6 +88,19 @@ pub(crate) fn with_agent(is_running: bool) -> State {
         world.register(NODE, SECRET);
     }
     world.state
+}
+
+#[test]
+fn a_silent_agent_is_not_listed_as_running_unless_many_are_silent() {
+    let mut world = World { state: with_agent(true), ..World::new() };
+    world.ctx.server = Arc::new(ServerInfo { is_enrolled: true, ..ServerInfo::clone(&world.ctx.server) });
+    let node_index = world.state.node(NODE).unwrap().create_index;
+    for (contact, is_running) in [(Contact::Heard, true), (Contact::Silent, false), (Contact::MassSilent, true)] {
+        let update = LivenessUpdate { node_id: NODE.into(), node_index, contact, ..LivenessUpdate::default() };
+        world.write(Command::LivenessSetAny { updates: vec![update] });
+        let list: EnrolmentListResponse = world.call("Holdfast.EnrolmentList", &[]).body();
+        assert_eq!(list.enrolments[0].is_running, is_running, "{contact:?}");
+    }
 }
 
 #[test]

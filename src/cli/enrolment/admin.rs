@@ -27,7 +27,7 @@ use super::{lifetime_secs, profile_use, wait_for};
 
 /// The advice after a server's enrolment has been revoked.
 pub(super) const SERVER_KNEW: &str = "\
-A revoked server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
+A revoked or compromised server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
 
   1. holdfast ca rotate --compromised
   2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.

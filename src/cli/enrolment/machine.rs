@@ -128,8 +128,9 @@ impl Machine {
         if self.is_edited && self.config.is_none() {
             let faults = config_source(&self.config_file, &[]).read().err().unwrap_or_default();
             let faults = faults.first().map(|fault| format!(" ({fault})")).unwrap_or_default();
+            let what = if self.config_file.is_symlink() { "is a link" } else { "has been edited" };
             return Err(Failure::Other(format!(
-                "{file} has been edited{faults}, and is never overwritten; move it away, or use --dir"
+                "{file} {what}{faults}, and is never overwritten; move it away, or use --dir"
             )));
         }
         let old = self.config.as_ref();
@@ -333,7 +334,8 @@ impl Machine {
         }
         let config = config_source(&server.config_file, &[]).read().ok();
         let config = config.filter(|_| !server.unit.is_some_and(|unit| unit.is_edited));
-        Ok(config.map_or(usual, |config| listen_addresses(&config).map(|address| address.port()).collect()))
+        let ports = config.map_or(usual, |config| listen_addresses(&config).map(|address| address.port()).collect());
+        Ok([ports, server.unit.map(Unit::socket_ports).unwrap_or_default()].concat())
     }
 
     /// Starts the unit, now and at every boot. Without one, returns the command that starts the process.

@@ -36,6 +36,14 @@ impl Unit {
         ["", "-http", "-consul"].into_iter().map(|port| format!("{stem}{port}.socket")).filter(is_on).collect()
     }
 
+    /// Returns the TCP ports of [`Unit::sockets`].
+    pub(super) fn socket_ports(self) -> Vec<u16> {
+        let shown = |name: &String| systemctl(&["show", "--property=Listen", name]).unwrap_or_default();
+        // A line reads `Listen=127.0.0.1:4650 (Stream)`.
+        let port = |line: &str| line.split(' ').next()?.rsplit([':', '=']).next()?.parse().ok();
+        self.sockets().iter().map(shown).collect::<String>().lines().filter_map(port).collect()
+    }
+
     /// Stops the unit. Returns whether it was running.
     pub(super) fn stop(self) -> Result<bool, Failure> {
         let was_running = systemctl(&["is-active", self.name]).is_ok();

@@ -53,7 +53,9 @@ impl SpaceMonitor {
 fn cluster_condition(refusal: &Refusal) -> Condition {
     let (name, effect, remedy) = match refusal.shortage {
         Shortage::Reserve => ("writes_refused", "deletions, lock renewals and heartbeats go on", FREE_SPACE),
-        Shortage::Critical => ("renewals_refused", "only deletions go on, and no lock expires", FREE_SPACE),
+        Shortage::Critical => {
+            ("renewals_refused", "only deletions and failed checks go on, and no lock expires", FREE_SPACE)
+        }
         Shortage::Exhausted => (
             "renewals_refused",
             "deletions are refused too, and no lock expires",

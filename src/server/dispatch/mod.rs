@@ -6,7 +6,6 @@
 // `context!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
 
-mod admission;
 mod budget;
 mod calls;
 mod cluster;

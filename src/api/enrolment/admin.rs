@@ -25,6 +25,9 @@ use crate::wire::join_token::digest_of;
 use super::authority::new_authority;
 use super::{NAME_BYTES_MAX, own_authorities, server_addresses, signing_authority};
 
+/// Silence after which an agent no longer counts as running. It outlasts a restart and the pause between two renewals.
+const GONE_AFTER_NANOS: i64 = 45_000_000_000;
+
 /// The longest lifetime of a join token, in seconds.
 const TTL_MAX: i64 = 3_660 * 86_400;
 /// Maximum number of patterns of services in a join token.
@@ -147,7 +150,10 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     check_list(state.enrolments().map(|row| row.name.len()), state, ctx)?;
     // A new leader marks no node down for minutes. Agents that fell silent together may only be cut off.
     let is_gone = |row: &Enrolment| {
-        state.agent(&row.machine_id).is_some_and(|agent| matches!(agent.contact, Contact::Silent | Contact::Stopped))
+        state.agent(&row.machine_id).is_some_and(|agent| {
+            matches!(agent.contact, Contact::Silent | Contact::Stopped)
+                && ctx.wall.unix_nanos().saturating_sub(agent.since) >= GONE_AFTER_NANOS
+        })
     };
     let stub = |row: &Enrolment| EnrolmentStub {
         id: row.id.clone(),

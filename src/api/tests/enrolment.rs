@@ -91,13 +91,20 @@ pub(crate) fn with_agent(is_running: bool) -> State {
 }
 
 #[test]
-fn a_silent_agent_is_not_listed_as_running_unless_many_are_silent() {
+fn an_agent_that_stays_silent_is_not_listed_as_running_unless_many_are_silent() {
     let mut world = World { state: with_agent(true), ..World::new() };
     world.ctx.server = Arc::new(ServerInfo { is_enrolled: true, ..ServerInfo::clone(&world.ctx.server) });
     let node_index = world.state.node(NODE).unwrap().create_index;
-    for (contact, is_running) in [(Contact::Heard, true), (Contact::Silent, false), (Contact::MassSilent, true)] {
+    for (contact, seconds, is_running) in [
+        (Contact::Heard, 50, true),
+        (Contact::Silent, 10, true),
+        (Contact::Stopped, 50, false),
+        (Contact::MassSilent, 50, true),
+    ] {
         let update = LivenessUpdate { node_id: NODE.into(), node_index, contact, ..LivenessUpdate::default() };
         world.write(Command::LivenessSetAny { updates: vec![update] });
+        let since = world.state.agent(NODE).unwrap().since;
+        world.ctx.wall = WallTime::from_unix_nanos(since + seconds * 1_000_000_000);
         let list: EnrolmentListResponse = world.call("Holdfast.EnrolmentList", &[]).body();
         assert_eq!(list.enrolments[0].is_running, is_running, "{contact:?}");
     }

@@ -50,7 +50,7 @@ impl Unit {
         systemctl(&["stop", self.name]).map(|_| was_running)
     }
 
-    /// Returns the file that exists while the unit is paused. Like the pause of an enabled unit, it ends with a reboot.
+    /// Returns the file that has the time of the unit's last start while it is paused. A reboot removes it.
     fn pause_file(self) -> String {
         format!("/run/{}.paused", self.name)
     }
@@ -58,10 +58,12 @@ impl Unit {
     /// Stops the unit for a moment. Returns whether it was running, now or before a run that was interrupted.
     pub(super) fn pause(self) -> Result<bool, Failure> {
         let file = self.pause_file();
+        let start = systemctl(&["show", "--property=ExecMainStartTimestampMonotonic", self.name])?;
         if systemctl(&["is-active", self.name]).is_ok() {
-            fs::write(&file, "").map_err(|error| Failure::in_file(Path::new(&file), error))?;
+            fs::write(&file, &start).map_err(|error| Failure::in_file(Path::new(&file), error))?;
         }
-        self.stop().map(|_| Path::new(&file).exists())
+        // If the unit has been started since, it was the operator who stopped it.
+        self.stop().map(|_| fs::read_to_string(&file).is_ok_and(|paused| paused == start))
     }
 
     /// Starts a paused unit, and waits until it is ready.

@@ -405,7 +405,8 @@ impl<'a> Writer<'a, '_> {
             self.out.push_str("\"\"");
         } else {
             let outside = self.opaque;
-            self.opaque |= self.is(self.style.opaque, &name);
+            // Most values have nothing inside, and are spared the search of the names.
+            self.opaque |= matches!(self.d.kind(), Ok(Kind::Array | Kind::Map)) && self.is(self.style.opaque, &name);
             self.value(&name, depth + 1)?;
             self.opaque = outside;
         }
@@ -415,7 +416,11 @@ impl<'a> Writer<'a, '_> {
     /// Reads a key: its bytes, and how it is written. Numbers become text, as Go's encoder does with such maps.
     fn key(&mut self) -> Result<(&'a [u8], std::borrow::Cow<'a, str>)> {
         match self.d.kind()? {
-            Kind::Str => self.d.bytes().map(|bytes| (bytes, String::from_utf8_lossy(bytes))),
+            Kind::Str => {
+                let bytes = self.d.bytes()?;
+                // The lossy conversion is slower even for valid text.
+                Ok((bytes, std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into)))
+            }
             Kind::Int => {
                 let raw = self.d.clone().raw()?;
                 Ok((raw, self.d.integer()?.to_string().into()))

@@ -210,7 +210,9 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
 // R8.23: far more is written than the log takes. Nobody is elected, nodes are heard, and refusals say why.
 #[test]
 fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
-    let tables = "[heartbeat]\nmin_ttl = \"2s\"\ngrace = \"4s\"\nmax_per_second = 1000.0\n";
+    // The first line extends the rig's `[limits]`. The machine's own memory must not decide the outcome: below about
+    // 21 GiB, the budget admits fewer of one client's writes than may wait for the log.
+    let tables = "memory = \"64GiB\"\n[heartbeat]\nmin_ttl = \"2s\"\ngrace = \"4s\"\nmax_per_second = 1000.0\n";
     // Proxies are threads of this process, so the servers' heartbeats would compete with the flooders for the processor.
     let cluster = Cluster::start(Shape::of(3).tables(tables).direct());
     let leader = cluster.until_leader();

@@ -24,7 +24,8 @@ pub(in crate::server) struct StateMemory {
     /// With ACLs, the part that needs no token. It may take two thirds of what the rest leaves, so that strangers who
     /// register nodes leave room for the other writes.
     of_agents: Fill,
-    /// The size of that part when its shortage began. Other data can cause the shortage, by making the share smaller.
+    /// The size of that part when it last fitted its share, which other data can make smaller. It is 0 after a start
+    /// during a shortage, or each restart would grant more room.
     agent_bytes_before: usize,
     unmeasured_bytes: usize,
 }
@@ -83,14 +84,14 @@ impl StateMemory {
         let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
         let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
         let own = if own > 0 { own + state.node_count() * NODE_RESERVE_BYTES } else { 0 };
-        if self.of_agents.cause.is_none() {
-            self.agent_bytes_before = own;
-        }
         let base = share.max(self.agent_bytes_before);
         // A few small instances need more than an eighth of their size to get metadata.
         let utmost = base + (base / 8).max(most / 64);
         self.of_agents
             .measure(own, [share, utmost], |to| cause("the data of nodes and services", own, "its share", to));
+        if self.of_agents.cause.is_none() {
+            self.agent_bytes_before = own;
+        }
         self.unmeasured_bytes = 0;
         let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
             (Some(cause), _) => (cause, "; only deletions, lock renewals, heartbeats, checks and drains go on", remedy),

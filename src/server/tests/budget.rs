@@ -9,6 +9,7 @@ use super::stored_secrets::learn_members;
 use crate::base::id::{ConnId, StreamId};
 use crate::server::budget::Part;
 use crate::server::budget::pool::WAIT_MAX;
+use crate::server::budget::state::StateMemory;
 use crate::server::conns::StreamUse;
 use crate::server::io::{Input, Listener, Settings, Work};
 use crate::wire::body::node_call::NodeSpecificRequest;
@@ -322,6 +323,10 @@ fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
     assert_eq!(publish(&mut rig, false, 60), (vec![1], vec![]));
     assert_eq!(publish(&mut rig, true, 60), (vec![1], vec!["web".to_owned()]));
     assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 60_000).is_ok());
+    // A restart of the server grants no more room.
+    rig.server.budget.state = StateMemory::default();
+    rig.wait(30 * SECOND);
+    assert!(register(&mut rig, 49, 60_000).is_err());
     assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("new nodes and instances are refused"));
     let conn = send(&mut rig, Listener::Http, request("PUT /v1/var/a", ROOT, r#"{"Items":{"k":"v"}}"#));
     assert_eq!(response(&mut rig, conn).0, 200);

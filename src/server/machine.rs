@@ -8,6 +8,7 @@ use crate::base::time::{Instant, WallTime};
 
 use super::Server;
 use super::io::{Input, Output};
+use super::tasks::backups::BackupOwner;
 
 /// The progress of a TLS handshake that waits for the peer's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,10 @@ pub trait Machine {
     fn accepted_ping(&self) -> Option<Instant> {
         None
     }
+    /// Returns the cluster for which to perform an [`Output::Backup`].
+    fn backup_owner(&self) -> BackupOwner {
+        BackupOwner::default()
+    }
 }
 
 impl Machine for Server {
@@ -91,6 +96,11 @@ impl Machine for Server {
 
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {
         self.timers().into_iter().filter_map(|(name, at)| Some((name, at?))).collect()
+    }
+
+    fn backup_owner(&self) -> BackupOwner {
+        let members = self.ctx.servers.iter().filter(|it| it.is_member || it.id == self.settings.server_id);
+        BackupOwner::new(self.peers.machine.cluster_id(), members.map(|server| server.id.clone()).collect())
     }
 
     fn metrics(&mut self) -> Option<&Metrics> {

@@ -20,7 +20,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::reader::scan;
+pub(crate) use self::reader::{peek_meta, scan};
 pub(crate) use self::tar::small_files;
 use self::tar::{BLOCK, header_at, padding};
 pub(crate) use self::writer::{Envelope, Tally};

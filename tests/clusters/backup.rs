@@ -106,6 +106,21 @@ fn backups_follow_the_interval_and_retention_count() {
     assert_eq!(backups(&folder).pop().unwrap(), newest);
 }
 
+#[test]
+fn a_new_cluster_leaves_the_backups_of_a_former_one_in_its_directory() {
+    let shared = tempfile::tempdir().unwrap();
+    let config = format!("[backup]\nevery = \"1s\"\nkeep = 2\ndir = {:?}", shared.path());
+    let mut former = Daemon::start(&config);
+    former.until_metric(KEPT, 2.0);
+    former.stop();
+    let kept = backups(shared.path());
+    let new = Daemon::start(&config);
+    new.log.until("the backups of other clusters are not removed");
+    until_at_least(&new, TAKEN, 4.0);
+    eventually("two of its own", || (backups(shared.path()).len() == kept.len() + 2).then_some(()));
+    assert!(backups(shared.path()).starts_with(&kept));
+}
+
 // R8.16
 #[test]
 fn damaged_backup_is_logged_and_not_counted() {

@@ -269,31 +269,19 @@ fn machines_follow_a_new_ca_unless_the_old_one_is_compromised_and_revoking_shuts
 }
 
 #[test]
-fn another_cluster_leaves_the_former_backups_and_an_operators_files_intact() {
+fn init_and_join_leave_an_operators_files_intact() {
     let (fleet, _first) = Fleet::init(&[]);
     for line in [&["init"][..], &["join", &fleet.server_tokens[0]]] {
         let machine = Machine::new("new");
-        let files = [
-            "backups/holdfast-global-20260101T000000Z-7.snap",
-            "data/notes",
-            "holdfastd.new",
-            "backups/holdfast-mine.snap",
-        ];
-        for path in files.map(|name| machine.dir().join(name)) {
-            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, "kept")).unwrap();
+        let mut files =
+            ["data/notes", "holdfastd.new", "backups/holdfast-mine.snap"].map(|name| machine.dir().join(name));
+        for path in &files {
+            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, "kept")).unwrap();
         }
         let said = machine.holdfast(&Fleet::default(), line).err;
-        let moved = |what: &str, name: &str| {
-            let folder = said.split_once(what).and_then(|(_, rest)| rest.split_once(';'));
-            std::path::Path::new(folder.unwrap_or_else(|| panic!("{said}")).0).join(name.split_once('/').unwrap().1)
-        };
-        let kept = [
-            moved("backups are in ", files[0]),
-            moved("data is in ", files[1]),
-            machine.dir().join(files[2]),
-            machine.dir().join(files[3]),
-        ];
-        assert_eq!(kept.map(|path| fs::read_to_string(path).unwrap()), ["kept"; 4]);
+        let folder = said.split_once("data is in ").and_then(|(_, rest)| rest.split_once(';'));
+        files[0] = std::path::Path::new(folder.unwrap_or_else(|| panic!("{said}")).0).join("notes");
+        assert_eq!(files.map(|path| fs::read_to_string(path).unwrap()), ["kept"; 3]);
     }
 }
 

@@ -52,9 +52,8 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let profile_file = profile::file_for(&machine, args.machine.dir.as_deref())?;
     machine.make_directories()?;
     machine.clear_data(&plan, args.machine.reset)?;
-    match &mut backup {
-        Some(backup) => keep_revocations(backup, &machine)?,
-        None => machine.set_backups_aside(&region)?,
+    if let Some(backup) = &mut backup {
+        keep_revocations(backup, &machine)?;
     }
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;

@@ -85,9 +85,6 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     if is_server && (is_new || args.machine.reset) {
         quorum::check_joined(&machine, &held, &plan)?;
         machine.clear_data(&plan, args.machine.reset)?;
-        if is_new && !former.as_ref().is_some_and(|former| share_a_ca(former, &held)) {
-            machine.set_backups_aside(&region)?;
-        }
     } else if is_new {
         machine.stop()?;
         server.retire_if_unused()?;
@@ -127,11 +124,6 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
         log_line(TWO_SERVERS);
     }
     print(context, out, (&machine, &plan), is_server, command.as_deref())
-}
-
-fn share_a_ca(one: &Credentials, other: &Credentials) -> bool {
-    let [one, other] = [one, other].map(|held| pem::authorities(held.authorities.as_bytes()).unwrap_or_default());
-    one.iter().any(|ca| other.contains(ca))
 }
 
 /// Reads a token that is given as such, or as a file.

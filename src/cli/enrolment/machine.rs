@@ -199,11 +199,7 @@ impl Machine {
 
     pub(super) fn backup_dir(&self) -> PathBuf {
         let configured = self.config.as_ref().and_then(|config| config.backup_dir.clone());
-        configured.unwrap_or_else(|| self.default_backup_dir())
-    }
-
-    fn default_backup_dir(&self) -> PathBuf {
-        self.path("backups", "/var/backups/holdfast")
+        configured.unwrap_or_else(|| self.path("backups", "/var/backups/holdfast"))
     }
 
     fn audit_file(&self) -> PathBuf {
@@ -295,9 +291,9 @@ impl Machine {
         })
     }
 
-    /// Stops the unit. Returns whether it was running.
-    pub(super) fn stop(&self) -> Result<bool, Failure> {
-        self.unit.map_or(Ok(false), Unit::stop)
+    /// Stops the unit, if there is one.
+    pub(super) fn stop(&self) -> Result<(), Failure> {
+        self.unit.map_or(Ok(()), Unit::stop)
     }
 
     /// Whether the package's server is as it was installed, apart from its data.

@@ -44,10 +44,8 @@ impl Unit {
         self.sockets().iter().map(shown).collect::<String>().lines().filter_map(port).collect()
     }
 
-    /// Stops the unit. Returns whether it was running.
-    pub(super) fn stop(self) -> Result<bool, Failure> {
-        let was_running = systemctl(&["is-active", self.name]).is_ok();
-        systemctl(&["stop", self.name]).map(|_| was_running)
+    pub(super) fn stop(self) -> Result<(), Failure> {
+        systemctl(&["stop", self.name]).map(drop)
     }
 
     /// Returns the file that has the time of the unit's last start while it is paused. A reboot removes it.
@@ -63,7 +61,7 @@ impl Unit {
             fs::write(&file, &start).map_err(|error| Failure::in_file(Path::new(&file), error))?;
         }
         // If the unit has been started since, it was the operator who stopped it.
-        self.stop().map(|_| fs::read_to_string(&file).is_ok_and(|paused| paused == start))
+        self.stop().map(|()| fs::read_to_string(&file).is_ok_and(|paused| paused == start))
     }
 
     /// Starts a paused unit, and waits until it is ready.

@@ -53,7 +53,7 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::Backup(request) => {
                 let started = match &self.services.backups {
-                    Some(backups) => backups.start(request, &self.services.post),
+                    Some(backups) => backups.start(request, self.machine.backup_owner(), &self.services.post),
                     None => Err("there is no directory for backups".to_owned()),
                 };
                 if let Err(error) = started {

@@ -2,22 +2,25 @@
 //! thread (R8.16).
 //!
 //! A backup is written under a temporary name, synced and renamed, and the directory is synced. It counts only after it
-//! has been read back and validated as the upload of a restore is. Files with other names are never touched, and a
-//! good backup is removed only when `keep` newer good ones exist. The server state machine decides when to take one.
+//! has been read back and validated as the upload of a restore is. Files with other names and the backups of other
+//! clusters are never touched, and a good backup is removed only when `keep` newer good ones exist. The server state
+//! machine decides when to take one.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use log::info;
+
 use crate::base::time::WallTime;
 use crate::config::Config;
-use crate::server::tasks::backups::{Backup, BackupReport, BackupRequest};
+use crate::server::tasks::backups::{Backup, BackupOwner, BackupReport, BackupRequest};
 use crate::state::State;
 use crate::state::snapshot::summary::first_pass;
 use crate::state::snapshot::{self, nomad_rows};
-use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta};
+use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta, peek_meta};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
@@ -31,6 +34,8 @@ const FOLDER: &str = "backups";
 const UNFINISHED: &str = ".tmp";
 /// Length of the timestamp in a file name, in bytes.
 const TIME_BYTES: usize = 16;
+/// Length of the start of an archive that holds its metadata, in bytes.
+const HEAD_BYTES: u64 = 64 * 1024;
 /// Resolution of the timestamp in a file name.
 const ONE_SECOND_NANOS: i64 = 1_000_000_000;
 
@@ -57,13 +62,15 @@ struct BackupFile {
     name: String,
 }
 
-/// The backups in the directory, newest first.
+/// This cluster's backups in the directory, newest first.
 #[derive(Debug, Default)]
 struct BackupListing {
     all: Vec<BackupFile>,
     /// Valid backups and their sizes, at most `keep` of them. Older ones were not read.
     good: Vec<(BackupFile, u64)>,
     damaged: Vec<(BackupFile, String)>,
+    /// The backups of other clusters, in no particular order.
+    foreign: Vec<BackupFile>,
 }
 
 impl BackupFolder {
@@ -78,10 +85,15 @@ impl BackupFolder {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub(in crate::edge) fn start(&self, request: BackupRequest, inbox: &InboxSender) -> Result<(), String> {
+    pub(in crate::edge) fn start(
+        &self,
+        request: BackupRequest,
+        owner: BackupOwner,
+        inbox: &InboxSender,
+    ) -> Result<(), String> {
         let (folder, inbox) = (self.clone(), inbox.clone());
         let work = move || {
-            let report = catch_panic(|| folder.perform(request, clock::wall())).unwrap_or_else(|panic| {
+            let report = catch_panic(|| folder.perform(request, &owner, clock::wall())).unwrap_or_else(|panic| {
                 let error = format!("{}: {panic}", folder.path.display());
                 BackupReport { error: Some(error), ..BackupReport::default() }
             });
@@ -91,15 +103,15 @@ impl BackupFolder {
         started.map(drop).map_err(|error| format!("starting the thread for backups: {error}"))
     }
 
-    fn perform(&self, request: BackupRequest, now: WallTime) -> BackupReport {
+    fn perform(&self, request: BackupRequest, owner: &BackupOwner, now: WallTime) -> BackupReport {
         let (BackupRequest::Look { keep } | BackupRequest::Take { keep, .. }) = request;
         let mut report = BackupReport::default();
-        let mut found = match self.look(keep, now, &mut report.troubles) {
+        let mut found = match self.look(keep, owner, now, &mut report.troubles) {
             Ok(found) => found,
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
         if let BackupRequest::Take { state, meta, at, .. } = request {
-            match self.take(&found, &state, meta, at) {
+            match self.take(&found, &state, owner.mark(meta), at) {
                 Ok((named, bytes)) => {
                     report.taken = true;
                     found.all.insert(0, named.clone());
@@ -108,6 +120,9 @@ impl BackupFolder {
                 }
                 Err(error) => report.error = Some(error),
             }
+        } else if !found.foreign.is_empty() {
+            let (dir, files) = (self.path.display(), found.foreign.len());
+            info!(target: "holdfast::server", "the backups of other clusters are not removed: dir={dir} files={files}");
         }
         report.looked = true;
         report.good = found.good.len();
@@ -124,14 +139,20 @@ impl BackupFolder {
     }
 
     /// Lists the backups and verifies them, newest first, until `keep` good ones are found.
-    fn look(&self, keep: usize, now: WallTime, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
+    fn look(
+        &self,
+        keep: usize,
+        owner: &BackupOwner,
+        now: WallTime,
+        troubles: &mut Vec<String>,
+    ) -> Result<BackupListing, String> {
         // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
         match DirBuilder::new().mode(0o700).create(&self.path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(unusable("making", &self.path, &error)),
             Ok(()) => sync_name(&self.path).map_err(|error| unusable("syncing the name of", &self.path, &error))?,
         }
-        let mut found = BackupListing { all: self.list(now, troubles)?, ..BackupListing::default() };
+        let mut found = self.list(owner, now, troubles)?;
         for named in &found.all {
             if found.good.len() >= keep {
                 break;
@@ -147,28 +168,30 @@ impl BackupFolder {
         Ok(found)
     }
 
-    /// Lists the backups, newest first, and removes partial files left by a crash.
-    fn list(&self, now: WallTime, troubles: &mut Vec<String>) -> Result<Vec<BackupFile>, String> {
+    /// Lists the backups, and removes partial files left by a crash.
+    fn list(&self, owner: &BackupOwner, now: WallTime, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
         let listing = |error: io::Error| unusable("listing", &self.path, &error);
-        let mut all = Vec::new();
+        let mut found = BackupListing::default();
         for entry in fs::read_dir(&self.path).map_err(listing)? {
             let entry = entry.map_err(listing)?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
+            let Some(at) = time_of(&self.region, name.strip_suffix(UNFINISHED).unwrap_or(&name)) else { continue };
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
-            if let Some(at) = time_of(&self.region, &name) {
-                all.push(BackupFile {
-                    is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS,
-                    at,
-                    name,
-                });
-            } else if name.strip_suffix(UNFINISHED).and_then(|name| time_of(&self.region, name)).is_some() {
-                self.remove(&name, troubles);
+            let is_unfinished = name.ends_with(UNFINISHED);
+            let file = BackupFile { is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS, at, name };
+            match is_foreign(&entry.path(), owner) {
+                Ok(false) if is_unfinished => self.remove(&file.name, troubles),
+                Ok(false) => found.all.push(file),
+                Ok(true) => found.foreign.push(file),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // A file that cannot be read may be anybody's, so it is never removed.
+                Err(error) => found.damaged.push((file, format!("{}: {error}", entry.path().display()))),
             }
         }
-        all.sort_unstable_by(|one, other| other.cmp(one));
-        Ok(all)
+        found.all.sort_unstable_by(|one, other| other.cmp(one));
+        Ok(found)
     }
 
     /// Writes a backup and verifies it by reading it back.
@@ -187,7 +210,9 @@ impl BackupFolder {
         // Names must sort in the order of creation, even if two are taken in one second or clocks differ a little.
         let after = found
             .all
-            .first()
+            .iter()
+            .chain(&found.foreign)
+            .max()
             .filter(|newest| newest.is_past)
             .map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
@@ -259,12 +284,20 @@ impl BackupFolder {
 }
 
 /// Parses the timestamp from the file name of a region's backup. Returns `None` for other files.
-pub(crate) fn time_of(region: &str, name: &str) -> Option<WallTime> {
+fn time_of(region: &str, name: &str) -> Option<WallTime> {
     let rest = name.strip_prefix("holdfast-")?.strip_prefix(region)?.strip_prefix('-')?;
     let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
     let index = rest.strip_prefix('-')?.strip_suffix(".snap")?;
     let is_index = !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit());
     WallTime::from_basic_utc(time).filter(|_| is_index)
+}
+
+/// Whether a file is another cluster's backup. One whose metadata is destroyed can be restored by nobody, and counts as a
+/// damaged backup of this cluster.
+fn is_foreign(path: &Path, owner: &BackupOwner) -> io::Result<bool> {
+    let mut head = Vec::new();
+    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(peek_meta(&head).is_some_and(|meta| !owner.owns(&meta)))
 }
 
 /// Validates a backup's on-disk contents, not what the page cache holds. Returns its metadata and its size.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
+use ring::digest::{SHA256, digest};
 
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
@@ -19,6 +20,38 @@ use super::{TaskAction, TaskActions};
 /// Bounds of the retry delay after a failure, which is a tenth of the interval and never longer than the interval.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// Precedes the cluster's tag at the end of a backup's ID.
+const TAG_PREFIX: &str = "-cluster-";
+
+/// Tells a cluster's backups from those that a former or a neighbouring cluster has put into the same folder.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct BackupOwner {
+    /// A hash of the cluster's ID, which itself is disclosed only to servers.
+    tag: String,
+    server_ids: Vec<String>,
+}
+
+impl BackupOwner {
+    pub(crate) fn new(cluster_id: &str, server_ids: Vec<String>) -> BackupOwner {
+        let hash = digest(&SHA256, format!("holdfast backup {cluster_id}").as_bytes());
+        BackupOwner { tag: hex::encode(&hash.as_ref()[..8]), server_ids }
+    }
+
+    /// Adds the cluster's tag to the metadata of a new backup.
+    pub(crate) fn mark(&self, meta: Meta) -> Meta {
+        Meta { id: format!("{}{TAG_PREFIX}{}", meta.id, self.tag), ..meta }
+    }
+
+    /// Whether a backup is this cluster's. One of an earlier version has no tag, and must name one of its servers.
+    pub(crate) fn owns(&self, meta: &Meta) -> bool {
+        match meta.id.rsplit_once(TAG_PREFIX) {
+            Some((_, tag)) => tag == self.tag,
+            None => meta.configuration.servers.iter().any(|server| self.server_ids.contains(&server.id)),
+        }
+    }
+}
 
 /// A request for work in the backup folder.
 #[derive(Clone, Debug)]

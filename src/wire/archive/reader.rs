@@ -25,6 +25,13 @@ pub(crate) fn scan(mut source: impl Read, mut sink: impl FnMut(&[u8])) -> Result
     scan_within(&mut source as &mut dyn Read, MAX_STATE_BYTES, &mut sink)
 }
 
+/// Returns the metadata from the first bytes of an archive of any version, unverified. `None` if they are damaged.
+pub(crate) fn peek_meta(mut head: &[u8]) -> Option<Meta> {
+    let mut tar = Tar { gzip: GzDecoder::new(BufReader::new(&mut head)) };
+    let (_, size) = tar.next_header().ok()?.filter(|(name, size)| name == META && *size <= MAX_SMALL_BYTES)?;
+    serde_json::from_slice(&tar.small_file(size).ok()?.0).ok()
+}
+
 pub(super) fn scan_within(
     source: impl Read,
     max_state_bytes: u64,

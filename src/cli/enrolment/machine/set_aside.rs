@@ -1,4 +1,4 @@
-//! Makes room for a new server by moving a former one's data and backups into subdirectories. Nothing is deleted.
+//! Makes room for a new server by moving a former one's data into a subdirectory. Nothing is deleted.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -12,7 +12,6 @@ use crate::edge::daemon::recover::holds_data;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, RECORD, read_text, write_text};
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
 use crate::edge::sys::{clock, service_user};
-use crate::edge::workers::backup_folder::time_of;
 
 use super::{Machine, Plan, UNFINISHED};
 
@@ -21,10 +20,6 @@ const SET_ASIDE: &str = "set-aside-";
 /// The files of a server that has run without holding data. Moving only these is not worth a message.
 const SERVER_FILES: [&str; 8] =
     ["cluster-secret", "cluster.json", "format", "keyring", "lock", "raft", "server-id", "snapshots"];
-
-fn new_name() -> String {
-    format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id())
-}
 
 impl Machine {
     /// Whether an earlier run was interrupted while it replaced the data directory, and no server can have run since.
@@ -73,6 +68,7 @@ impl Machine {
 
     fn set_aside(&self, has_data: bool) -> Result<(), Failure> {
         let marker = self.enrolment_dir.join(UNFINISHED);
+        let new_name = || format!("{SET_ASIDE}{}-{}", clock::wall().basic_utc(), std::process::id());
         // An interrupted move goes on into the same folder, since its parts are of no use apart.
         let name = self.begun_folder()?.unwrap_or_else(new_name);
         let aside = self.data_dir.join(&name);
@@ -107,34 +103,6 @@ impl Machine {
         self.as_user(|| write_text(&marker, ""))?;
         if has_data || has_own_files {
             log_line(&format!("the former data is in {}; delete it once it is not needed", shell_path(&aside)));
-        }
-        Ok(())
-    }
-
-    /// Moves the backups of a former cluster into a subdirectory. The new cluster would take them for its own, and delete
-    /// them in time. A directory that the operator has chosen may be in use by other servers, and only gets a warning.
-    pub(in crate::cli::enrolment) fn set_backups_aside(&self, region: &str) -> Result<(), Failure> {
-        let folder = self.backup_dir();
-        let (aside, is_own) = (folder.join(new_name()), folder == self.default_backup_dir());
-        let has_backups = self.as_user(|| {
-            let failed = |path: &Path, error| unusable("setting aside", path, &error);
-            let entries = fs::read_dir(&folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let mut entries = entries.map_err(|error| failed(&folder, error))?;
-            entries.retain(|entry| time_of(region, &entry.file_name().to_string_lossy()).is_some());
-            for entry in entries.iter().filter(|_| is_own) {
-                make_private_folder(&aside).map_err(|error| failed(&aside, error))?;
-                fs::rename(entry.path(), aside.join(entry.file_name()))
-                    .map_err(|error| failed(&entry.path(), error))?;
-            }
-            sync_folder(&folder).map(|()| !entries.is_empty())
-        })?;
-        let [aside, folder] = [aside, folder].map(|path| shell_path(&path));
-        if has_backups && is_own {
-            log_line(&format!("the former backups are in {aside}; delete them once they are not needed"));
-        } else if has_backups {
-            log_line(&format!(
-                "warning: if the backups in {folder} are another cluster's, move them, or they are deleted in time"
-            ));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::super::snapshot_out::tests::large_state;
 use super::*;
 use crate::server::tasks::restore::look_through;
+use crate::wire::archive::{Configuration, Server};
 
 const KEEP: usize = 3;
 /// 2026-11-22 03:15:00.
@@ -14,6 +15,7 @@ const START_SECONDS: i64 = 1_795_317_300;
 struct Rig {
     _folder: tempfile::TempDir,
     backups: BackupFolder,
+    owner: BackupOwner,
     state: Arc<State>,
 }
 
@@ -26,12 +28,14 @@ impl Rig {
             floor_bytes: 0,
             data_dir: None,
         };
-        Rig { _folder: folder, backups, state: Arc::new(large_state()) }
+        let owner = BackupOwner::new("own", vec!["s1".to_owned(), "s2".to_owned()]);
+        Rig { _folder: folder, backups, owner, state: Arc::new(large_state()) }
     }
 
     fn look(&self) -> BackupReport {
         self.backups.perform(
             BackupRequest::Look { keep: KEEP },
+            &self.owner,
             WallTime::from_unix_nanos((START_SECONDS + 86_400) * ONE_SECOND_NANOS),
         )
     }
@@ -39,7 +43,11 @@ impl Rig {
     fn take(&self, seconds: i64) -> BackupReport {
         let meta = Meta { index: self.state.index().0, term: 2, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        self.backups.perform(BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at }, at)
+        self.backups.perform(
+            BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at },
+            &self.owner,
+            at,
+        )
     }
 
     fn name(&self, time: &str) -> String {
@@ -138,6 +146,40 @@ fn damaged_backup_is_reported_and_displaces_no_good_one() {
 }
 
 #[test]
+fn backups_of_another_cluster_are_not_counted_removed_or_overwritten() {
+    let mut rig = Rig::new();
+    (0..3).for_each(|nth| drop(rig.take(nth * 60)));
+    fs::copy(rig.path(&rig.name("031500")), rig.path(&format!("{}{UNFINISHED}", rig.name("031800")))).unwrap();
+    let contents = |rig: &Rig| rig.names().iter().map(|name| fs::read(rig.path(name)).unwrap()).collect::<Vec<_>>();
+    let former = contents(&rig);
+    // A recovery keeps the server's ID.
+    rig.owner = BackupOwner::new("new", vec!["s1".to_owned()]);
+    assert_eq!(rig.look(), BackupReport { looked: true, ..BackupReport::default() });
+    assert_eq!([120, 600, 660, 720].map(|seconds| rig.take(seconds).good), [1, 2, 3, 3]);
+    assert!(contents(&rig).starts_with(&former));
+    // The cluster is still the same when it has none of its first servers.
+    rig.owner = BackupOwner::new("new", vec!["s9".to_owned()]);
+    assert!(rig.take(780).taken);
+    assert_eq!(rig.names()[former.len()..], ["032600", "032700", "032800"].map(|time| rig.name(time)));
+}
+
+#[test]
+fn a_backup_of_an_earlier_version_belongs_to_the_cluster_of_its_servers() {
+    let rig = Rig::new();
+    let found = BackupListing::default();
+    assert!(rig.look().looked);
+    for (seconds, id) in [(0, "s2"), (60, "stranger")] {
+        let configuration = Configuration { servers: vec![Server { id: id.to_owned(), ..Server::default() }] };
+        let meta = Meta { id: "2-7-9".to_owned(), index: rig.state.index().0, configuration, ..Meta::default() };
+        let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
+        rig.backups.take(&found, &rig.state, meta, at).unwrap();
+    }
+    assert!(rig.look().newest.unwrap().file.ends_with(&rig.name("031500")));
+    (2..5).for_each(|nth| drop(rig.take(nth * 60)));
+    assert_eq!(rig.names(), ["031600", "031700", "031800", "031900"].map(|time| rig.name(time)));
+}
+
+#[test]
 fn unfinished_backup_file_is_removed() {
     let rig = Rig::new();
     rig.take(0);
@@ -186,11 +228,11 @@ fn failed_backup_names_its_path_and_leaves_no_file() {
     assert!(rig.take(60).taken);
 
     let nowhere = BackupFolder { path: rig.path("not/mounted"), ..rig.backups.clone() };
-    let report = nowhere.perform(BackupRequest::Look { keep: 1 }, WallTime::default());
+    let report = nowhere.perform(BackupRequest::Look { keep: 1 }, &rig.owner, WallTime::default());
     assert!(!report.looked && report.error.as_ref().unwrap().starts_with("making "), "{report:?}");
     assert!(!rig.path("not").exists(), "nothing is put in the place of what is not mounted");
     let file = BackupFolder { path: rig.path(&rig.name("031500")), ..rig.backups.clone() };
-    let error = file.perform(BackupRequest::Look { keep: 1 }, WallTime::default()).error.unwrap();
+    let error = file.perform(BackupRequest::Look { keep: 1 }, &rig.owner, WallTime::default()).error.unwrap();
     assert!(error.starts_with("listing "), "{error}");
 }
 

@@ -425,6 +425,8 @@ pub struct Ctx {
     pub growth_refusal: Option<Arc<str>>,
     /// The instances to which `growth_refusal` applies.
     pub refusal_scope: RefusalScope,
+    /// Time for which the leader has had no space to record failed checks and silent agents, if it has none now.
+    pub health_unrecorded_for: Option<Duration>,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
     /// This server's health conditions, the worst first.
@@ -468,6 +470,7 @@ impl Ctx {
             node_heard: None,
             growth_refusal: None,
             refusal_scope: RefusalScope::New,
+            health_unrecorded_for: None,
             connections: None,
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,

@@ -12,6 +12,7 @@ use crate::console::log_line;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::ServiceSummariesResponse;
 use crate::wire::body::var::{LockBreakRequest, VariablesApplyRequest};
 use crate::wire::class::{ErrorKind, NO_LEADER};
 use crate::wire::msgpack::Msg;
@@ -75,10 +76,15 @@ fn lacks_leader(context: &Context) -> bool {
     call::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
 }
 
-/// Warns if there is no leader, for a command that has shown the health of nodes or services.
-pub(super) fn warn_if_leaderless(context: &Context) {
+/// Warns if failures go unrecorded, for a command that has shown the health of nodes or services.
+pub(super) fn warn_if_outdated(context: &Context) {
+    // A lookup in all namespaces needs no permission.
+    let query = QueryOptions { namespace: "*".to_owned(), per_page: 1, ..context.query() };
+    let lookup = || call::<ServiceSummariesResponse>(context, "Holdfast.ServiceSummaries", query);
     if lacks_leader(context) {
         log_line("warning: the server knows no leader, so these statuses may be out of date");
+    } else if lookup().is_ok_and(|reply| !reply.meta.known_leader) {
+        log_line("warning: these statuses may be out of date; see \"holdfast status\"");
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::base::time::format_rfc3339;
 use crate::cli::args::ServiceCommand;
-use crate::cli::diagnosis::warn_if_leaderless;
+use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestion};
 use crate::client::{Client, Error, Scope, Services};
@@ -39,10 +39,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceComma
             Err(Failure::Usage("SERVICE is empty: give the name of a service".to_owned()))
         }
         ServiceCommand::List { namespace, prefix } => {
-            list(context, out, namespace, prefix).inspect(|_| warn_if_leaderless(context))
+            list(context, out, namespace, prefix).inspect(|_| warn_if_outdated(context))
         }
         ServiceCommand::Info { namespace, service } => {
-            info(context, out, namespace, service).inspect(|_| warn_if_leaderless(context))
+            info(context, out, namespace, service).inspect(|_| warn_if_outdated(context))
         }
         ServiceCommand::Delete { namespace, service, instance } => delete(context, out, namespace, service, instance),
         ServiceCommand::Maintenance { namespace, disable, reason, port, service, node, .. } => {

@@ -9,6 +9,7 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cluster::SmallDisk;
+use crate::rig::consul::Consul;
 use crate::rig::received::{ACK, Item, WINDOW, frame};
 use crate::rig::rpc::call_once;
 use crate::rig::tls::{Authority, Files};
@@ -110,6 +111,36 @@ fn a_disk_that_takes_only_deletions_lists_no_instance_of_an_agent_that_cannot_re
     until_listed(&server, "", "db", 0);
     disk.clear();
     until_listed(&server, "", "db", 1);
+}
+
+#[test]
+fn lookups_are_marked_as_out_of_date_while_the_disk_takes_nothing() {
+    let setup = Setup::new("cluster.min_free_space = '16MiB'\nlisten.consul = '127.0.0.1:0'\n");
+    let disk = SmallDisk::at(&setup.data_dir(), "48m");
+    let server = setup.start();
+    let (listener, web) = web_service();
+    let (agent, consul) = (start_agent(&server, &web), Consul::of(&server));
+    until_listed(&server, "", "web", 1);
+    let is_current = |expected: bool| {
+        let is_as_expected = || get(&server, "", "/v1/service/web").known_leader() == Some(expected);
+        eventually("the mark", || is_as_expected().then_some(()));
+        assert_eq!(get(&agent, "", "/v1/holdfast/service-instances").known_leader(), Some(expected));
+        let health = consul.get("health/service/web?passing");
+        assert_eq!(health.header("x-consul-knownleader"), Some(expected.to_string().as_str()));
+        assert_eq!(consul.get("health/service/web?consistent").status, if expected { 200 } else { 500 });
+        assert_eq!(get(&agent, "", "/v1/service/web?consistent").text().contains("out of date"), !expected);
+        assert_eq!(server.holdfast(&["service", "list"]).err.contains("may be out of date"), !expected);
+        assert_eq!(get(&server, "", "/v1/vars?consistent").known_leader(), Some(true));
+    };
+    is_current(true);
+    disk.fill(256 << 10);
+    is_current(false);
+    drop(listener);
+    agent.log.until("the services are not published");
+    assert!(get(&server, "", "/v1/service/web").last_contact_ms() > Some(0));
+    disk.clear();
+    until_listed(&server, "", "web", 0);
+    is_current(true);
 }
 
 #[test]

@@ -2,5 +2,6 @@
 
 pub(crate) mod catalog;
 mod choose;
+mod freshness;
 pub(super) mod read;
 pub(crate) mod write;

@@ -23,6 +23,7 @@ use crate::wire::body::service::{
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 
 use super::choose::Choice;
+use super::freshness::dated;
 
 /// An authorized query.
 struct Reader<'a> {
@@ -68,6 +69,7 @@ impl<'a> Reader<'a> {
         let granted = if self.namespace == "*" { self.access.changed_at(self.state) } else { Index(0) };
         let index = self.state.services_index().max(granted);
         let has_changed = |seen| granted > seen || self.state.services_changed(scope, seen);
+        let answer = |meta| answer(dated(meta, request, ctx)?);
         blocking_on_part(request, ctx, self.query, (index, has_changed), || vec![scope.watch_key()], answer)
     }
 

@@ -10,7 +10,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::args::NodeCommand;
-use crate::cli::diagnosis::warn_if_leaderless;
+use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::node_drain::ListedNode;
@@ -23,9 +23,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand)
     match command {
         NodeCommand::List { prefix } => {
             print_list(context, out, &resolve::with_prefix(context, &context.query(), prefix)?)
-                .inspect(|_| warn_if_leaderless(context))
+                .inspect(|_| warn_if_outdated(context))
         }
-        NodeCommand::Status { id } => status::run(context, out, id).inspect(|_| warn_if_leaderless(context)),
+        NodeCommand::Status { id } => status::run(context, out, id).inspect(|_| warn_if_outdated(context)),
         NodeCommand::Drain { disable, deadline, node, .. } => {
             change::drain(context, out, node, (!disable).then_some(*deadline))
         }

@@ -47,6 +47,8 @@ pub(in crate::server) struct SpaceMonitor {
     refusal: Option<Refusal>,
     /// The writes that the leader refuses, judging by the servers' reports. The leader may be this server.
     leader_refusal: Option<Refusal>,
+    /// Time since which the leader refuses all writes. It outlasts an election.
+    exhausted_since: Option<Instant>,
     /// A warning that lists the servers that refuse writes, with reasons; empty if there are none.
     warning: Arc<str>,
     /// Whether leadership is being transferred to a server with free space.
@@ -223,6 +225,11 @@ impl SpaceMonitor {
             let text = text.unwrap_or_else(|| format!("writes are accepted again: free_bytes={free}"));
             self.actions.push_back(SpaceAction::Refuses(!was_refused, text));
         }
+        if servers.leader.is_some() {
+            let of_leader = if servers.leads { &self.refusal } else { &self.leader_refusal };
+            let is_exhausted = of_leader.as_ref().is_some_and(|refusal| refusal.shortage == Shortage::Exhausted);
+            self.exhausted_since = is_exhausted.then(|| self.exhausted_since.unwrap_or(now));
+        }
         if self.takes_renewals() && !took_renewals {
             self.actions.push_back(SpaceAction::ResumeExpiry);
         }
@@ -322,6 +329,11 @@ impl SpaceMonitor {
     /// Returns whether there is space for deletions, and for unlisting the instances of silent agents.
     pub(in crate::server) fn takes_deletions(&self) -> bool {
         self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Exhausted)
+    }
+
+    /// Returns for how long the leader has refused all writes, if it does.
+    pub(in crate::server) fn exhausted_for(&self, now: Instant) -> Option<Duration> {
+        self.exhausted_since.map(|since| now.since(since))
     }
 
     /// Returns whether there is space for another chunk of a snapshot from the leader.

@@ -276,8 +276,7 @@ impl Dns {
     pub(super) fn conditions(&self, now: Instant) -> impl Iterator<Item = Condition> {
         let recent = |at: Option<Instant>| at.filter(|at| now.since(*at) < REPORT_FOR);
         let stale = recent(self.unconfirmed_at).map(|_| {
-            let remedy =
-                "check that the servers have a leader and run this version, the network, and the rate of questions";
+            let remedy = "check the servers' health and version, the network, and the rate of questions";
             Condition::degraded("dns_stale", "DNS questions get old answers or SERVFAIL", remedy)
         });
         let denied = recent(self.denied_at).map(|_| {

@@ -27,6 +27,7 @@ use crate::wire::msgpack::{Encoder, Fields, Msg, shared};
 
 pub(crate) use self::rows::filter_object;
 use self::rows::{Row, push_joined};
+use super::freshness::dated;
 
 /// Maximum length of the datacenter's name, which every row repeats.
 const DATACENTER_BYTES_MAX: usize = 256;
@@ -74,7 +75,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         _ => catalog.scopes().iter().map(Scope::watch_key).chain(is_of_nodes.then(WatchKey::nodes)).collect(),
     };
     let index = state.services_index().max(other_index);
-    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| catalog.answer(&meta))
+    let answer = |meta| catalog.answer(&dated(meta, request, ctx)?);
+    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, answer)
 }
 
 /// A query whose name is in lower case.

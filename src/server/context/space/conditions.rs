@@ -58,7 +58,7 @@ fn cluster_condition(refusal: &Refusal) -> Condition {
         }
         Shortage::Exhausted => (
             "renewals_refused",
-            "deletions are refused too, and no lock expires",
+            "deletions are refused too, and no lock expires; lookups of services are out of date",
             "enlarge the disk or remove other files from it",
         ),
     };

@@ -86,6 +86,25 @@ fn writes_need_a_majority_with_free_space() {
     assert_eq!(refusal(&short, 1, false), None, "who does not lead passes writes on");
 }
 
+#[test]
+fn a_follower_knows_for_how_long_the_leaders_have_refused_all_writes() {
+    let mut space = SpaceMonitor::default();
+    let (full, roomy) =
+        ([voter(1, 9, 9), voter(2, 9, 9), voter(3, 9, 9)], [voter(1, 9, 9), voter(2, 9000, 9), voter(3, 9000, 9)]);
+    for (seconds, all, leader, expected) in [
+        (1, &full, Some(2), Some(0)),
+        (3, &full, None, Some(2)),
+        (5, &full, Some(3), Some(4)),
+        (7, &roomy, Some(3), None),
+    ] {
+        let (now, own, leader) = (Instant::ZERO + Duration::from_secs(seconds), ReplicaId(1), leader.map(ReplicaId));
+        let servers =
+            SpaceContext { all, own, leader, is_alone: false, leads: false, may_hand_over: false, is_lax: false };
+        space.evaluate(now, &servers);
+        assert_eq!(space.exhausted_for(now), expected.map(Duration::from_secs), "{seconds}");
+    }
+}
+
 // R8.17
 #[test]
 fn leader_low_on_space_refuses_writes_until_another_can_lead() {

@@ -315,7 +315,7 @@ impl Machine {
     /// Starts a server again that was stopped to look at its data.
     fn resume(&self, was_running: bool) -> Result<(), Failure> {
         let Some(unit) = self.unit.filter(|_| was_running) else { return Ok(()) };
-        unit.resume().inspect(|()| log_line(&format!("{} was restarted to look at its data, and runs on", unit.name)))
+        unit.resume().inspect(|()| log_line(&format!("{} was restarted to look at its data", unit.name)))
     }
 
     /// Returns the ports of the package's server, which it keeps while it is stopped, unless it is unused and disabled.

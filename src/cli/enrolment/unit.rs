@@ -57,16 +57,24 @@ impl Unit {
     pub(super) fn pause(self) -> Result<bool, Failure> {
         let file = self.pause_file();
         let start = systemctl(&["show", "--property=ExecMainStartTimestampMonotonic", self.name])?;
-        if systemctl(&["is-active", self.name]).is_ok() {
+        // A server is `activating` until it serves, and between automatic restarts.
+        if ["active", "activating", "reloading"].contains(&&*self.state()?) {
             fs::write(&file, &start).map_err(|error| Failure::in_file(Path::new(&file), error))?;
         }
         // If the unit has been started since, it was the operator who stopped it.
         self.stop().map(|()| fs::read_to_string(&file).is_ok_and(|paused| paused == start))
     }
 
-    /// Starts a paused unit, and waits until it is ready.
+    fn state(self) -> Result<String, Failure> {
+        systemctl(&["show", "--property=ActiveState", "--value", self.name]).map(|state| state.trim().to_owned())
+    }
+
+    /// Starts a paused unit, and gives it some time to become ready. A server that lacks a majority never does.
     pub(super) fn resume(self) -> Result<(), Failure> {
-        systemctl(&["start", self.name]).map(|_| self.forget_pause())
+        systemctl(&["--no-block", "start", self.name])?;
+        self.forget_pause();
+        super::wait_for(|| self.state().ok().filter(|state| state == "active"));
+        Ok(())
     }
 
     /// Leaves a paused unit stopped.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::{Instant, WallTime};
@@ -99,7 +100,9 @@ impl Machine for Server {
     }
 
     fn backup_owner(&self) -> BackupOwner {
-        let members = self.ctx.servers.iter().filter(|it| it.is_member || it.id == self.settings.server_id);
+        // A copy of a database has the original's members, but never reaches them.
+        let is_own = |it: &&ServerEntry| it.is_member && it.status == ServerStatus::Alive;
+        let members = self.ctx.servers.iter().filter(|it| is_own(it) || it.id == self.settings.server_id);
         BackupOwner::new(self.peers.machine.cluster_id(), members.map(|server| server.id.clone()).collect())
     }
 

@@ -115,7 +115,8 @@ fn a_new_cluster_leaves_the_backups_of_a_former_one_in_its_directory() {
     former.stop();
     let kept = backups(shared.path());
     let new = Daemon::start(&config);
-    new.log.until("the backups of other clusters are not removed");
+    let line = new.log.until("the backups of other clusters or users are not removed");
+    assert!(line.contains(kept[0].file_name().unwrap().to_str().unwrap()), "{line}");
     until_at_least(&new, TAKEN, 4.0);
     eventually("two of its own", || (backups(shared.path()).len() == kept.len() + 2).then_some(()));
     assert!(backups(shared.path()).starts_with(&kept));

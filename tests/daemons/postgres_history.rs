@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -175,6 +176,33 @@ fn running_servers_wait_for_a_restored_dump_and_continue_above_their_fences() {
     let second = second.setup.start();
     assert!(fence(&second) > lost);
     assert_eq!([status(&second, "kept"), status(&second, "lost")], [200, 404]);
+}
+
+#[test]
+fn a_copy_from_a_dump_leaves_the_originals_backups_and_a_restart_does_not() {
+    let (databases, shared) = ([Postgres::start(), Postgres::start()], tempfile::tempdir().unwrap());
+    let backup = format!("[backup]\nevery = '1s'\nkeep = 1\ndir = {:?}", shared.path());
+    let names = || {
+        let paths = fs::read_dir(shared.path()).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension() == Some("snap".as_ref())).collect::<Vec<_>>()
+    };
+    let take_two = |setup: &Setup, database: &Postgres, files: usize| {
+        let mut server = setup.clone().config(&(database.tables("") + &backup)).start();
+        server.log.until_count("backup taken", 2);
+        eventually("the rotation", || (names().len() == files).then_some(()));
+        server.stop();
+    };
+    let (original, copy) = (Setup::new(""), Setup::new(""));
+    (0..2).for_each(|_| take_two(&original, &databases[0], 1));
+    let (kept, dump) = (names().into_iter().max().unwrap(), original.folder().join("dump"));
+    run_tool(&databases[0], "pg_dump", &["-Fc", "-f"], &dump);
+    run_tool(&databases[1], "pg_restore", &[], &dump);
+    let files = names().len();
+    fs::DirBuilder::new().mode(0o700).create(copy.data_dir()).unwrap();
+    let keyring = original.data_dir().join("keyring");
+    assert!(Command::new("cp").arg("-a").arg(keyring).arg(copy.data_dir()).status().unwrap().success());
+    take_two(&copy, &databases[1], files + 1);
+    assert!(kept.exists());
 }
 
 #[test]

@@ -5,8 +5,8 @@
 mod postgres;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::base::id::ReplicaId;
@@ -83,6 +83,10 @@ pub(super) struct DatabaseMetrics {
 /// Metrics of this process's database. A process has at most one.
 pub(super) static DATABASE: DatabaseMetrics =
     DatabaseMetrics { renewed: AtomicU64::new(0), slowest: AtomicU64::new(0), is_used: AtomicBool::new(false) };
+
+/// Identifies the tables in which this process last claimed the lease; empty without a database. A restored dump has the
+/// cluster's ID, but other tables. A promoted standby has the same.
+pub(super) static TABLES_ID: Mutex<String> = Mutex::new(String::new());
 
 impl DatabaseMetrics {
     /// Returns the age of the lease and the slowest write since the last call, or `None` without a database.

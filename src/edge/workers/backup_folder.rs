@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use log::info;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 
 use crate::base::time::WallTime;
 use crate::config::Config;
@@ -23,19 +25,24 @@ use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta, peek_meta};
 
 use super::inbox::{InboxMessage, InboxSender};
+use crate::edge::database::TABLES_ID;
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable};
 use crate::edge::sys::clock;
-use crate::edge::sys::panics::catch_panic;
+use crate::edge::sys::panics::{catch_panic, lock};
 
 /// Default backup directory, relative to the data directory.
 const FOLDER: &str = "backups";
-/// Suffix of a backup that is still being written.
+/// Suffix of a backup that is still being written. The cluster's tag precedes it, except in earlier versions.
 const UNFINISHED: &str = ".tmp";
 /// Length of the timestamp in a file name, in bytes.
 const TIME_BYTES: usize = 16;
 /// Length of the start of an archive that holds its metadata, in bytes.
 const HEAD_BYTES: u64 = 64 * 1024;
+/// Number of successive seconds that are tried for a backup's name.
+const NAMES_MAX: i64 = 16;
+/// Number of other clusters' backups that the log names.
+const LOGGED_MAX: usize = 20;
 /// Resolution of the timestamp in a file name.
 const ONE_SECOND_NANOS: i64 = 1_000_000_000;
 
@@ -69,7 +76,7 @@ struct BackupListing {
     /// Valid backups and their sizes, at most `keep` of them. Older ones were not read.
     good: Vec<(BackupFile, u64)>,
     damaged: Vec<(BackupFile, String)>,
-    /// The backups of other clusters, in no particular order.
+    /// The backups of other clusters or users, oldest first.
     foreign: Vec<BackupFile>,
 }
 
@@ -91,7 +98,7 @@ impl BackupFolder {
         owner: BackupOwner,
         inbox: &InboxSender,
     ) -> Result<(), String> {
-        let (folder, inbox) = (self.clone(), inbox.clone());
+        let (folder, inbox, owner) = (self.clone(), inbox.clone(), owner.within(&lock(&TABLES_ID)));
         let work = move || {
             let report = catch_panic(|| folder.perform(request, &owner, clock::wall())).unwrap_or_else(|panic| {
                 let error = format!("{}: {panic}", folder.path.display());
@@ -111,7 +118,7 @@ impl BackupFolder {
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
         if let BackupRequest::Take { state, meta, at, .. } = request {
-            match self.take(&found, &state, owner.mark(meta), at) {
+            match self.take(&found, &state, (owner.mark(meta), owner.tag()), at) {
                 Ok((named, bytes)) => {
                     report.taken = true;
                     found.all.insert(0, named.clone());
@@ -121,8 +128,9 @@ impl BackupFolder {
                 Err(error) => report.error = Some(error),
             }
         } else if !found.foreign.is_empty() {
-            let (dir, files) = (self.path.display(), found.foreign.len());
-            info!(target: "holdfast::server", "the backups of other clusters are not removed: dir={dir} files={files}");
+            let names: Vec<&str> = found.foreign.iter().take(LOGGED_MAX).map(|file| &*file.name).collect();
+            let files = format!("dir={} count={} files={}", self.path.display(), found.foreign.len(), names.join(","));
+            info!(target: "holdfast::server", "the backups of other clusters or users are not removed: {files}");
         }
         report.looked = true;
         report.good = found.good.len();
@@ -171,11 +179,12 @@ impl BackupFolder {
     /// Lists the backups, and removes partial files left by a crash.
     fn list(&self, owner: &BackupOwner, now: WallTime, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
         let listing = |error: io::Error| unusable("listing", &self.path, &error);
-        let mut found = BackupListing::default();
+        let (mut found, own_unfinished) = (BackupListing::default(), format!(".{}{UNFINISHED}", owner.tag()));
         for entry in fs::read_dir(&self.path).map_err(listing)? {
             let entry = entry.map_err(listing)?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
-            let Some(at) = time_of(&self.region, name.strip_suffix(UNFINISHED).unwrap_or(&name)) else { continue };
+            let stem = name.strip_suffix(&own_unfinished).or(name.strip_suffix(UNFINISHED)).unwrap_or(&name);
+            let Some(at) = time_of(&self.region, stem) else { continue };
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
@@ -185,12 +194,14 @@ impl BackupFolder {
                 Ok(false) if is_unfinished => self.remove(&file.name, troubles),
                 Ok(false) => found.all.push(file),
                 Ok(true) => found.foreign.push(file),
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => found.foreign.push(file),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 // A file that cannot be read may be anybody's, so it is never removed.
                 Err(error) => found.damaged.push((file, format!("{}: {error}", entry.path().display()))),
             }
         }
         found.all.sort_unstable_by(|one, other| other.cmp(one));
+        found.foreign.sort_unstable();
         Ok(found)
     }
 
@@ -199,7 +210,7 @@ impl BackupFolder {
         &self,
         found: &BackupListing,
         state: &State,
-        meta: Meta,
+        (meta, tag): (Meta, &str),
         at: WallTime,
     ) -> Result<(BackupFile, u64), String> {
         self.check_free_space(0, state)?;
@@ -215,17 +226,15 @@ impl BackupFolder {
             .max()
             .filter(|newest| newest.is_past)
             .map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
-        let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
-        let name = format!("holdfast-{}-{}-{index}.snap", self.region, at.basic_utc());
-        let (path, unfinished) = (self.path.join(&name), self.path.join(format!("{name}{UNFINISHED}")));
-        let written = self.write(&unfinished, envelope, state);
-        let renamed = written
-            .and_then(|()| fs::rename(&unfinished, &path).map_err(|error| unusable("renaming", &unfinished, &error)));
-        if let Err(error) = renamed {
-            // Free the space in case the disk is full, and report the first error.
-            let _ = fs::remove_file(&unfinished);
-            return Err(error);
-        }
+        let at = after.unwrap_or(i64::MIN).max(at.unix_nanos());
+        let name_at =
+            |at| format!("holdfast-{}-{}-{index}.snap", self.region, WallTime::from_unix_nanos(at).basic_utc());
+        let unfinished = self.path.join(format!("{}.{tag}{UNFINISHED}", name_at(at)));
+        let names = (0..NAMES_MAX).map(|nth| name_at(at.saturating_add(nth * ONE_SECOND_NANOS)));
+        let name = self.write(&unfinished, envelope, state).and_then(|()| self.rename(&unfinished, names));
+        // Free the space in case the disk is full, and report the first error.
+        let name = name.inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+        let (path, at) = (self.path.join(&name), WallTime::from_unix_nanos(at));
         let sound = sync_folder(&self.path).and_then(|()| {
             let (read, bytes) = check(&path).map_err(|error| format!("reading back {}: {error}", path.display()))?;
             let same = (read.id, read.index) == (id, index);
@@ -234,6 +243,22 @@ impl BackupFolder {
         });
         let bytes = sound.inspect_err(|_| _ = fs::remove_file(&path))?;
         Ok((BackupFile { is_past: true, at: time_of(&self.region, &name).unwrap_or(at), name }, bytes))
+    }
+
+    /// Gives a file the first of `names` that is free, since another cluster may be taking a backup too.
+    fn rename(&self, from: &Path, names: impl Iterator<Item = String>) -> Result<String, String> {
+        for name in names {
+            let to = self.path.join(&name);
+            let renamed = match renameat_with(CWD, from, CWD, &to, RenameFlags::NOREPLACE) {
+                Err(Errno::EXIST) => continue,
+                // Network file systems lack the flag.
+                Err(_) if to.exists() => continue,
+                Err(_) => fs::rename(from, &to),
+                Ok(()) => Ok(()),
+            };
+            return renamed.map(|()| name).map_err(|error| unusable("renaming", from, &error));
+        }
+        Err(unusable("renaming", from, &ErrorKind::AlreadyExists.into()))
     }
 
     /// Writes and syncs an archive, unless it would take the space that must stay free.

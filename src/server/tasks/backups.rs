@@ -35,8 +35,17 @@ pub struct BackupOwner {
 
 impl BackupOwner {
     pub(crate) fn new(cluster_id: &str, server_ids: Vec<String>) -> BackupOwner {
-        let hash = digest(&SHA256, format!("holdfast backup {cluster_id}").as_bytes());
-        BackupOwner { tag: hex::encode(&hash.as_ref()[..8]), server_ids }
+        BackupOwner { tag: "holdfast backup".to_owned(), server_ids }.within(cluster_id)
+    }
+
+    /// Narrows the owner down by an ID, such as that of the tables that hold the cluster's log.
+    pub(crate) fn within(self, id: &str) -> BackupOwner {
+        let hash = digest(&SHA256, format!("{} {id}", self.tag).as_bytes());
+        BackupOwner { tag: hex::encode(&hash.as_ref()[..8]), ..self }
+    }
+
+    pub(crate) fn tag(&self) -> &str {
+        &self.tag
     }
 
     /// Adds the cluster's tag to the metadata of a new backup.

@@ -9,6 +9,7 @@ use log::{info, warn};
 
 use crate::base::id::{Index, Term};
 use crate::consensus::lease::history::{Fault, HEAD_BYTES, Position, floor_after_loss};
+use crate::edge::database::TABLES_ID;
 use crate::edge::sys::panics::lock;
 use crate::wire::raft::Timeline;
 
@@ -137,7 +138,7 @@ impl Guard {
         let sql = format!(
             "SELECT c.cluster_id, c.tableoid::int8, (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
                h.system_id, h.timeline, h.table_oid, h.index_floor, l.\"index\", l.epoch, l.head, \
-               EXISTS (SELECT 1 FROM {s}.log) \
+               EXISTS (SELECT 1 FROM {s}.log), current_database()::text \
              FROM {s}.cluster c LEFT JOIN {s}.history h ON true LEFT JOIN (\
                SELECT \"index\", epoch, substring(entry FOR {HEAD_BYTES}) AS head FROM {s}.log \
                WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT 1) l ON true"
@@ -148,6 +149,7 @@ impl Guard {
             [1, 2, 3, 4, 5, 6, 7, 8].map(|column| rows.number(0, column));
         let next = (index > 0).then(|| Position::of(Index(index), Term(epoch), rows.bytes(0, 9)));
         let used = Timeline { system, number };
+        *lock(&TABLES_ID) = format!("{} {table} {}", timeline.map_or(0, |it| it.system), rows.text(0, 11));
         // A restored dump has new tables, also within the same system.
         let has_moved = table != used_table || timeline.is_some_and(|timeline| timeline != used);
         if has_moved || lost > floor {

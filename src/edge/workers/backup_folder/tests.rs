@@ -172,7 +172,7 @@ fn a_backup_of_an_earlier_version_belongs_to_the_cluster_of_its_servers() {
         let configuration = Configuration { servers: vec![Server { id: id.to_owned(), ..Server::default() }] };
         let meta = Meta { id: "2-7-9".to_owned(), index: rig.state.index().0, configuration, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        rig.backups.take(&found, &rig.state, meta, at).unwrap();
+        rig.backups.take(&found, &rig.state, (meta, ""), at).unwrap();
     }
     assert!(rig.look().newest.unwrap().file.ends_with(&rig.name("031500")));
     (2..5).for_each(|nth| drop(rig.take(nth * 60)));
@@ -183,10 +183,23 @@ fn a_backup_of_an_earlier_version_belongs_to_the_cluster_of_its_servers() {
 fn unfinished_backup_file_is_removed() {
     let rig = Rig::new();
     rig.take(0);
-    let left = format!("{}{UNFINISHED}", rig.name("031600"));
-    fs::write(rig.path(&left), "half").unwrap();
+    let left =
+        ["", &format!(".{}", rig.owner.tag()), ".0123"].map(|tag| format!("{}{tag}{UNFINISHED}", rig.name("031600")));
+    left.iter().for_each(|name| fs::write(rig.path(name), "half").unwrap());
     assert_eq!(rig.look().good, 1);
-    assert_eq!(rig.names(), [rig.name("031500")]);
+    assert_eq!(rig.names(), [rig.name("031500"), left[2].clone()], "another cluster is writing the last");
+}
+
+#[test]
+fn a_backup_that_appears_after_the_listing_is_not_overwritten() {
+    let rig = Rig::new();
+    assert!(rig.look().looked);
+    fs::write(rig.path(&rig.name("031500")), "theirs").unwrap();
+    let meta = Meta { index: rig.state.index().0, ..Meta::default() };
+    let at = WallTime::from_unix_nanos(START_SECONDS * ONE_SECOND_NANOS);
+    let (file, _) = rig.backups.take(&BackupListing::default(), &rig.state, (meta, "tag"), at).unwrap();
+    assert_eq!((file.name, file.at.unix_seconds()), (rig.name("031501"), START_SECONDS + 1));
+    assert_eq!(fs::read_to_string(rig.path(&rig.name("031500"))).unwrap(), "theirs");
 }
 
 #[test]
@@ -218,7 +231,7 @@ fn failed_backup_names_its_path_and_leaves_no_file() {
     let rig = Rig::new();
     rig.take(0);
     // A folder in the place of the file that would be written: the same for whoever runs this.
-    let in_the_way = rig.path(&format!("{}{UNFINISHED}", rig.name("031600")));
+    let in_the_way = rig.path(&format!("{}.{}{UNFINISHED}", rig.name("031600"), rig.owner.tag()));
     fs::create_dir(&in_the_way).unwrap();
     let report = rig.take(60);
     let error = report.error.clone().unwrap();

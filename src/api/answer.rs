@@ -122,12 +122,22 @@ pub(super) fn body_with(value: &impl Msg, effects: Vec<Effect>) -> Outcome {
 
 /// Returns the query metadata for a read's reply (R1.83).
 pub(super) fn query_meta(ctx: &Ctx, index: u64) -> QueryMeta {
-    QueryMeta {
+    let meta = QueryMeta {
         index,
         last_contact: if ctx.is_leader { 0 } else { nanos(ctx.last_contact) },
         known_leader: ctx.is_leader || ctx.known_leader,
         next_token: String::new(),
+    };
+    aged(meta, ctx.behind_for.filter(|_| !ctx.is_leader))
+}
+
+/// Marks a result as out of date by `age`, if there is one. The marks are those of a relay that has lost its servers, so
+/// that a client needs only one rule.
+pub(super) fn aged(mut meta: QueryMeta, age: Option<Duration>) -> QueryMeta {
+    if let Some(age) = age {
+        (meta.known_leader, meta.last_contact) = (false, meta.last_contact.max(nanos(age)));
     }
+    meta
 }
 
 /// Converts a duration to nanoseconds as Go's `time.Duration` holds them, saturating.

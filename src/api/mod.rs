@@ -425,7 +425,9 @@ pub struct Ctx {
     pub growth_refusal: Option<Arc<str>>,
     /// The instances to which `growth_refusal` applies.
     pub refusal_scope: RefusalScope,
-    /// Time for which the leader has had no space to record failed checks and silent agents, if it has none now.
+    /// Age of this server's state, if it hears the leader but does not keep up with it.
+    pub behind_for: Option<Duration>,
+    /// Time for which failed checks and silent agents may have gone unrecorded for lack of disk space, if they may.
     pub health_unrecorded_for: Option<Duration>,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
@@ -470,6 +472,7 @@ impl Ctx {
             node_heard: None,
             growth_refusal: None,
             refusal_scope: RefusalScope::New,
+            behind_for: None,
             health_unrecorded_for: None,
             connections: None,
             conditions: Arc::new([]),

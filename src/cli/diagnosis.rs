@@ -84,7 +84,7 @@ pub(super) fn warn_if_outdated(context: &Context) {
     if lacks_leader(context) {
         log_line("warning: the server knows no leader, so these statuses may be out of date");
     } else if lookup().is_ok_and(|reply| !reply.meta.known_leader) {
-        log_line("warning: these statuses may be out of date; see \"holdfast status\"");
+        log_line("warning: these statuses may be out of date; see \"holdfast server health\"");
     }
 }
 

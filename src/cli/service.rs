@@ -201,6 +201,7 @@ fn info(context: &Context, out: &mut dyn Write, namespace: &str, name: &str) -> 
 /// Returns the error for a service without instances, which names a similar service or the namespace that has it.
 fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
     warn_of_empty_list(context, namespace);
+    warn_if_outdated(context);
     let (all, _) = summaries(context, ALL_NAMESPACES, "").unwrap_or_default();
     let is_here = |one: &&ServiceSummary| namespace == ALL_NAMESPACES || one.namespace == namespace;
     let hint = match all.iter().find(|one| one.service_name == name && !is_here(one)) {

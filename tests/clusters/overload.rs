@@ -12,7 +12,9 @@ use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
 use crate::rig::rpc::call_once;
-use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, default_deadline, eventually, json, own_address};
+use crate::rig::{
+    self, Daemon, HttpClient, Peer, RpcConn, Setup, Value, default_deadline, eventually, json, own_address,
+};
 
 /// An index that no state reaches.
 const FAR: u64 = 1 << 40;
@@ -321,6 +323,16 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     let free = || cluster.daemon(full).metric("holdfast.disk.free");
     eventually("a look at the disk", || (free() < (8 * MIB) as f64).then_some(()));
     disks[full].fill(64 << 10);
+    let (http, applied) = (cluster.http(full), || cluster.daemon(full).metric("holdfast.raft.applied_index"));
+    let watch = format!("/v1/vars?stale&wait=5m&index={}", Caller::default().get(http, "/v1/vars").unwrap().index());
+    let watcher = thread::spawn(move || Caller::default().get(http, &watch).map(|response| response.text()));
+    let subscribe = || {
+        let mut stream = HttpClient::dial(http);
+        stream.peer.write(&rig::http::request("GET", "/v1/event/stream?topic=Variable:space/full&index=1", &[], b""));
+        assert_eq!(stream.head().status, 200);
+        stream
+    };
+    let mut early = subscribe();
     // More than it could keep, and files of the log with it.
     let large = "x".repeat(700 << 10);
     let rpc = cluster.daemon(leader).rpc;
@@ -332,8 +344,20 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     cluster.put(other, "space/full", 7).unwrap();
     cluster.until_held(other, "space/full", 7);
     assert_eq!(cluster.get(full, "space/full", ""), Ok(Some(7)), "it passes on what is asked of it");
-    assert_eq!(cluster.get(full, "space/full", "?stale"), Ok(None), "it took no entries");
+    eventually("a stale read from the leader", || {
+        (cluster.get(full, "space/full", "?stale") == Ok(Some(7))).then_some(())
+    });
+    assert!(watcher.join().unwrap().unwrap().contains("space/full"), "a parked query moves there too");
+    let until = default_deadline();
+    while early.line().is_some() {
+        assert!(Instant::now() < until, "a stream that gets no events ends");
+    }
+    let mut later = subscribe();
+    assert!(std::iter::from_fn(|| later.line()).take(3).any(|line| line.contains("space/full")));
+    let wanted = cluster.daemon(other).metric("holdfast.raft.applied_index");
+    assert!(applied() + 30.0 < wanted, "it took no entries");
     disks[full].clear();
+    eventually("the entries", || (applied() >= wanted).then_some(()));
     cluster.until_held(full, "space/full", 7);
     assert_eq!(cluster.daemon(full).log.count("the log cannot be used any more"), 0);
     assert_eq!(cluster.stop(full), Some(0));

@@ -54,6 +54,22 @@ fn a_default_read_is_never_older_than_a_consistent_read_before_it() {
     assert!(pairs > 0);
 }
 
+#[test]
+fn a_follower_that_is_behind_marks_its_stale_reads_as_out_of_date() {
+    let cluster = Cluster::start(Shape::of(3).cluster("stalled_sync = \"10m\""));
+    let leader = cluster.until_leader();
+    let follower = cluster.running_but(leader)[0];
+    let read = |is_current: bool| {
+        let response = Caller::default().get(cluster.http(follower), "/v1/vars?stale").ok();
+        response.filter(|response| response.known_leader() == Some(is_current))
+    };
+    let hanging = SlowSyncs::of(&cluster, follower, Duration::from_secs(600));
+    (0..2).for_each(|n| assert!(cluster.put(leader, "hang", n).is_ok()));
+    assert!(eventually("the mark", || read(false)).last_contact_ms() >= Some(5000));
+    drop(hanging);
+    assert!(eventually("its end", || read(true)).text().contains("hang"));
+}
+
 // R8.4
 #[test]
 fn a_leader_whose_sync_hangs_hands_over_long_before_its_limit() {

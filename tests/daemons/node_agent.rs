@@ -125,6 +125,7 @@ fn lookups_are_marked_as_out_of_date_while_the_disk_takes_nothing() {
         let is_as_expected = || get(&server, "", "/v1/service/web").known_leader() == Some(expected);
         eventually("the mark", || is_as_expected().then_some(()));
         assert_eq!(get(&agent, "", "/v1/holdfast/service-instances").known_leader(), Some(expected));
+        assert_eq!(get(&server, "", "/v1/nodes").known_leader(), Some(expected));
         let health = consul.get("health/service/web?passing");
         assert_eq!(health.header("x-consul-knownleader"), Some(expected.to_string().as_str()));
         assert_eq!(consul.get("health/service/web?consistent").status, if expected { 200 } else { 500 });
@@ -139,7 +140,8 @@ fn lookups_are_marked_as_out_of_date_while_the_disk_takes_nothing() {
     agent.log.until("the services are not published");
     assert!(get(&server, "", "/v1/service/web").last_contact_ms() > Some(0));
     disk.clear();
-    until_listed(&server, "", "web", 0);
+    let current = || Some(get(&server, "", "/v1/service/web")).filter(|reply| reply.known_leader() == Some(true));
+    assert_eq!(eventually("the end of the mark", current).json(), json!([]));
     is_current(true);
 }
 

@@ -22,7 +22,7 @@ use crate::wire::entry::liveness::Contact;
 use crate::wire::msgpack::{Decoder, Msg, Raw, owned, shared};
 
 use crate::api::answer::{
-    HandlerError, HandlerResult, arguments, blocking_on_part, body, malformed, nanos, query_meta,
+    HandlerError, HandlerResult, aged, arguments, blocking_on_part, body, malformed, nanos, query_meta,
 };
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
@@ -48,6 +48,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let keys = || vec![WatchKey::node(&args.node_id)];
     let has_changed = |seen| state.nodes_changed(&args.node_id, seen);
     blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
+        let meta = aged(meta, ctx.health_unrecorded_for);
         let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_with(&drained(node, state), e))));
         Ok(body(&SingleNodeResponse { node, meta }))
     })
@@ -94,7 +95,8 @@ fn list_some(
     let pool = pool.filter(|pool| *pool != "all");
     let keys = || vec![WatchKey::nodes()];
     let has_changed = |seen| query.prefix.is_empty() || state.nodes_changed(&query.prefix, seen);
-    blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |mut meta| {
+    blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |meta| {
+        let mut meta = aged(meta, ctx.health_unrecorded_for);
         let (nodes, next) = page(state, query, pool, filter.as_ref())?;
         meta.next_token = next;
         let shows_silence = state.agent_count(Contact::Heard) < state.agents().len()

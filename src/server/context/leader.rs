@@ -23,6 +23,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
+    /// Whether this server has fallen behind the leader for lack of disk space, so that it forwards all reads.
+    pub(in crate::server) is_stuck: bool,
     /// Whether this server has neither led nor been linked to a leader since it started with a database. That database
     /// may be a copy, which names the original's servers, so this server sends no call and no client to any of them.
     pub(in crate::server) awaits_admission: bool,

@@ -19,6 +19,7 @@ use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
+use crate::server::tasks::liveness::RECONNECT_MAX;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
@@ -27,6 +28,8 @@ pub(in crate::server) use self::admission::{growth_of, refused_from, refused_fro
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
+/// Time in which an agent repeats a refused publication, or is found silent by default.
+const SETTLING: Duration = Duration::from_secs(5);
 /// Maximum number of entries that a new leader may lag behind, since all writes wait for it to catch up.
 const LAG_MAX: u64 = 1000;
 
@@ -47,8 +50,9 @@ pub(in crate::server) struct SpaceMonitor {
     refusal: Option<Refusal>,
     /// The writes that the leader refuses, judging by the servers' reports. The leader may be this server.
     leader_refusal: Option<Refusal>,
-    /// Time since which the leader refuses all writes. It outlasts an election.
-    exhausted_since: Option<Instant>,
+    /// The last period in which the leader refused all writes: its start, and its end if it is over. It outlasts an
+    /// election.
+    exhaustion: Option<(Instant, Option<Instant>)>,
     /// A warning that lists the servers that refuse writes, with reasons; empty if there are none.
     warning: Arc<str>,
     /// Whether leadership is being transferred to a server with free space.
@@ -228,7 +232,11 @@ impl SpaceMonitor {
         if servers.leader.is_some() {
             let of_leader = if servers.leads { &self.refusal } else { &self.leader_refusal };
             let is_exhausted = of_leader.as_ref().is_some_and(|refusal| refusal.shortage == Shortage::Exhausted);
-            self.exhausted_since = is_exhausted.then(|| self.exhausted_since.unwrap_or(now));
+            let last = self.exhaustion.filter(|_| self.unrecorded_for(now).is_some());
+            self.exhaustion = match is_exhausted {
+                true => Some((last.map_or(now, |(since, _)| since), None)),
+                false => last.map(|(since, end)| (since, end.or(Some(now)))),
+            };
         }
         if self.takes_renewals() && !took_renewals {
             self.actions.push_back(SpaceAction::ResumeExpiry);
@@ -331,9 +339,12 @@ impl SpaceMonitor {
         self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Exhausted)
     }
 
-    /// Returns for how long the leader has refused all writes, if it does.
-    pub(in crate::server) fn exhausted_for(&self, now: Instant) -> Option<Duration> {
-        self.exhausted_since.map(|since| now.since(since))
+    /// Returns for how long failures may have gone unrecorded because the leader refused all writes. That lasts beyond
+    /// the shortage, until agents have tried again and the silent ones have used up their time to reconnect.
+    pub(in crate::server) fn unrecorded_for(&self, now: Instant) -> Option<Duration> {
+        let (since, end) = self.exhaustion?;
+        let is_settled = |end: Instant| now >= end + end.since(since).min(RECONNECT_MAX) + SETTLING;
+        (!end.is_some_and(is_settled)).then(|| now.since(since))
     }
 
     /// Returns whether there is space for another chunk of a snapshot from the leader.
@@ -344,6 +355,11 @@ impl SpaceMonitor {
     /// Returns whether a whole snapshot from the leader is expected to fit.
     pub(in crate::server) fn fits_leader_snapshot(&self) -> bool {
         self.own.is_none_or(|disk| disk.fits(self.leader_snapshot_bytes))
+    }
+
+    /// Returns whether this server may be refusing the leader's entries or snapshot for lack of space.
+    pub(in crate::server) fn holds_back_log(&self) -> bool {
+        self.own.is_some_and(|disk| disk.is_short) || !self.fits_leader_snapshot()
     }
 
     /// Returns a warning that lists the servers that refuse writes, with reasons; empty if there are none.

@@ -5,6 +5,7 @@ use crate::server::Server;
 use crate::server::context::context;
 use crate::server::io::Input;
 use crate::server::report::health::symptoms::{Subjects, Symptom};
+use crate::server::streams::ServedStreams;
 
 /// The effect of an input on the checks of health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +51,17 @@ impl Server {
         }
     }
 
+    /// Leaves stale reads and events to the leader while this server is behind for lack of disk space, which may last for
+    /// good. On a slow link it serves them itself, since forwarding would load that link.
+    fn note_lag(&mut self, now: Instant) {
+        let is_behind = self.health.observations.behind_since(now).is_some();
+        self.leader.is_stuck = is_behind && (self.leader.is_stuck || self.space.holds_back_log());
+        if self.leader.is_stuck && self.forwarding.known_leader(context!(self, now)).elsewhere {
+            self.parking.reroute_reads();
+            self.with_streams(now, ServedStreams::end_subscriptions);
+        }
+    }
+
     /// Brings the list of conditions and the unit's status up to date.
     pub(super) fn check_health(&mut self, now: Instant) {
         self.drive_renewal(now);
@@ -68,6 +80,7 @@ impl Server {
             let conditions = [enrolled.renewer.condition(), enrolled.scan.condition()];
             symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
         }
+        self.note_lag(now);
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();

@@ -141,7 +141,9 @@ impl Forwarding {
             return Next::fail(after_hold(cx.leader.view()));
         }
         let is_default_read = matches!(served, Access::Read | Access::LocalRegion) && !active.fields.allow_stale;
+        let skips_replica = cx.leader.is_stuck && served == Access::Read && known.elsewhere && !active.fields.hop;
         match route(served, &active.fields, &cx.settings.region, known) {
+            Decision::Here | Decision::HereOnceCaughtUp if skips_replica => self.forward_to_leader(cx, id),
             // A follower may have read from the database an entry that this server has not applied yet.
             Decision::Here if is_default_read && cx.settings.shares_log && is_writing(cx) => holding::catch_up(cx, id),
             Decision::Here => Next::Run,

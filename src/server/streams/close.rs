@@ -106,6 +106,15 @@ impl ServedStreams {
         self.update_monitor_level(cx);
     }
 
+    /// Closes the event streams that this replica serves as at a shutdown, so that relays and clients subscribe again.
+    pub(in crate::server) fn end_subscriptions(&mut self, cx: &mut StreamContext<'_>) {
+        for key in self.by_key.keys() {
+            if self.by_key.get(key).is_some_and(|served| matches!(served.kind, StreamKind::Events { .. })) {
+                self.end_with_upstream(cx, key);
+            }
+        }
+    }
+
     /// Closes the streams gracefully, for shutdown.
     pub(in crate::server) fn end_all(&mut self, cx: &mut StreamContext<'_>) {
         for key in self.by_key.keys() {

@@ -244,9 +244,17 @@ impl Parking {
     /// Queues the parked queries that need the leader for rerouting, because a former leader's replies may be stale
     /// (R1.89, R1.99).
     pub(in crate::server) fn reroute_to_leader(&mut self) {
+        self.queue_for_rerouting(needs_leader);
+    }
+
+    /// Queues all parked reads of the state for rerouting, because no change reaches this replica.
+    pub(in crate::server) fn reroute_reads(&mut self) {
+        self.queue_for_rerouting(|query| query.method.access == Access::Read);
+    }
+
+    fn queue_for_rerouting(&mut self, concerns: impl Fn(&Query) -> bool) {
         for group in self.parked.all() {
-            let Some(query) = self.parked.query(group) else { continue };
-            if needs_leader(query) {
+            if self.parked.query(group).is_some_and(&concerns) {
                 self.moving.extend(self.parked.waiters_of(group));
             }
         }

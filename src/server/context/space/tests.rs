@@ -95,13 +95,17 @@ fn a_follower_knows_for_how_long_the_leaders_have_refused_all_writes() {
         (1, &full, Some(2), Some(0)),
         (3, &full, None, Some(2)),
         (5, &full, Some(3), Some(4)),
-        (7, &roomy, Some(3), None),
+        // It ends after 6 seconds, which silent agents get again, and 5 more.
+        (7, &roomy, Some(3), Some(6)),
+        (17, &roomy, Some(3), Some(16)),
+        (18, &roomy, Some(3), None),
+        (30, &full, Some(3), Some(0)),
     ] {
         let (now, own, leader) = (Instant::ZERO + Duration::from_secs(seconds), ReplicaId(1), leader.map(ReplicaId));
         let servers =
             SpaceContext { all, own, leader, is_alone: false, leads: false, may_hand_over: false, is_lax: false };
         space.evaluate(now, &servers);
-        assert_eq!(space.exhausted_for(now), expected.map(Duration::from_secs), "{seconds}");
+        assert_eq!(space.unrecorded_for(now), expected.map(Duration::from_secs), "{seconds}");
     }
 }
 

@@ -77,6 +77,8 @@ pub(in crate::server) struct Observations {
     pub(in crate::server) lacks_database: bool,
     /// An index that the leader has applied and this server has not, and the time at which that was first seen.
     lag: Option<(u64, Instant)>,
+    /// Time at which the leader had last been heard then.
+    heard_before_lag: Instant,
     /// Validity periods: of this server's certificate, then of its chain and the CAs.
     certificates: Vec<Validity>,
     tls: TlsStatus,
@@ -314,11 +316,16 @@ impl Observations {
         };
         if self.lag.is_none() && beat.applied > cx.notified_index {
             self.lag = Some((beat.applied, cx.now));
+            self.heard_before_lag = cx.leader.heard.unwrap_or(cx.now);
         }
-        let (_, since) = self.lag?;
         let cause = "this server is behind the leader: stale reads are old and consistent reads are slow";
         let remedy = "wait if it is receiving a snapshot; otherwise check its disk and its connection to the leader";
-        (cx.now.since(since) >= GRACE).then(|| Condition::degraded("behind", cause, remedy))
+        self.behind_since(cx.now).map(|_| Condition::degraded("behind", cause, remedy))
+    }
+
+    /// Returns the time of the last contact with the leader before this server fell behind, if it is behind.
+    pub(in crate::server) fn behind_since(&self, now: Instant) -> Option<Instant> {
+        self.lag.filter(|(_, since)| now.since(*since) >= GRACE).map(|_| self.heard_before_lag)
     }
 
     fn database(&self, cx: &ServerContext<'_>) -> Option<Symptom> {

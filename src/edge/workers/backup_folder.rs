@@ -179,18 +179,21 @@ impl BackupFolder {
     /// Lists the backups, and removes partial files left by a crash.
     fn list(&self, owner: &BackupOwner, now: WallTime, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
         let listing = |error: io::Error| unusable("listing", &self.path, &error);
-        let (mut found, own_unfinished) = (BackupListing::default(), format!(".{}{UNFINISHED}", owner.tag()));
+        let mut found = BackupListing::default();
         for entry in fs::read_dir(&self.path).map_err(listing)? {
             let entry = entry.map_err(listing)?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
-            let stem = name.strip_suffix(&own_unfinished).or(name.strip_suffix(UNFINISHED)).unwrap_or(&name);
+            let unfinished = name.strip_suffix(UNFINISHED);
+            let tagged = unfinished.and_then(|name| name.rsplit_once('.')).filter(|(stem, _)| stem.ends_with(".snap"));
+            let stem = tagged.map(|(stem, _)| stem).or(unfinished).unwrap_or(&name);
             let Some(at) = time_of(&self.region, stem) else { continue };
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
-            let is_unfinished = name.ends_with(UNFINISHED);
+            let is_unfinished = unfinished.is_some();
+            let is_foreign = tagged.map_or_else(|| is_foreign(&entry.path(), owner), |(_, tag)| Ok(tag != owner.tag()));
             let file = BackupFile { is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS, at, name };
-            match is_foreign(&entry.path(), owner) {
+            match is_foreign {
                 Ok(false) if is_unfinished => self.remove(&file.name, troubles),
                 Ok(false) => found.all.push(file),
                 Ok(true) => found.foreign.push(file),

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
@@ -318,11 +320,6 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     let (mut cluster, disks) = on_small_disks();
     let leader = cluster.until_leader();
     let [full, other] = cluster.running_but(leader)[..] else { panic!("three") };
-    disks[full].fill(4 * MIB);
-    // Below half of what must be free it takes no entries.
-    let free = || cluster.daemon(full).metric("holdfast.disk.free");
-    eventually("a look at the disk", || (free() < (8 * MIB) as f64).then_some(()));
-    disks[full].fill(64 << 10);
     let (http, applied) = (cluster.http(full), || cluster.daemon(full).metric("holdfast.raft.applied_index"));
     let watch = format!("/v1/vars?stale&wait=5m&index={}", Caller::default().get(http, "/v1/vars").unwrap().index());
     let watcher = thread::spawn(move || Caller::default().get(http, &watch).map(|response| response.text()));
@@ -333,6 +330,12 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
         stream
     };
     let mut early = subscribe();
+    cluster.daemon(full).until_metric("holdfast.parked", 1.0);
+    disks[full].fill(4 * MIB);
+    // Below half of what must be free it takes no entries.
+    let free = || cluster.daemon(full).metric("holdfast.disk.free");
+    eventually("a look at the disk", || (free() < (8 * MIB) as f64).then_some(()));
+    disks[full].fill(64 << 10);
     // More than it could keep, and files of the log with it.
     let large = "x".repeat(700 << 10);
     let rpc = cluster.daemon(leader).rpc;
@@ -354,8 +357,27 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     }
     let mut later = subscribe();
     assert!(std::iter::from_fn(|| later.line()).take(3).any(|line| line.contains("space/full")));
+    assert!(applied() + 30.0 < cluster.daemon(other).metric("holdfast.raft.applied_index"), "it took no entries");
+    // It does not go back to its old state during or after an election.
+    let next = cluster.id_of(leader, other);
+    thread::scope(|scope| {
+        let transfer =
+            scope.spawn(|| cluster.daemon(leader).holdfast(&["operator", "raft", "transfer-leadership", &next]));
+        let mut reads_after = 0;
+        while reads_after < 30 {
+            assert_eq!(cluster.get(full, "space/full", "?stale"), Ok(Some(7)));
+            reads_after += u32::from(transfer.is_finished());
+            rig::quiet_for(Duration::from_millis(50));
+        }
+        transfer.join().unwrap().ok();
+    });
+    // Without a leader, the old state is all that it has.
+    [leader, other].iter().for_each(|at| cluster.daemon(*at).signal(Signal::STOP));
+    let began = Instant::now();
+    let old = Caller::default().get(http, "/v1/vars?stale").unwrap();
+    assert_eq!((old.status, old.known_leader(), began.elapsed() < 4 * AT_ONCE), (200, Some(false), true));
+    [leader, other].iter().for_each(|at| cluster.daemon(*at).signal(Signal::CONT));
     let wanted = cluster.daemon(other).metric("holdfast.raft.applied_index");
-    assert!(applied() + 30.0 < wanted, "it took no entries");
     disks[full].clear();
     eventually("the entries", || (applied() >= wanted).then_some(()));
     cluster.until_held(full, "space/full", 7);

@@ -19,7 +19,6 @@ use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
-use crate::server::tasks::liveness::RECONNECT_MAX;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
@@ -28,8 +27,10 @@ pub(in crate::server) use self::admission::{growth_of, refused_from, refused_fro
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
-/// Time in which an agent repeats a refused publication, or is found silent by default.
-const SETTLING: Duration = Duration::from_secs(5);
+/// Time after a shortage in which the missed failures are recorded: a multiple of its length, up to a limit. Agents' pauses
+/// between attempts grow with the length, and so does the time that silent ones get to reconnect.
+const SETTLING_FACTOR: u32 = 5;
+const SETTLING_MAX: Duration = Duration::from_secs(25);
 /// Maximum number of entries that a new leader may lag behind, since all writes wait for it to catch up.
 const LAG_MAX: u64 = 1000;
 
@@ -339,11 +340,10 @@ impl SpaceMonitor {
         self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Exhausted)
     }
 
-    /// Returns for how long failures may have gone unrecorded because the leader refused all writes. That lasts beyond
-    /// the shortage, until agents have tried again and the silent ones have used up their time to reconnect.
+    /// Returns for how long failures may have gone unrecorded because the leader refused all writes.
     pub(in crate::server) fn unrecorded_for(&self, now: Instant) -> Option<Duration> {
         let (since, end) = self.exhaustion?;
-        let is_settled = |end: Instant| now >= end + end.since(since).min(RECONNECT_MAX) + SETTLING;
+        let is_settled = |end: Instant| now >= end + (end.since(since) * SETTLING_FACTOR).min(SETTLING_MAX);
         (!end.is_some_and(is_settled)).then(|| now.since(since))
     }
 
@@ -355,6 +355,11 @@ impl SpaceMonitor {
     /// Returns whether a whole snapshot from the leader is expected to fit.
     pub(in crate::server) fn fits_leader_snapshot(&self) -> bool {
         self.own.is_none_or(|disk| disk.fits(self.leader_snapshot_bytes))
+    }
+
+    /// Returns whether this server takes no entries from the leader, since the others can do without it.
+    pub(in crate::server) fn refuses_entries(&self) -> bool {
+        self.reported.is_full
     }
 
     /// Returns whether this server may be refusing the leader's entries or snapshot for lack of space.

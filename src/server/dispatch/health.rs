@@ -54,8 +54,9 @@ impl Server {
     /// Leaves stale reads and events to the leader while this server is behind for lack of disk space, which may last for
     /// good. On a slow link it serves them itself, since forwarding would load that link.
     fn note_lag(&mut self, now: Instant) {
-        let is_behind = self.health.observations.behind_since(now).is_some();
-        self.leader.is_stuck = is_behind && (self.leader.is_stuck || self.space.holds_back_log());
+        let is_behind = self.health.observations.lag.behind_since.is_some();
+        let stays_behind = is_behind && (self.leader.is_stuck || self.space.holds_back_log());
+        self.leader.is_stuck = !self.leader.known.is_self && (stays_behind || self.space.refuses_entries());
         if self.leader.is_stuck && self.forwarding.known_leader(context!(self, now)).elsewhere {
             self.parking.reroute_reads();
             self.with_streams(now, ServedStreams::end_subscriptions);

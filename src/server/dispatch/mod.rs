@@ -63,7 +63,7 @@ impl Server {
     pub fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input<'_>) {
         self.ctx.wall = wall;
         self.ctx.last_contact = self.leader.heard.map_or(Duration::MAX, |heard| now.since(heard));
-        self.ctx.behind_for = self.health.observations.behind_since(now).map(|since| now.since(since));
+        self.ctx.behind_for = self.health.observations.lag.behind_since.map(|since| now.since(since));
         self.ctx.health_unrecorded_for = self.space.unrecorded_for(now);
         self.detect_stall(now);
         let effect = HealthEffect::of(&input);

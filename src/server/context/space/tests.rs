@@ -95,11 +95,12 @@ fn a_follower_knows_for_how_long_the_leaders_have_refused_all_writes() {
         (1, &full, Some(2), Some(0)),
         (3, &full, None, Some(2)),
         (5, &full, Some(3), Some(4)),
-        // It ends after 6 seconds, which silent agents get again, and 5 more.
         (7, &roomy, Some(3), Some(6)),
-        (17, &roomy, Some(3), Some(16)),
-        (18, &roomy, Some(3), None),
-        (30, &full, Some(3), Some(0)),
+        (31, &roomy, Some(3), Some(30)),
+        (32, &roomy, Some(3), None),
+        (40, &full, Some(3), Some(0)),
+        (41, &roomy, Some(3), Some(1)),
+        (46, &roomy, Some(3), None),
     ] {
         let (now, own, leader) = (Instant::ZERO + Duration::from_secs(seconds), ReplicaId(1), leader.map(ReplicaId));
         let servers =

@@ -8,6 +8,7 @@
 //! check this. To add a condition, add it in `symptoms` and to holdfast-health(7).
 
 mod database;
+mod lag;
 pub(in crate::server) mod outages;
 pub(in crate::server) mod symptoms;
 

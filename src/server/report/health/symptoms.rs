@@ -18,6 +18,7 @@ use crate::wire::archive::MAX_STATE_BYTES;
 use crate::wire::certificate::Validity;
 
 use super::GRACE;
+use super::lag::Lag;
 
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
 const WRITES_STALLED: &str = "writes_stalled";
@@ -75,10 +76,7 @@ pub(in crate::server) struct Observations {
     transfer_seen_at: Instant,
     /// Whether the database has stopped answering.
     pub(in crate::server) lacks_database: bool,
-    /// An index that the leader has applied and this server has not, and the time at which that was first seen.
-    lag: Option<(u64, Instant)>,
-    /// Time at which the leader had last been heard then.
-    heard_before_lag: Instant,
+    pub(in crate::server) lag: Lag,
     /// Validity periods: of this server's certificate, then of its chain and the CAs.
     certificates: Vec<Validity>,
     tls: TlsStatus,
@@ -309,23 +307,12 @@ impl Observations {
 
     /// Reports a follower that has not applied what the leader had applied [`GRACE`] ago.
     fn behind(&mut self, cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition> {
-        self.lag.take_if(|(index, _)| cx.notified_index >= *index);
-        let Some(beat) = peers.leader_beat(cx) else {
-            self.lag = None;
-            return None;
-        };
-        if self.lag.is_none() && beat.applied > cx.notified_index {
-            self.lag = Some((beat.applied, cx.now));
-            self.heard_before_lag = cx.leader.heard.unwrap_or(cx.now);
-        }
+        let of_leader = peers.leader_beat(cx).map(|beat| beat.applied);
+        let wanted = if cx.leader.known.is_self { Some(cx.notified_index) } else { of_leader };
+        self.lag.check(cx.now, cx.notified_index, wanted, cx.leader.heard.unwrap_or(cx.now));
         let cause = "this server is behind the leader: stale reads are old and consistent reads are slow";
         let remedy = "wait if it is receiving a snapshot; otherwise check its disk and its connection to the leader";
-        self.behind_since(cx.now).map(|_| Condition::degraded("behind", cause, remedy))
-    }
-
-    /// Returns the time of the last contact with the leader before this server fell behind, if it is behind.
-    pub(in crate::server) fn behind_since(&self, now: Instant) -> Option<Instant> {
-        self.lag.filter(|(_, since)| now.since(*since) >= GRACE).map(|_| self.heard_before_lag)
+        of_leader.and(self.lag.behind_since).map(|_| Condition::degraded("behind", cause, remedy))
     }
 
     fn database(&self, cx: &ServerContext<'_>) -> Option<Symptom> {

@@ -322,7 +322,8 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     let [full, other] = cluster.running_but(leader)[..] else { panic!("three") };
     let (http, applied) = (cluster.http(full), || cluster.daemon(full).metric("holdfast.raft.applied_index"));
     let watch = format!("/v1/vars?stale&wait=5m&index={}", Caller::default().get(http, "/v1/vars").unwrap().index());
-    let watcher = thread::spawn(move || Caller::default().get(http, &watch).map(|response| response.text()));
+    let mut watcher = HttpClient::dial(http);
+    watcher.peer.write(&rig::http::request("GET", &watch, &[], b""));
     let subscribe = || {
         let mut stream = HttpClient::dial(http);
         stream.peer.write(&rig::http::request("GET", "/v1/event/stream?topic=Variable:space/full&index=1", &[], b""));
@@ -350,7 +351,7 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     eventually("a stale read from the leader", || {
         (cluster.get(full, "space/full", "?stale") == Ok(Some(7))).then_some(())
     });
-    assert!(watcher.join().unwrap().unwrap().contains("space/full"), "a parked query moves there too");
+    assert!(watcher.response().text().contains("space/full"), "a parked query moves there too");
     let until = default_deadline();
     while early.line().is_some() {
         assert!(Instant::now() < until, "a stream that gets no events ends");
@@ -359,6 +360,7 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     assert!(std::iter::from_fn(|| later.line()).take(3).any(|line| line.contains("space/full")));
     assert!(applied() + 30.0 < cluster.daemon(other).metric("holdfast.raft.applied_index"), "it took no entries");
     // It does not go back to its old state during or after an election.
+    cluster.daemon(full).log.until("began: name=behind");
     let next = cluster.id_of(leader, other);
     thread::scope(|scope| {
         let transfer =
@@ -374,7 +376,7 @@ fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     // Without a leader, the old state is all that it has.
     [leader, other].iter().for_each(|at| cluster.daemon(*at).signal(Signal::STOP));
     let began = Instant::now();
-    let old = Caller::default().get(http, "/v1/vars?stale").unwrap();
+    let old = HttpClient::dial(http).get("/v1/vars?stale");
     assert_eq!((old.status, old.known_leader(), began.elapsed() < 4 * AT_ONCE), (200, Some(false), true));
     [leader, other].iter().for_each(|at| cluster.daemon(*at).signal(Signal::CONT));
     let wanted = cluster.daemon(other).metric("holdfast.raft.applied_index");

@@ -27,10 +27,6 @@ pub(in crate::server) use self::admission::{growth_of, refused_from, refused_fro
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
-/// Time after a shortage in which the missed failures are recorded: a multiple of its length, up to a limit. Agents' pauses
-/// between attempts grow with the length, and so does the time that silent ones get to reconnect.
-const SETTLING_FACTOR: u32 = 5;
-const SETTLING_MAX: Duration = Duration::from_secs(25);
 /// Maximum number of entries that a new leader may lag behind, since all writes wait for it to catch up.
 const LAG_MAX: u64 = 1000;
 
@@ -78,6 +74,12 @@ pub(crate) fn disk_status(was_short: bool, reading: DiskStatus) -> DiskStatus {
 /// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
 pub fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
     free_bytes < if was_short { floor_bytes.saturating_add(floor_bytes / 10) } else { floor_bytes }
+}
+
+/// Returns the time after a shortage of this length in which the missed failures are recorded. Agents try again within 5
+/// seconds, sooner after a brief shortage, and silent ones first get the time to reconnect that follows an outage.
+fn settling_time(length: Duration) -> Duration {
+    length.min(Duration::from_secs(20)) + (length * 4).min(Duration::from_secs(5))
 }
 
 fn is_short_of_space(server: &ServerEntry) -> bool {
@@ -343,7 +345,7 @@ impl SpaceMonitor {
     /// Returns for how long failures may have gone unrecorded because the leader refused all writes.
     pub(in crate::server) fn unrecorded_for(&self, now: Instant) -> Option<Duration> {
         let (since, end) = self.exhaustion?;
-        let is_settled = |end: Instant| now >= end + (end.since(since) * SETTLING_FACTOR).min(SETTLING_MAX);
+        let is_settled = |end: Instant| now >= end + settling_time(end.since(since));
         (!end.is_some_and(is_settled)).then(|| now.since(since))
     }
 

@@ -202,9 +202,8 @@ impl Server {
             self.parking.reroute_to_leader();
         }
         if !view.is_self && self.forwarding.servers.leader().is_none() && self.relay.is_none() {
-            // The stale reads that a stuck server has forwarded do not wait for the next leader.
-            let forwarded = if self.leader.is_stuck { self.forwarding.forwarded_to(|_| true) } else { Vec::new() };
-            for id in forwarded {
+            // Stale reads that were forwarded do not wait for the next leader.
+            for id in self.forwarding.forwarded_to(|_| true) {
                 if self.calls.active(id).is_some_and(|active| !active.needs_own_leader(&self.settings)) {
                     self.forward(now, id, |forwarding, cx| forwarding.reroute_forward(cx, id));
                 }

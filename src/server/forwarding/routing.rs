@@ -142,14 +142,18 @@ impl Forwarding {
         }
         let is_default_read = matches!(served, Access::Read | Access::LocalRegion) && !active.fields.allow_stale;
         let skips_replica = cx.leader.is_stuck && served == Access::Read && !active.fields.hop;
-        let awaits_election =
-            || self.leaderless_since.is_some_and(|since| cx.now.since(since) < cx.settings.hold_timeout / 2);
+        let has_live_leader = || known.elsewhere && self.servers.leader().is_some_and(|it| self.servers.is_alive(it));
+        let awaits_election = skips_replica
+            && !cx.shutdown.is_draining()
+            && self.leaderless_since.is_some_and(|since| {
+                cx.now.since(since.min(active.retries.wait(cx.now))) < holding::timeout_of(active, cx.settings) / 2
+            });
         match route(served, &active.fields, &cx.settings.region, known) {
-            Decision::Here | Decision::HereOnceCaughtUp if skips_replica && known.elsewhere => {
+            Decision::Here | Decision::HereOnceCaughtUp if skips_replica && has_live_leader() => {
                 self.forward_to_leader(cx, id)
             }
             // Only a longer outage is worth going back to the old state.
-            Decision::Here if skips_replica && awaits_election() => Next::Hold,
+            Decision::Here if awaits_election => Next::Hold,
             // A follower may have read from the database an entry that this server has not applied yet.
             Decision::Here if is_default_read && cx.settings.shares_log && is_writing(cx) => holding::catch_up(cx, id),
             Decision::Here => Next::Run,

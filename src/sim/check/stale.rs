@@ -1,4 +1,4 @@
-//! Checks stale reads, which any server may answer from its own state: the value existed at some point, a server's
+//! Checks stale reads, which any server may answer from its own state: the value existed at some point, a server's own
 //! index never decreases, and the reported last contact with the leader is true. (R1.83, R1.99, R7.8.)
 
 use std::collections::BTreeMap;
@@ -27,8 +27,11 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
         let is_successor = |other: &ProcessRecord| other.site == life.site && other.started <= operation.returned;
         let was_replaced = case.history.lives.iter().skip(operation.life + 1).any(is_successor);
         let began_before = life.started <= operation.invoked && !was_replaced;
-        // A server that lacks a key forwards the read to the leader, whose last contact is zero.
-        let is_leaders = last_contact.is_zero() && !life.led.iter().any(|(from, _)| *from <= operation.returned);
+        // A server that lacks a key or disk space forwards the read to the leader, whose last contact is zero.
+        let led_throughout = |(from, to): &(Instant, Option<Instant>)| {
+            *from <= operation.invoked && to.is_none_or(|to| to >= operation.returned)
+        };
+        let is_leaders = last_contact.is_zero() && !life.led.iter().any(led_throughout);
         let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(life) };
         let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
         let applied = applied.map(|(index, _)| *index).max();
@@ -45,7 +48,8 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
             violations.push(format!("it had not heard its leader {last_contact:?} before: {operation:?}"));
         }
         if began_before {
-            replies.entry((operation.life, *path)).or_default().push((operation.returned, *index));
+            let own = (!is_leaders).then_some((operation.returned, *index));
+            replies.entry((operation.life, *path)).or_default().extend(own);
             let before = replies.get(&(operation.life, *path)).map_or(&[][..], Vec::as_slice);
             if before.iter().any(|(at, before)| *at < operation.invoked && before > index) {
                 violations.push(format!("a server went back: {operation:?}"));

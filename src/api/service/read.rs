@@ -105,6 +105,11 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Copies a shared text. `Arc::to_string` would format it, at several times the cost.
+fn copy(text: &str) -> String {
+    text.to_owned()
+}
+
 /// Returns the page token for a key. No part of a key has a dot.
 fn token_of(key: &str) -> String {
     key.replace('\0', ".")
@@ -115,8 +120,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: GenericRequest = arguments(request)?;
     let reader = Reader::new(&args.query, state, ctx)?;
     let stub = |service: &Service| ServiceStub {
-        service_name: service.name.to_string(),
-        tags: service.tags.iter().filter(|(_, counts)| counts.listed > 0).map(|(tag, _)| tag.to_string()).collect(),
+        service_name: copy(&service.name),
+        tags: service.tags.iter().filter(|(_, counts)| counts.listed > 0).map(|(tag, _)| copy(tag)).collect(),
     };
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, ""), |meta| {
         let all = reader.namespaces().into_iter().map(|namespace| NamespaceServices {
@@ -197,11 +202,11 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
 
 fn summary(service: &Service) -> ServiceSummary {
     ServiceSummary {
-        namespace: service.namespace.to_string(),
-        service_name: service.name.to_string(),
+        namespace: copy(&service.namespace),
+        service_name: copy(&service.name),
         listed: service.counts.listed as u64,
         unlisted: service.counts.unlisted as u64,
-        tags: service.tags.keys().map(|tag| tag.to_string()).collect(),
+        tags: service.tags.keys().map(|tag| copy(tag)).collect(),
     }
 }
 

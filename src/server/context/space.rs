@@ -19,6 +19,7 @@ use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
+use crate::server::tasks::liveness::RECONNECT_MAX;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
@@ -79,7 +80,7 @@ pub fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
 /// Returns the time after a shortage of this length in which the missed failures are recorded. Agents try again within 5
 /// seconds, sooner after a brief shortage, and silent ones first get the time to reconnect that follows an outage.
 fn settling_time(length: Duration) -> Duration {
-    length.min(Duration::from_secs(20)) + (length * 4).min(Duration::from_secs(5))
+    length.min(RECONNECT_MAX) + (length * 4).min(Duration::from_secs(5))
 }
 
 fn is_short_of_space(server: &ServerEntry) -> bool {

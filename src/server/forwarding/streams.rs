@@ -138,6 +138,7 @@ impl Forwarding {
         let known = self.known_leader(cx);
         let known = RouteStatus { is_barred: known.is_barred && !row.logs, ..known };
         // Only the leader can tell whether this replica lags or the subscriber's index is in the future.
+        // A replica that is stuck has no events to send.
         let may_lag = || cx.leader.is_stuck || is_far_ahead(&body, known.applied);
         let needs_leader = row.events && known.elsewhere && !(known.is_relay || fields.hop) && may_lag();
         let access = if needs_leader { Access::Write } else { method.access };

@@ -106,7 +106,7 @@ impl ServedStreams {
         self.update_monitor_level(cx);
     }
 
-    /// Closes the event streams that this replica serves as at a shutdown, so that relays and clients subscribe again.
+    /// Gracefully closes the event streams that this replica serves, so that relays and clients subscribe again.
     pub(in crate::server) fn end_subscriptions(&mut self, cx: &mut StreamContext<'_>) {
         for key in self.by_key.keys() {
             if self.by_key.get(key).is_some_and(|served| matches!(served.kind, StreamKind::Events { .. })) {

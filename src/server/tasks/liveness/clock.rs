@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 /// Length from which an outage may have cost the agents their connections.
 pub(in crate::server) const LONG_OUTAGE: Duration = Duration::from_secs(5);
 /// The most time that agents get to connect again after a long outage. It covers a dial that hangs, and its backoff.
-const RECONNECT_MAX: Duration = Duration::from_secs(20);
+pub(in crate::server) const RECONNECT_MAX: Duration = Duration::from_secs(20);
 /// Time that each agent of the fleet adds after any outage, for its TLS handshake.
 const HANDSHAKE: Duration = Duration::from_millis(1);
 /// Length of the window in which late pings are counted, and the time for which too many of them delay all verdicts.

@@ -27,8 +27,8 @@ use crate::wire::body::node_agent::{PING_INTERVAL, SLACK_MAX, ping_interval};
 use crate::wire::entry::Command;
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
-pub(in crate::server) use self::clock::LONG_OUTAGE;
 use self::clock::SilenceClock;
+pub(in crate::server) use self::clock::{LONG_OUTAGE, RECONNECT_MAX};
 use self::mass::Verdict;
 pub(in crate::server) use self::mass::condition;
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};

@@ -116,6 +116,23 @@ pub(super) fn adopt(profile: Profile, path: &Path, context: &mut Context) -> Res
     Ok(())
 }
 
+/// Removes a server's address from those of later calls and from the stored profile, unless it is the only one.
+#[allow(dead_code)]
+pub(super) fn forget_server(context: &mut Context, address: &str) {
+    let others: Vec<&str> = context.settings.addresses().into_iter().filter(|one| *one != address).collect();
+    if !others.is_empty() {
+        context.settings.address = others.join(",");
+    }
+    let Some(path) = profile::file().filter(|_| context.has_profile) else { return };
+    let Some(mut held) = Profile::read(&path).ok().flatten().and_then(|profile| Held::new(profile, &path).ok()) else {
+        return;
+    };
+    held.profile.credentials.record.servers.retain(|one| one != address);
+    if !held.profile.credentials.record.servers.is_empty() {
+        held.save();
+    }
+}
+
 /// Returns the TLS settings with which the holder of an enrolment calls its servers.
 pub(super) fn tls_settings(held: &Credentials) -> Result<TlsSettings, Failure> {
     let name = format!("server.{}.nomad", held.record.region);

@@ -5,7 +5,14 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
+use crate::base::host::{Host, not_an_address, split_address};
 use crate::base::time;
+
+/// Checks the value of `--fixed-address`.
+fn parse_address(text: &str) -> Result<String, String> {
+    split_address(text).map_err(|why| not_an_address(text, &why))?;
+    Host::parse_with_port(text).map(|_| text.to_owned()).ok_or_else(|| not_an_address(text, "the host is wrong"))
+}
 
 /// The flags that describe this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -88,6 +95,10 @@ pub struct JoinTokenArgs {
     /// Time after which the token is refused [default: 24h]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub ttl: Option<Duration>,
+    /// Address at which the machine reaches the servers, as behind NAT or a load balancer; can be given more than once
+    /// [default: the advertised addresses]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    pub fixed_address: Vec<String>,
     /// The subcommand, if no token is to be made.
     #[command(subcommand)]
     pub command: Option<JoinTokenCommand>,

@@ -66,6 +66,9 @@ pub const STALE_BINDING: &str = "stale binding";
 
 /// Error text of a server that knows no leader, or is not the leader itself.
 pub const NO_LEADER: &str = "No cluster leader";
+/// Error text of a server whose enrolment is revoked. It ends like [`NO_LEADER`], so that callers try another server.
+#[cfg(feature = "server")]
+pub(crate) const SERVER_REVOKED: &str = "this server's enrolment is revoked: No cluster leader";
 /// Start of the error for a key that may not have a certificate.
 pub(crate) const NOT_ENROLLED: &str = "not enrolled";
 

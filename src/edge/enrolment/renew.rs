@@ -1,5 +1,6 @@
 //! Renews the certificate of the running process, on a thread of its own.
 
+use std::path::Path;
 use std::{io, thread};
 
 use crate::api::enrolment::authority::{Order, SigningAuthority};
@@ -8,7 +9,7 @@ use crate::edge::sys::{clock, entropy};
 use crate::edge::tls::load::{TlsMaterial, load};
 use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 use crate::edge::workers::keyring::Keyring;
-use crate::server::io::{RenewalError, RenewalOrder, Renewed};
+use crate::server::io::{RenewalError, RenewalErrorKind, RenewalOrder, Renewed};
 use crate::state::State;
 use crate::state::secret::copies::Holder;
 use crate::wire::certificate::key_pair;
@@ -17,6 +18,8 @@ use crate::wire::pem;
 
 use super::call::EnrolmentClient;
 use super::store::Credentials;
+
+const LOG_TARGET: &str = "holdfast::edge::renewal";
 
 /// The result of a renewal, with the TLS files as they were read afterwards.
 #[derive(Debug)]
@@ -51,7 +54,11 @@ fn renew(
         false
     } else {
         let request = RenewRequest { server_id: order.server_id, hosts: order.hosts, ..RenewRequest::default() };
-        EnrolmentClient::trusting(&held, &order.servers)?.renew(&mut held, request).map_err(|error| match own {
+        let result = EnrolmentClient::trusting(&held, &order.servers)?.renew(&mut held, request);
+        if result.as_ref().is_err_and(|error| error.kind == RenewalErrorKind::NotEnrolled) && keyring.is_some() {
+            record_refusal(&mut held, dir);
+        }
+        result.map_err(|error| match own {
             Some(Err(why)) => RenewalError { text: format!("this server cannot sign: {why}; {}", error.text), ..error },
             _ => error,
         })?
@@ -69,6 +76,15 @@ fn renew(
         dial_tls: material.dial.clone(),
     };
     Ok((renewed, Box::new(material)))
+}
+
+/// Records that a server's key was refused, so that it serves nothing after a restart either.
+fn record_refusal(held: &mut Credentials, dir: &Path) {
+    if !std::mem::replace(&mut held.record.is_refused, true)
+        && let Err(why) = held.write(dir)
+    {
+        log::warn!(target: LOG_TARGET, "the refusal of this server's enrolment is not stored: error={why:?}");
+    }
 }
 
 /// Gives an enrolment a certificate from the CA in a server's state.

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
+use std::ops::Not;
 use std::path::Path;
 
 use rustix::fs::FlockOperation;
@@ -41,6 +42,12 @@ pub(crate) struct Record {
     /// The node to which an agent's certificate is bound.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) node_id: String,
+    /// Whether `servers` has an agent's fixed addresses, which the advertised ones never replace.
+    #[serde(rename = "fixed_servers", skip_serializing_if = "Not::not")]
+    pub(crate) has_fixed_servers: bool,
+    /// Whether a leader has refused this server's key, and none has accepted it since.
+    #[serde(rename = "refused", skip_serializing_if = "Not::not")]
+    pub(crate) is_refused: bool,
 }
 
 impl Record {
@@ -72,7 +79,8 @@ impl Record {
     /// Returns the state machine's view of this record and of the certificate in `tls`.
     pub(in crate::edge) fn held(self, tls: &TlsMaterial) -> HeldCertificate {
         let own = tls.ends.first().map(|own| Validity { begins: own.begins_unix_seconds, ends: own.unix_seconds });
-        HeldCertificate { validity: own.unwrap_or_default(), generation: self.generation, servers: self.servers }
+        let Record { generation, servers, has_fixed_servers, is_refused, .. } = self;
+        HeldCertificate { validity: own.unwrap_or_default(), generation, servers, has_fixed_servers, is_refused }
     }
 }
 
@@ -138,7 +146,8 @@ impl Credentials {
         inspect_first(&issued.chain).and(inspect_first(&issued.authorities))?;
         (self.chain, self.authorities) = (issued.chain, issued.authorities);
         (self.record.generation, self.record.node_id) = (issued.generation, issued.node_id);
-        if !issued.servers.is_empty() {
+        self.record.is_refused &= !issued.is_from_leader;
+        if !issued.servers.is_empty() && !self.record.has_fixed_servers {
             self.record.servers = issued.servers;
         }
         Ok(())

@@ -23,6 +23,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
+    /// An enrolled server's standing in its cluster.
+    pub(in crate::server) standing: Standing,
     /// Whether this server has fallen behind the leader for lack of disk space, so that it forwards all reads.
     pub(in crate::server) is_stuck: bool,
     /// Whether this server has neither led nor been linked to a leader since it started with a database. That database
@@ -30,6 +32,18 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) awaits_admission: bool,
     /// The replica's view of the database, with the postgres engine.
     pub(in crate::server) database: DatabaseStatus,
+}
+
+/// Whether an enrolled server may serve its state. Only that of a member learns of deleted tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::server) enum Standing {
+    /// The server is a member, or is not enrolled.
+    #[default]
+    Member,
+    /// The server has not been added yet, or has been removed. It forwards every call that needs the state.
+    Outside,
+    /// The cluster has refused the server's key. It serves only health and metrics.
+    Revoked,
 }
 
 /// The changes that a leadership update brought.

@@ -83,8 +83,9 @@ impl Server {
         self.writes.allow_calendar(support.is_ok());
         // Every release that knows this command also finds the registration index in the ID of a node identity.
         self.ctx.has_older_members = support.is_err();
-        self.ctx.supports_registrations =
-            self.peers.check_all_support(&self.current_state.load(), CommandTag::ServicesRegister as u64).is_ok();
+        let supports = |tag| self.peers.check_all_support(&self.current_state.load(), tag as u64).is_ok();
+        self.ctx.supports_registrations = supports(CommandTag::ServicesRegister);
+        self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {
             let known = !address.is_empty();

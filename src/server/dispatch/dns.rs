@@ -7,6 +7,7 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
+use crate::server::context::leader::Standing;
 use crate::server::dns::{Client, NewToken};
 use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
@@ -100,6 +101,9 @@ impl Server {
         let query = self.dns.query_of(id)?;
         if let Some(relay) = &self.relay {
             return relay.lookups.last_result(context!(self, now), &query);
+        }
+        if self.leader.standing != Standing::Member {
+            return None;
         }
         // The handler also checks that the token is still valid.
         let Outcome::Reply(Reply { result: ReplyResult::Body(body), .. }) = self.run_light(now, &query, true) else {

@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use log::Level;
 
 use crate::api::auth::certificates::Role;
-use crate::base::id::ConnId;
+use crate::base::id::{ConnId, StreamId};
 use crate::base::time::{Instant, format_rfc3339};
 use crate::conn::report::Cause;
 use crate::conn::{Answer, Protocol, RpcCall};
 use crate::server::Server;
-use crate::server::conns::ConnOrigin;
+use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
+use crate::server::context::leader::Standing;
 use crate::server::enrolment::is_revoked;
 use crate::server::enrolment::renewal::{ClusterView, Source};
 use crate::server::io::{Output, RenewalError, RenewalOrder, Renewed};
+use crate::server::streams::ServedStreams;
 use crate::wire::certificate::server_hosts;
 use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::enrolment::{ENROL, RENEW};
@@ -54,13 +56,12 @@ impl Server {
             let has_leader = !is_cut_off && !relay.discovery.lacks_leader();
             ClusterView {
                 generation: relay.discovery.generation,
-                servers: relay.discovery.addresses(),
+                servers: if self.settings.has_fixed_servers() { Vec::new() } else { relay.discovery.addresses() },
                 has_leader,
                 is_cut_off,
             }
         } else {
-            let cx = context!(self, now);
-            let has_leader = cx.leader.serves() || self.peers.is_linked_to_leader(cx);
+            let has_leader = self.reaches_leader(now);
             let members = self.ctx.servers.iter().filter(|server| server.is_member && !server.rpc_addr.is_empty());
             ClusterView {
                 generation: self.current_state.load().authorities().map_or(0, |present| present.generation),
@@ -73,6 +74,41 @@ impl Server {
         view
     }
 
+    fn reaches_leader(&mut self, now: Instant) -> bool {
+        self.leader.serves() || self.peers.is_linked_to_leader(context!(self, now))
+    }
+
+    /// Brings an enrolled server's standing up to date, and ends the streams and waiting calls that it no longer allows.
+    pub(super) fn note_standing(&mut self, now: Instant) {
+        let Some(enrolled) = self.enrolled.as_ref().filter(|_| self.relay.is_none()) else { return };
+        // A leader that keeps its link accepts the key, as after a recovery.
+        let standing = if enrolled.renewer.is_refused && !self.reaches_leader(now) {
+            Standing::Revoked
+        } else if self.peers.machine.is_removed() || !self.peers.is_member(self.settings.replica.0) {
+            Standing::Outside
+        } else {
+            Standing::Member
+        };
+        if std::mem::replace(&mut self.leader.standing, standing) == standing {
+            return;
+        }
+        match standing {
+            Standing::Member => {}
+            Standing::Outside => self.with_streams(now, ServedStreams::end_subscriptions),
+            Standing::Revoked => {
+                let text = "this server's enrolment is revoked, so it serves only health and metrics";
+                self.outputs.log(Level::Error, text.to_owned());
+                self.with_streams(now, ServedStreams::end_all);
+            }
+        }
+        for id in self.calls.ids() {
+            if self.parking.unpark(context!(self, now), id) {
+                self.route_call(now, id);
+            }
+        }
+        self.retry_held(now);
+    }
+
     /// Puts a new certificate to use. Open connections stay, unless the CA has changed.
     pub(super) fn on_renewed(&mut self, now: Instant, result: Result<Renewed, RenewalError>) {
         let Some(renewer) = self.enrolled.as_mut().map(|enrolled| &mut enrolled.renewer) else { return };
@@ -80,9 +116,8 @@ impl Server {
             Ok(renewed) => renewed,
             Err(error) => {
                 let level = if renewer.on_failed(now, self.ctx.wall, &error) { Level::Warn } else { Level::Debug };
-                return self
-                    .outputs
-                    .log(level, format!("certificate not renewed, trying again: error={:?}", error.text));
+                self.outputs.log(level, format!("certificate not renewed, trying again: error={:?}", error.text));
+                return self.note_standing(now);
             }
         };
         let expires = format_rfc3339(renewed.held.validity.ends, 0);
@@ -121,7 +156,9 @@ impl Server {
         let Some(enrolled) = &mut self.enrolled else { return true };
         let is_enrolling = self.conns.table.get(id).is_some_and(|(conn, _)| conn.is_enrolling());
         let Some(caller) = self.conns.caller_of(id) else { return false };
-        let refusal = if call.method == ENROL || call.method == RENEW {
+        let refusal = if enrolled.last_calls.contains(&id) {
+            PERMISSION_DENIED
+        } else if call.method == ENROL || call.method == RENEW {
             // A server has counted the calls that it forwards.
             let is_server = Role::of(&caller, &self.settings.region) == Role::Server;
             let is_known = |id: &&str| call.method == RENEW && self.current_state.load().enrolment_in_force(id).is_ok();
@@ -151,7 +188,14 @@ impl Server {
             if is_revoked(&state, caller.tls_names.as_deref().unwrap_or_default()) {
                 let fields = format_args!(" error=\"its enrolment is revoked\"");
                 self.outputs.refuse_client(now, caller.peer, Cause::Certificate, "revoked", fields);
-                self.conns.with(now, *id, |now, conn| conn.close(now));
+                // A caller that has revoked its own profile still gets the answer.
+                let is_revoking = matches!(self.conns.busy(*id, StreamId(0)), Some(StreamUse::Call(call))
+                    if self.calls.active(call).is_some_and(|it| it.query.method.name == "Holdfast.EnrolmentRevoke"));
+                if let Some(enrolled) = self.enrolled.as_mut().filter(|_| is_revoking) {
+                    enrolled.last_calls.retain(|other| self.conns.table.get(*other).is_some());
+                    enrolled.last_calls.push(*id);
+                }
+                self.conns.with(now, *id, |now, conn| if is_revoking { conn.drain(now) } else { conn.close(now) });
             }
         }
     }

@@ -1,8 +1,10 @@
 //! Checks the server's health, and passes the list of conditions to everything that reports it.
 
+use crate::base::health::{Condition, Severity};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
+use crate::server::context::leader::Standing;
 use crate::server::io::Input;
 use crate::server::report::health::symptoms::{Subjects, Symptom};
 use crate::server::streams::ServedStreams;
@@ -66,6 +68,7 @@ impl Server {
     /// Brings the list of conditions and the unit's status up to date.
     pub(super) fn check_health(&mut self, now: Instant) {
         self.drive_renewal(now);
+        self.note_standing(now);
         self.health.outages.check(now, &mut self.calls);
         let subjects = Subjects {
             peers: &self.peers,
@@ -78,7 +81,11 @@ impl Server {
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.dns.conditions(now).map(Symptom::Certain));
         if let Some(enrolled) = &self.enrolled {
-            let conditions = [enrolled.renewer.condition(), enrolled.scan.condition()];
+            let mut own = enrolled.renewer.condition();
+            if let Some(refusal) = own.take_if(|_| self.leader.standing == Standing::Revoked) {
+                symptoms.insert(0, Symptom::Certain(Condition { severity: Severity::Unavailable, ..refusal }));
+            }
+            let conditions = [own, enrolled.scan.condition()];
             symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
         }
         self.note_lag(now);

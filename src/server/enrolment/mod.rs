@@ -6,6 +6,7 @@ mod scan;
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::server::io::Settings;
 use crate::state::State;
@@ -19,6 +20,8 @@ use self::scan::Scan;
 pub(in crate::server) struct Enrolled {
     pub(in crate::server) renewer: Renewer,
     pub(in crate::server) scan: Scan,
+    /// The connections of revoked holders that stay open for one answer, and take no further call.
+    pub(in crate::server) last_calls: Vec<ConnId>,
     by_address: RateLimit<IpAddr>,
     by_enrolment: RateLimit<String>,
 }
@@ -27,7 +30,13 @@ impl Enrolled {
     /// Returns `None` unless the process is enrolled.
     pub(in crate::server) fn new(settings: &Settings) -> Option<Enrolled> {
         let renewer = Renewer::new(settings.enrolment.clone()?, settings.seed, settings.relay.is_none());
-        Some(Enrolled { renewer, scan: Scan::default(), by_address: RateLimit::new(), by_enrolment: RateLimit::new() })
+        Some(Enrolled {
+            renewer,
+            scan: Scan::default(),
+            last_calls: Vec::new(),
+            by_address: RateLimit::new(),
+            by_enrolment: RateLimit::new(),
+        })
     }
 
     /// Counts a call to enrol or renew, and returns whether it is within the limit.

@@ -55,6 +55,8 @@ pub(in crate::server) struct Renewer {
     jitter: u64,
     /// Whether the leader has issued the certificate to this process.
     is_recorded: bool,
+    /// Whether a leader has refused the key, and none has accepted it since.
+    pub(in crate::server) is_refused: bool,
     is_in_flight: bool,
     backoff: Backoff,
     /// Earliest time of the next attempt.
@@ -69,6 +71,7 @@ pub(in crate::server) struct Renewer {
 impl Renewer {
     pub(super) fn new(held: HeldCertificate, seed: u64, is_server: bool) -> Renewer {
         Renewer {
+            is_refused: held.is_refused,
             held,
             is_server,
             rng: Rng::from_seed(!seed),
@@ -108,7 +111,7 @@ impl Renewer {
         let (validity, seconds) = (self.held.validity, wall.unix_seconds());
         let is_due = validity.is_due(seconds, self.jitter);
         let left = if is_due { 0 } else { (validity.renewal_time(self.jitter) - seconds).unsigned_abs() };
-        let check_in = (!self.is_recorded && view.has_leader).then_some(now);
+        let check_in = (self.is_refused || (!self.is_recorded && view.has_leader)).then_some(now);
         let due_at = now + Duration::from_secs(left).min(SLEEP_MAX);
         let wanted_at = self.planned.into_iter().flatten().chain(check_in).fold(due_at, Instant::min);
         if wanted_at > now {
@@ -136,11 +139,13 @@ impl Renewer {
     ) {
         let error = held.validity.is_due(wall.unix_seconds(), 0).then_some(RenewalErrorKind::Clock);
         (self.held, self.is_recorded, self.error) = (held, is_recorded, error);
+        self.is_refused &= !is_recorded;
         self.end_attempt(now);
     }
 
     /// Records a failed attempt. Returns whether the error is new, and more than an outage that others report.
     pub(in crate::server) fn on_failed(&mut self, now: Instant, wall: WallTime, error: &RenewalError) -> bool {
+        self.is_refused |= error.kind == RenewalErrorKind::NotEnrolled;
         let matters = error.kind != RenewalErrorKind::Unreachable || self.held.validity.is_due(wall.unix_seconds(), 0);
         let former = std::mem::replace(&mut self.error, matters.then_some(error.kind));
         self.end_attempt(now);
@@ -158,7 +163,7 @@ impl Renewer {
 
     /// Returns the condition of a machine that cannot return without an operator.
     pub(in crate::server) fn condition(&self) -> Option<Condition> {
-        let cause = match self.error? {
+        let cause = match self.is_refused.then_some(RenewalErrorKind::NotEnrolled).or(self.error)? {
             RenewalErrorKind::NotEnrolled => "the cluster has revoked this machine's enrolment, or does not know it",
             RenewalErrorKind::Untrusted => "no server has a certificate from a CA that this machine trusts",
             RenewalErrorKind::Clock => {
@@ -183,6 +188,7 @@ mod tests {
             validity: Validity { begins, ends: begins + 90 * DAY },
             generation,
             servers: vec!["a:1".into()],
+            ..HeldCertificate::default()
         }
     }
 
@@ -252,6 +258,18 @@ mod tests {
         let mut renewer = checked_in(1, false);
         renewer.on_renewed(at(1), wall(1), held(DAY, 5), true);
         assert_eq!(renewer.condition().unwrap().name, "certificate_clock");
+    }
+
+    #[test]
+    fn a_refusal_lasts_until_a_leader_accepts_the_key() {
+        let mut renewer = Renewer::new(HeldCertificate { is_refused: true, ..held(0, 5) }, 0, true);
+        let alone = ClusterView { has_leader: false, ..calm() };
+        assert_eq!(attempt(&mut renewer, 0, &alone), (0, Source::Servers));
+        renewer.on_failed(at(0), wall(0), &RenewalError { kind: RenewalErrorKind::Unreachable, text: String::new() });
+        renewer.on_renewed(at(1), wall(1), held(0, 5), false);
+        assert_eq!((renewer.is_refused, renewer.condition().unwrap().name), (true, "enrolment_refused"));
+        renewer.on_renewed(at(2), wall(2), held(0, 5), true);
+        assert_eq!((renewer.is_refused, renewer.condition()), (false, None));
     }
 
     #[test]

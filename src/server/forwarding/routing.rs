@@ -10,11 +10,12 @@ use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, region_refusal, route};
+use crate::server::context::leader::Standing;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
 use crate::wire::body::query::TOKEN_INDEX;
-use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, SERVER_REVOKED};
 use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
@@ -94,7 +95,9 @@ impl Forwarding {
             // R1.68: a leader whose address is unknown counts as no leader. Nomad's servers find theirs themselves.
             elsewhere: !view.is_self && self.servers.leader().is_some() && !self.fronts_nomad(),
             applied: cx.notified_api_index,
-            is_barred: cx.leader.is_barred || cx.settings.shares_log && !cx.leader.database.is_readable,
+            is_barred: cx.leader.is_barred
+                || cx.leader.standing != Standing::Member
+                || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),
         }
     }
@@ -123,6 +126,9 @@ impl Forwarding {
         let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
+        if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
+            return Next::fail(SERVER_REVOKED);
+        }
         // A query about a command's token is the relay's own RPC, and its answer never reaches the caller.
         let is_rpc = is_rpc && active.command.is_none();
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {

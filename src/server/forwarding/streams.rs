@@ -19,12 +19,13 @@ use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::leader::Standing;
 use crate::server::moves::attempt_limit;
 use crate::server::streams::{ServedStreams, lead};
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
-use crate::wire::class::{NO_LEADER, with_status};
+use crate::wire::class::{NO_LEADER, SERVER_REVOKED, with_status};
 use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
@@ -119,6 +120,10 @@ impl Forwarding {
         key: Key,
     ) -> StreamNext {
         let Some((conn, via, method, body)) = streams.starting(key) else { return StreamNext::Wait };
+        if cx.leader.standing == Standing::Revoked {
+            self.stop_waiting(cx, key);
+            return StreamNext::Refuse(SERVER_REVOKED.to_owned());
+        }
         if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
                 ToNode { node_id, method: method.name.to_owned(), body, no_path: "No path to node".to_owned() };
@@ -270,7 +275,8 @@ impl Forwarding {
         let in_region = !matches!(toward, StreamDestination::Region(..) | StreamDestination::Any(_));
         let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
         // A stream that this server may serve itself later is not moved: its client resubscribes.
-        let may_serve = in_region && !cx.settings.is_relay() && !cx.leader.is_barred;
+        let may_serve =
+            in_region && !cx.settings.is_relay() && !cx.leader.is_barred && cx.leader.standing == Standing::Member;
         let resumes = method.row().events && cx.settings.migrates() && !may_serve;
         let note = Note { settings: cx.settings, caller: &caller, node: None, resumes };
         // A server that a relay has picked must still forward a stream for another region.

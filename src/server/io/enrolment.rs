@@ -15,6 +15,10 @@ pub struct HeldCertificate {
     pub(crate) generation: u64,
     /// RPC addresses of the servers as they were last stored, sorted.
     pub(crate) servers: Vec<String>,
+    /// Whether an agent reaches the servers only at these addresses and the configured ones.
+    pub(crate) has_fixed_servers: bool,
+    /// Whether a leader has refused this server's key, and none has accepted it since.
+    pub(crate) is_refused: bool,
 }
 
 /// A request to get a new certificate and to store it.

@@ -354,6 +354,11 @@ impl Settings {
     pub fn relay_servers(&self) -> &[String] {
         self.relay.as_ref().map_or(&[], |relay| &relay.servers)
     }
+
+    /// Whether an agent uses only those addresses, and not the ones that the servers advertise.
+    pub(crate) fn has_fixed_servers(&self) -> bool {
+        self.enrolment.as_ref().is_some_and(|held| held.has_fixed_servers)
+    }
 }
 
 fn conn_limits(config: &Config) -> conn::Limits {

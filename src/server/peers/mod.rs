@@ -192,7 +192,7 @@ impl Peers {
 
     /// Whether a replica is a voter or a learner. A member that is being removed counts until the change completes,
     /// because in a group of two the removal needs its acknowledgement.
-    pub(super) fn is_member(&self, replica: u64) -> bool {
+    pub(in crate::server) fn is_member(&self, replica: u64) -> bool {
         let replica = ReplicaId(replica);
         self.members.as_ref().is_some_and(|members| {
             [&members.voters, &members.learners, &members.voters_outgoing].iter().any(|all| all.contains(&replica))

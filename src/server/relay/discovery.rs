@@ -385,14 +385,18 @@ fn neighbours(table: &ServersResponse) -> Vec<Neighbour> {
 /// if it lists none, as before it has joined a cluster.
 fn nomad_peers(body: &[u8]) -> Option<Vec<Neighbour>> {
     let peers = BTreeSet::from_iter(Vec::<String>::from_bytes(body).ok().filter(|peers| !peers.is_empty())?);
-    let neighbour = |address: String| Neighbour {
-        address: address.as_str().into(),
-        id: address.clone(),
-        name: address,
+    Some(peers.iter().map(|address| unnamed_server(address)).collect())
+}
+
+/// Returns a server of which only the address is known.
+fn unnamed_server(address: &str) -> Neighbour {
+    Neighbour {
+        address: address.into(),
+        id: address.to_owned(),
+        name: address.to_owned(),
         leads: false,
         is_alive: true,
-    };
-    Some(peers.into_iter().map(neighbour).collect())
+    }
 }
 
 impl Discovery {
@@ -433,17 +437,27 @@ impl Discovery {
         // The adopted table keeps its leader until another is elected. Nomad's tables name none.
         forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
-        forwarding.servers.reachability.set_servers(cx.now, &listed, forwarding.servers.are_nomad);
         self.has_changed_cluster |= !listed.iter().any(|new| self.listed.iter().any(|old| old.id == new.id));
         self.listed = listed;
+        forwarding.servers.reachability.set_servers(cx.now, &self.routes(cx), forwarding.servers.are_nomad);
         self.remember(cx, forwarding.fronts_nomad());
         self.publish(cx, forwarding)
+    }
+
+    /// Returns the servers to forward to. Behind fixed addresses, such as a load balancer's, any server may answer.
+    fn routes(&self, cx: &ServerContext<'_>) -> Vec<Neighbour> {
+        if cx.settings.has_fixed_servers() && !self.listed.is_empty() {
+            self.configured.iter().map(|address| unnamed_server(address)).collect()
+        } else {
+            self.listed.clone()
+        }
     }
 
     /// Updates the routing table from the adopted table and the probes. Returns whether it changed.
     fn publish(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let now = cx.now;
-        if !forwarding.servers.set_neighbours(forwarding.servers.reachability.routable(&self.listed, &self.leader)) {
+        let routes = forwarding.servers.reachability.routable(&self.routes(cx), &self.leader);
+        if !forwarding.servers.set_neighbours(routes) {
             return false;
         }
         for nth in 0..WATCHES {

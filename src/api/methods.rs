@@ -218,7 +218,7 @@ methods! {
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
     "Holdfast.AgentService" Light vital => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.CARead" Light => admin::read_authority, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.CARead" Heavy => admin::read_authority, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.CARetire" Light => admin::retire_authorities, "management" (nomad "no such call"), COMMON;
     "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
         "management" (nomad "no such call"), COMMON;

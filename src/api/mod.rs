@@ -401,6 +401,8 @@ pub struct Ctx {
     pub has_older_members: bool,
     /// Whether all members can store the instances that programs register.
     pub supports_registrations: bool,
+    /// Whether all members know the command that keeps the names of enrolled machines unique.
+    pub supports_unique_names: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -461,6 +463,7 @@ impl Ctx {
             signer: None,
             has_older_members: false,
             supports_registrations: false,
+            supports_unique_names: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

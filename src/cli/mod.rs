@@ -162,7 +162,7 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Init(args) => enrolment::init::run(&mut context, out, &args),
         Command::Join(args) => enrolment::join::run(&context, out, &args),
         Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
-        Command::Enrolment(command) => enrolment::admin::enrolment(&context, out, &command),
+        Command::Enrolment(command) => enrolment::admin::enrolment(&mut context, out, &command),
         Command::Ca(command) => enrolment::admin::ca(&mut context, &cli.global, out, &command),
         Command::Profile(command) => enrolment::profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),

@@ -357,6 +357,12 @@ impl State {
             Command::Enrol { enrolment, token } => self.enrol(at, enrolment, token.as_deref()),
             Command::EnrolmentRenew(renewal) => self.enrolments.renew(at, renewal),
             Command::EnrolmentRevoke { id } => self.revoke_enrolment(at, id),
+            Command::EnrolReplacing { enrolment, token, replaces } => {
+                self.enrol_replacing(at, enrolment, token.as_deref(), replaces)
+            }
+            Command::EnrolmentTokenReplace { id, join_token, token } => {
+                self.replace_enrolment_token(at, id, join_token, token)
+            }
 
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),

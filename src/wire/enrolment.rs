@@ -1,7 +1,7 @@
 //! Bodies of the methods for enrolments, join tokens and the cluster's own CA. Times are in seconds since the Unix
 //! epoch, and certificates are PEM.
 
-use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
+use crate::wire::body::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 use crate::wire::body::status::ServersResponse;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::Bytes;
@@ -10,6 +10,8 @@ use crate::wire_structs;
 /// The two methods that a caller without a certificate may call.
 pub(crate) const ENROL: &str = "Holdfast.Enrol";
 pub(crate) const RENEW: &str = "Holdfast.EnrolmentRenew";
+/// The status of a refusal that may end by itself, so that `holdfast join` tries again.
+pub(crate) const TOO_EARLY: u16 = 425;
 
 wire_structs! {
     /// Argument of Holdfast.Enrol.
@@ -27,7 +29,8 @@ wire_structs! {
         /// The secret for the ACL token of an agent or a profile. The caller chooses it, so that no reply has one.
         token_secret: String = "TokenSecret",
         /// For a profile that root on a server makes: a signing request by that server's key, with the new key's ID as
-        /// its common name. It takes the place of a management token.
+        /// its common name. It takes the place of a management token. A server that joins anew sends one by its former
+        /// key, so that its own reservation of the name does not stop it.
         sponsorship: Bytes = "Sponsorship",
         /// The policies of a profile's token.
         policies: Vec<String> = "PolicyNames",
@@ -35,7 +38,15 @@ wire_structs! {
         is_management: bool = "Management",
         /// The time by the caller's clock.
         time: i64 = "Time",
+        /// Whether an agent whose key is enrolled already asks for another ACL token.
+        replaces_token: bool = "ReplaceToken",
         ..write: WriteRequest,
+    }
+    /// Reply of Holdfast.Enrol.
+    pub struct EnrolResponse {
+        /// IDs of the enrolments of other machines that had the name, and that this call has ended.
+        replaced: Vec<String> = "Replaced",
+        ..meta: WriteMeta,
     }
     /// Argument of Holdfast.EnrolmentRenew.
     pub struct RenewRequest {
@@ -49,6 +60,10 @@ wire_structs! {
         server_id: String = "ServerID",
         /// The host names and IP addresses at which a server is reached.
         hosts: Vec<String> = "Hosts",
+        /// ID of a join token, if the caller wants to know whether it is this cluster's.
+        join_token: String = "JoinToken",
+        /// The founder that this token names; see [`AuthorityResponse`].
+        founder: String = "Founder",
         ..query: QueryOptions,
     }
     /// Reply of Holdfast.EnrolmentRenew.
@@ -65,6 +80,14 @@ wire_structs! {
         node_id: String = "NodeID",
         /// Whether the leader has answered, so that the reply is current and the certificate is recorded.
         is_from_leader: bool = "FromLeader",
+        /// The IDs of the members, for a server.
+        member_ids: Vec<String> = "MemberIDs",
+        /// Whether the server has looked for the request's join token, which version 0.1.1 does not.
+        has_checked_token: bool = "CheckedToken",
+        /// Whether the cluster lists the request's join token, whatever its status.
+        lists_token: bool = "ListsToken",
+        /// Whether the cluster has made that token, even if it has forgotten it or has been rebuilt since.
+        has_made_token: bool = "MadeToken",
     }
     /// Argument of Holdfast.JoinTokenCreate.
     pub struct JoinTokenRequest {
@@ -100,6 +123,8 @@ wire_structs! {
         generation: u64 = "Generation",
         /// RPC addresses of the servers, sorted.
         servers: Vec<String> = "Servers",
+        /// ID of the enrolment of the cluster's first server, which identifies the cluster.
+        founder: String = "Founder",
         ..meta: QueryMeta,
     }
     /// A join token, as Holdfast.JoinTokenList shows it.
@@ -149,6 +174,8 @@ wire_structs! {
         is_running: bool = "Running",
         /// Whether the enrolment is revoked.
         is_revoked: bool = "Revoked",
+        /// Whether the ACL token of an agent or a profile has been deleted.
+        lacks_token: bool = "LacksToken",
     }
     /// Reply of Holdfast.EnrolmentList.
     pub struct EnrolmentListResponse {
@@ -156,12 +183,26 @@ wire_structs! {
         enrolments: Vec<EnrolmentStub> = "Enrolments",
         ..meta: QueryMeta,
     }
+    /// Argument of Holdfast.Servers that also asks which server holds an enrolment.
+    pub struct HolderRequest {
+        /// The enrolment's ID, or the start of that.
+        enrolment: String = "Enrolment",
+        ..query: QueryOptions,
+    }
+    /// Argument of a read that the receiving server answers itself, once it has caught up with the leader.
+    pub struct ConsistentRequest {
+        /// Always true.
+        is_consistent: bool = "Consistent",
+        ..query: QueryOptions,
+    }
     /// Reply of Holdfast.Servers, with the fields that a cluster with its own CA adds.
     pub struct EnrolledServers {
         /// Generation of the CA; 0 from any other cluster.
         generation: u64 = "CAGeneration",
         /// RPC addresses of the servers that have a vote.
         voters: Vec<String> = "Voters",
+        /// ID of the server about which a [`HolderRequest`] has asked; empty for none.
+        holder: String = "Holder",
         ..table: ServersResponse,
     }
 }

@@ -456,6 +456,24 @@ commands! {
         /// ID of the enrolment.
         id: String,
     },
+    /// Like [`Command::Enrol`], and ends the enrolments that have the new one's role and name.
+    81 "EnrolmentRequestType" EnrolReplacing {
+        /// The enrolment. Its time is set from the entry.
+        enrolment: Box<Enrolment> as boxed,
+        /// The ACL token of an agent or a profile.
+        token: Option<Box<AclToken>> as optional_boxed,
+        /// IDs of the enrolments that it ends, sorted. The command is refused if it would end any others.
+        replaces: Vec<String>,
+    },
+    /// Gives an enrolled agent another ACL token, and counts the use of the join token that grants it.
+    82 "EnrolmentRequestType" EnrolmentTokenReplace {
+        /// ID of the enrolment.
+        id: String,
+        /// ID of the join token.
+        join_token: String,
+        /// The new ACL token.
+        token: Box<AclToken> as boxed,
+    },
 }
 
 impl Command {

@@ -1,4 +1,6 @@
 //! The text of a join token, format 1: `hfj1-`, then the fields as a msgpack array and their CRC-32C, in Base64 for URLs.
+//!
+//! The last two fields are optional, and version 0.1.1 ignores them.
 
 use std::fmt;
 
@@ -10,11 +12,12 @@ use crate::base::crc32c::crc32c;
 use crate::base::host::split_address;
 use crate::base::secret::JOIN_TOKEN_PREFIX;
 use crate::wire::certificate::Fingerprint;
-use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::entry::enrolment::{EnrolledRole, JoinTokenRecord};
 use crate::wire::msgpack::{Decoder, Msg, owned};
 
 const FORMAT: &str = "1-";
-const FIELDS: usize = 5;
+const FIELDS_MIN: usize = 5;
+const FIELDS: usize = 7;
 
 /// All that a machine needs to join a cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,6 +30,10 @@ pub(crate) struct JoinToken {
     /// Fingerprint of the CA's key.
     pub(crate) authority: Fingerprint,
     pub(crate) secret: [u8; 32],
+    /// ID of the enrolment of the cluster's first server, which identifies the cluster; empty if unknown.
+    pub(crate) founder: String,
+    /// Whether an agent keeps `servers`, instead of learning the advertised addresses.
+    pub(crate) has_fixed_servers: bool,
 }
 
 impl fmt::Debug for JoinToken {
@@ -51,14 +58,24 @@ impl JoinToken {
         digest_of(&self.secret_text())
     }
 
+    /// Returns the ID under which the servers list the token.
+    pub(crate) fn id(&self) -> String {
+        JoinTokenRecord::id_of(&self.digest()).to_owned()
+    }
+
     pub(crate) fn to_text(&self) -> String {
+        let is_short = self.founder.is_empty() && !self.has_fixed_servers;
         let mut bytes = owned(|e| {
-            e.array(FIELDS);
+            e.array(if is_short { FIELDS_MIN } else { FIELDS });
             self.role.encode(e);
             e.str(&self.region);
             self.servers.encode(e);
             e.bytes(&self.authority);
             e.bytes(&self.secret);
+            if !is_short {
+                e.bytes(&hex::decode(&self.founder).unwrap_or_default());
+                e.bool(self.has_fixed_servers);
+            }
         });
         bytes.extend(crc32c(&bytes).to_be_bytes());
         format!("{JOIN_TOKEN_PREFIX}{FORMAT}{}", URL_SAFE_NO_PAD.encode(bytes))
@@ -81,12 +98,15 @@ impl JoinToken {
 
 fn decode(fields: &[u8]) -> Option<JoinToken> {
     let d = &mut Decoder::new(fields).within_own_size();
-    d.array().ok()?.filter(|count| *count >= FIELDS)?;
+    let count = d.array().ok()?.filter(|count| *count >= FIELDS_MIN)?;
     let (role, region) = (EnrolledRole::decode(d).ok()?, String::decode(d).ok()?);
     let servers = Vec::<String>::decode(d).ok()?;
     let (authority, secret) = (d.bytes().ok()?.try_into().ok()?, d.bytes().ok()?.try_into().ok()?);
     let has_servers = !servers.is_empty() && servers.iter().all(|address| split_address(address).is_ok());
-    (has_servers && role != EnrolledRole::Profile).then_some(JoinToken { role, region, servers, authority, secret })
+    let (founder, has_fixed_servers) =
+        if count >= FIELDS { (hex::encode(d.bytes().ok()?), bool::decode(d).ok()?) } else { Default::default() };
+    let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers };
+    (has_servers && role != EnrolledRole::Profile).then_some(token)
 }
 
 #[cfg(test)]
@@ -96,12 +116,17 @@ mod tests {
     use super::*;
 
     const FORMAT_1: &str = include_str!("../../tests/released/enrolment/join-token-1");
+    const WITH_FOUNDER: &str = include_str!("../../tests/released/enrolment/join-token-1-founder");
 
     #[test]
     fn format_1_is_read_also_when_it_is_wrapped() {
         let servers = vec!["192.0.2.1:4647".to_owned(), "hf2.example:4647".to_owned()];
         let (role, region) = (EnrolledRole::Agent, "global".to_owned());
-        let token = JoinToken { role, region, servers, authority: [1; 32], secret: [2; 32] };
+        let (authority, secret, founder) = ([1; 32], [2; 32], String::new());
+        let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers: false };
+        let longer = JoinToken { founder: "03".repeat(16), has_fixed_servers: true, ..token.clone() };
+        assert_eq!(longer.to_text(), WITH_FOUNDER.trim());
+        assert_eq!(JoinToken::parse(WITH_FOUNDER), Ok(longer));
         assert_eq!(token.to_text(), FORMAT_1.trim());
         let (first, second) = FORMAT_1.split_at(80);
         assert_eq!(JoinToken::parse(&format!(" {first}\r\n  {second}")), Ok(token));

@@ -2,9 +2,13 @@
 
 mod fleet;
 mod rebuilds;
+mod repairs;
+mod revocations;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,6 +18,8 @@ use rustls_pki_types::pem::PemObject;
 
 use self::fleet::{Fleet, Machine};
 use crate::rig::cli::{Follow, Ran};
+use crate::rig::http::HttpClient;
+use crate::rig::tunnel::Tunnel;
 use crate::rig::{Peer, RpcConn, Value, json, require, throughout, until};
 
 #[test]
@@ -27,9 +33,9 @@ fn a_cluster_grows_from_five_commands_and_outlives_its_first_machine() {
 
     // A second run changes nothing, even with a token that has been used.
     let before = (fleet.enrolments().len(), fs::read(hf2.config()).unwrap());
-    hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).json();
-    web.holdfast(&fleet, &["join", &fleet.agent_token]).json();
-    assert_eq!(hf1.holdfast(&fleet, &["init"]).json()["server_tokens"].as_array().unwrap().len(), 2);
+    assert_eq!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).json()["changed"], false);
+    assert_eq!(web.holdfast(&fleet, &["join", &fleet.agent_token]).json()["changed"], false);
+    assert_eq!(hf1.holdfast(&fleet, &["init"]).json()["server_tokens"], json!([]));
     assert_eq!((fleet.enrolments().len(), fs::read(hf2.config()).unwrap()), before);
 
     // An address in the environment disables the whole profile, so its token goes nowhere else.
@@ -77,7 +83,7 @@ fn no_join_costs_a_cluster_its_majority() {
     until("the server's ID", || {
         require(fleet.enrolments().iter().any(|row| row["name"] == "hf2" && row["status"] == "running"), ())
     });
-    let namesake = Machine::new("hf2").holdfast(&fleet, &["join", &fleet.token(&["--server"])]);
+    let namesake = Machine::new("hf2").holdfast(&fleet, &["join", "--wait", "0s", &fleet.token(&["--server"])]);
     assert!(namesake.failed(1).contains("choose another with --name"));
 
     fs::write(hf2.config(), config).unwrap();
@@ -93,7 +99,8 @@ fn no_join_costs_a_cluster_its_majority() {
 #[test]
 fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     let (fleet, mut hf1) = Fleet::init(&[]);
-    let joins = |token: &str, status| Machine::new("new").holdfast(&fleet, &["join", token]).failed(status);
+    let joins =
+        |token: &str, status| Machine::new("new").holdfast(&fleet, &["join", "--wait", "0s", token]).failed(status);
     let expired = fleet.token(&["--agent", "--ttl", "1s"]);
     let revoked = fleet.token(&["--agent"]);
     fleet.ok(&["join-token", "revoke", &revoked]);
@@ -117,7 +124,9 @@ fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     let mut copy = Machine::new("web");
     assert!(Command::new("cp").arg("-a").arg(narrow.dir().join("agent")).arg(copy.dir()).status().unwrap().success());
     assert!(
-        copy.holdfast(&fleet, &["join", "--reset", &fleet.agent_token]).failed(1).contains("the running agent web")
+        copy.holdfast(&fleet, &["join", "--wait", "0s", "--reset", &fleet.agent_token])
+            .failed(1)
+            .contains("the running agent web")
     );
     copy.name = "copy".to_owned();
     assert!(copy.holdfast(&fleet, &["join", &fleet.agent_token]).failed(1).contains("add --reset"));
@@ -148,14 +157,19 @@ fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     assert!(hf1.holdfast(&fleet, &["init", "--reset"]).err.contains("set-aside-"));
 }
 
+/// Returns the settings of a TLS client that has no certificate.
+fn trusting(ca_file: &Path) -> Arc<rustls::ClientConfig> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca_file).unwrap()).unwrap();
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    Arc::new(config.with_no_client_auth())
+}
+
 #[test]
 fn a_caller_without_a_certificate_can_only_enrol_and_only_so_often() {
     let (_fleet, hf1) = Fleet::init(&[]);
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(hf1.dir().join("enrolment/ca.pem")).unwrap()).unwrap();
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let config = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let config = Arc::new(config.with_no_client_auth());
+    let config = trusting(&hf1.dir().join("enrolment/ca.pem"));
     let dial = |first| {
         let mut peer = Peer::dial(hf1.rpc);
         peer.write(&[0xe0]);
@@ -280,7 +294,7 @@ fn init_and_join_leave_an_operators_files_intact() {
         }
         let said = machine.holdfast(&Fleet::default(), line).err;
         let folder = said.split_once("data is in ").and_then(|(_, rest)| rest.split_once(';'));
-        files[0] = std::path::Path::new(folder.unwrap_or_else(|| panic!("{said}")).0).join("notes");
+        files[0] = Path::new(folder.unwrap_or_else(|| panic!("{said}")).0).join("notes");
         assert_eq!(files.map(|path| fs::read_to_string(path).unwrap()), ["kept"; 3]);
     }
 }

@@ -28,6 +28,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-67", 67),
     ("command-73", 73),
     ("command-80", 80),
+    ("command-82", 82),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

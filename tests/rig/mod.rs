@@ -25,6 +25,7 @@ pub mod recorded;
 pub mod released;
 pub mod rpc;
 pub mod tls;
+pub mod tunnel;
 pub mod wait;
 
 use std::path::PathBuf;

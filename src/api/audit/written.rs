@@ -82,6 +82,10 @@ impl WrittenObjects {
             }
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
             Command::Enrol { enrolment: new, .. } => named([&new.name, &new.id, &new.join_token]).by(new.role.word()),
+            Command::EnrolReplacing { enrolment: new, replaces, .. } => {
+                named([&new.name, &new.id, &new.join_token].into_iter().chain(replaces)).by(new.role.word())
+            }
+            Command::EnrolmentTokenReplace { id, join_token, token } => named([id, join_token, &token.accessor_id]),
             Command::JoinTokenAdd { token, .. } => named([token.id()]).by(token.role.word()),
             _ => return None,
         })

@@ -19,14 +19,10 @@ use crate::wire::enrolment::{
 };
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
-use crate::wire::entry::liveness::Contact;
 use crate::wire::join_token::digest_of;
 
 use super::authority::new_authority;
 use super::{NAME_BYTES_MAX, own_authorities, server_addresses, signing_authority};
-
-/// Silence after which an agent no longer counts as running. It outlasts a restart and the pause between two renewals.
-const GONE_AFTER_NANOS: i64 = 45_000_000_000;
 
 /// The longest lifetime of a join token, in seconds.
 const TTL_MAX: i64 = 3_660 * 86_400;
@@ -148,13 +144,6 @@ fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (authorities, meta) = read(request, state, ctx)?;
     check_list(state.enrolments().map(|row| row.name.len()), state, ctx)?;
-    // A new leader marks no node down for minutes. Agents that fell silent together may only be cut off.
-    let is_gone = |row: &Enrolment| {
-        state.agent(&row.machine_id).is_some_and(|agent| {
-            matches!(agent.contact, Contact::Silent | Contact::Stopped)
-                && ctx.wall.unix_nanos().saturating_sub(agent.since) >= GONE_AFTER_NANOS
-        })
-    };
     let stub = |row: &Enrolment| EnrolmentStub {
         id: row.id.clone(),
         role: row.role,
@@ -165,9 +154,10 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         expires: row.expires,
         has_present_ca: row.generation == authorities.generation,
         is_member: member(row, ctx).is_some(),
-        is_running: (state.is_running_agent(row) && !is_gone(row))
+        is_running: state.is_live_agent(row, ctx.wall.unix_nanos())
             || member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive),
         is_revoked: row.revoked_at.is_some(),
+        lacks_token: row.role != EnrolledRole::Server && state.token(&row.accessor_id).is_none(),
     };
     Ok(body(&EnrolmentListResponse { enrolments: state.enrolments().map(stub).collect(), meta }))
 }
@@ -188,7 +178,8 @@ pub(in crate::api) fn revoke(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (present, meta) = read(request, state, ctx)?;
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
-    Ok(body(&AuthorityResponse { authorities, generation, servers: server_addresses(ctx), meta }))
+    let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
+    Ok(body(&AuthorityResponse { authorities, generation, servers: server_addresses(ctx), founder, meta }))
 }
 
 /// Holdfast.CARotate.

@@ -5,6 +5,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod authority;
+mod names;
 
 use crate::base::time::format_rfc3339;
 use crate::base::uuid::is_uuid;
@@ -16,18 +17,19 @@ use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::certificate::{enrolment_id, requesting_key, sponsor_of};
-use crate::wire::enrolment::{EnrolRequest, IssuedCertificate, RenewRequest};
+use crate::wire::enrolment::{EnrolRequest, EnrolResponse, IssuedCertificate, RenewRequest, TOO_EARLY};
 use crate::wire::entry::Command;
-use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, Renewal};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Renewal};
 use crate::wire::join_token;
+use crate::wire::msgpack::Msg;
 
 use self::authority::{Order, SigningAuthority};
 use super::answer::{DENIED, HandlerError, HandlerResult, arguments, body, body_with, coded, stored};
 use super::auth::access::access;
 use super::auth::secrets::{secret_bits, secret_uuid};
 use super::auth::stored::reveal;
-use super::outcome::{Effect, Finish, Outcome};
-use super::{Ctx, Request, ServerEntry, ServerStatus};
+use super::outcome::{Effect, Finish, Outcome, ReplyResult};
+use super::{Ctx, Request};
 
 /// Largest difference between the clocks of a new machine and the leader, in seconds.
 const SKEW_MAX: u64 = 300;
@@ -71,40 +73,92 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     let join_token = state.join_token(&join_token::digest_of(&args.join_secret));
     if args.join_secret.is_empty() {
         authorize_profile(&args, id.as_deref().unwrap_or_default(), state, ctx)?;
-    } else if !is_known
-        && let Some(why) = JoinTokenStatus::refusal(join_token.map(|token| JoinTokenStatus::of(token, now)))
-    {
+    } else if !is_known {
         own_authorities(state, ctx)?;
-        return Err(coded(403, why));
+        usable(join_token, now)?;
     }
     own_authorities(state, ctx)?;
     let id = id.ok_or_else(|| coded(400, BAD_SIGNING_REQUEST))?;
     if is_known {
-        state.enrolment_in_force(&id).map_err(|why| stored(&why))?;
+        let row = state.enrolment_in_force(&id).map_err(|why| stored(&why))?;
+        let has_token =
+            || state.token_by_secret(&args.token_secret).is_some_and(|it| it.body.accessor_id == row.accessor_id);
+        if args.replaces_token && !has_token() {
+            return replace_token(&args, row, usable(join_token, now)?, state, ctx);
+        }
         return Ok(body(&GenericResponse { meta: WriteMeta { index: state.enrolments_index().0 } }));
     }
     if args.time.abs_diff(now) > SKEW_MAX {
         let [theirs, ours] = [args.time, now].map(|time| format_rfc3339(time, 0));
         return Err(coded(
-            400,
+            TOO_EARLY,
             format_args!("this machine's clock says {theirs}, and the leader's {ours}; set the clock"),
         ));
     }
     let role = join_token.map_or(EnrolledRole::Profile, |token| token.role);
     let join_token_id = join_token.map_or("", |token| token.id()).to_owned();
     let mut new = Enrolment { id, role, name: args.name.clone(), join_token: join_token_id, ..Enrolment::default() };
-    check_name(&new, state, ctx)?;
     if role == EnrolledRole::Agent {
         if !is_uuid(&args.node_id) || !is_uuid(&args.node_secret) {
             return Err(coded(400, "the token is for an agent, which must send the ID and the secret of its node"));
         }
         (new.machine_id, new.node_digest) = (args.node_id.clone(), digest_of(&args.node_secret).to_string());
     }
+    state.check_new_key(&new, now).map_err(|why| coded(409, why))?;
+    let replaces = names::claim(&new, sponsor_of(&args.sponsorship.0, &new.id).as_deref(), state, ctx)?;
     let policies = join_token.map_or_else(|| args.policies.clone(), |token| vec![token.policy.clone()]);
     let token = (role != EnrolledRole::Server).then(|| acl_token(&args, role, policies, state, ctx)).transpose()?;
     new.accessor_id = token.as_ref().map(|token| token.accessor_id.clone()).unwrap_or_default();
-    state.check_new_enrolment(&new, now).map_err(|why| coded(409, why))?;
-    let command = Command::Enrol { enrolment: Box::new(new), token: token.map(Box::new) };
+    propose_enrolment(new, token, replaces, state, ctx)
+}
+
+/// Returns a join token if it can be used at the time `now`. `None` stands for an unknown one.
+fn usable(token: Option<&JoinTokenRecord>, now: i64) -> Result<&JoinTokenRecord, HandlerError> {
+    let refusal = JoinTokenStatus::refusal(token.map(|token| JoinTokenStatus::of(token, now)));
+    token.filter(|_| refusal.is_none()).ok_or_else(|| coded(403, refusal.unwrap_or_default()))
+}
+
+fn propose_enrolment(
+    new: Enrolment,
+    token: Option<AclToken>,
+    replaces: Vec<String>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let is_other_machine = |id: &&String| state.enrolment(id).is_some_and(|row| !row.has_node_of(&new));
+    let mut replaced: Vec<String> = replaces.iter().filter(is_other_machine).cloned().collect();
+    let (enrolment, token) = (Box::new(new), token.map(Box::new));
+    let command = if ctx.supports_unique_names {
+        Command::EnrolReplacing { enrolment, token, replaces }
+    } else {
+        // During an upgrade the older command must do, which ends only a server of exactly the same name.
+        let ended = state.server_enrolled_as(&enrolment.name).map(|row| &row.id);
+        replaced.retain(|id| Some(id) == ended);
+        state.check_plain_enrolment(&enrolment, ctx.wall.unix_seconds()).map_err(|why| coded(TOO_EARLY, why))?;
+        Command::Enrol { enrolment, token }
+    };
+    if replaced.is_empty() {
+        return Ok(Outcome::Propose { command, finish: Finish::WriteMeta });
+    }
+    let reply = EnrolResponse { replaced, meta: WriteMeta { index: state.enrolments_index().0 } };
+    Ok(Outcome::Propose { command, finish: Finish::Decided(ReplyResult::Body(reply.to_shared())) })
+}
+
+/// Gives an enrolled agent a new ACL token with the permissions of a join token. Its key alone never gets it one, since
+/// an operator may have deleted the old token to cut it off.
+fn replace_token(
+    args: &EnrolRequest,
+    row: &Enrolment,
+    join_token: &JoinTokenRecord,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    if (row.role, join_token.role) != (EnrolledRole::Agent, EnrolledRole::Agent) {
+        return Err(coded(400, "only an agent gets another ACL token, and only with a join token for agents"));
+    }
+    let args = EnrolRequest { name: row.name.clone(), ..args.clone() };
+    let token = Box::new(acl_token(&args, row.role, vec![join_token.policy.clone()], state, ctx)?);
+    let command = Command::EnrolmentTokenReplace { id: row.id.clone(), join_token: join_token.id().to_owned(), token };
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
@@ -116,28 +170,6 @@ fn authorize_profile(args: &EnrolRequest, id: &str, state: &State, ctx: &Ctx) ->
     let sponsor = sponsor_of(&args.sponsorship.0, id).ok_or(DENIED)?;
     let sponsor = state.enrolment_in_force(&sponsor).map_err(|why| stored(&why))?;
     if sponsor.role == EnrolledRole::Server { Ok(()) } else { Err(DENIED) }
-}
-
-fn check_name(new: &Enrolment, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
-    if !(1..=NAME_BYTES_MAX).contains(&new.name.len()) || !new.name.bytes().all(is_allowed) {
-        let text = format_args!("a name has 1 to {NAME_BYTES_MAX} letters, digits and the characters - _ . @");
-        return Err(coded(400, text));
-    }
-    let mut alive = ctx.servers.iter().filter(|server| server.is_member && server.status == ServerStatus::Alive);
-    // The new enrolment replaces its namesake, whose server may have been renamed in its configuration.
-    let has_name = |server: &ServerEntry| {
-        server.name.eq_ignore_ascii_case(&new.name)
-            || state.server_enrolled_as(&new.name).is_some_and(|row| row.machine_id == server.id)
-    };
-    if new.role == EnrolledRole::Server && alive.any(has_name) {
-        let name = &new.name;
-        return Err(coded(
-            409,
-            format_args!("a running server is called or enrolled as {name:?} already; choose another with --name"),
-        ));
-    }
-    Ok(())
 }
 
 /// Returns the ACL token of a new agent or profile. Only a profile can have a management token.
@@ -192,6 +224,20 @@ pub(super) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
         || expires.abs_diff(enrolment.expires) > authorities.lifetime_secs.unsigned_abs() / 10;
     let record = Renewal { id: enrolment.id.clone(), expires, generation: issued.generation, server_id };
     let effects = (ctx.is_leader && is_news).then_some(Effect::Propose(Command::EnrolmentRenew(record)));
-    let issued = IssuedCertificate { servers: server_addresses(ctx), is_from_leader: ctx.is_leader, ..issued };
+    let members = ctx.servers.iter().filter(|server| is_server && server.is_member);
+    let asks = !args.join_token.is_empty();
+    let lists_token = asks && state.join_tokens().any(|token| token.id() == args.join_token);
+    // The tokens of version 0.1.1 name no founder, but the enrolments remember those that were used.
+    let is_remembered =
+        || state.enrolment(&args.founder).is_some() || state.enrolments().any(|row| row.join_token == args.join_token);
+    let issued = IssuedCertificate {
+        servers: server_addresses(ctx),
+        is_from_leader: ctx.is_leader,
+        member_ids: members.map(|server| server.id.clone()).collect(),
+        has_checked_token: asks,
+        lists_token,
+        has_made_token: lists_token || (asks && is_remembered()),
+        ..issued
+    };
     Ok(body_with(&issued, effects.into_iter().collect()))
 }

@@ -16,7 +16,9 @@ use crate::wire::body::status::{
     Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
 use crate::wire::enrolment::EnrolledServers;
+use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::patch::text_at;
 
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
@@ -178,7 +180,10 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     }
     let Some(generation) = generation else { return Ok(body(&reply)) };
     let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
-    Ok(body(&EnrolledServers { generation, voters, table: reply }))
+    let asked = text_at(request.body, &["Enrolment"]).filter(|start| !start.is_empty());
+    let row = asked.and_then(|start| state.enrolments_from(start).next().filter(|row| row.id.starts_with(start)));
+    let holder = row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone());
+    Ok(body(&EnrolledServers { generation, voters, holder: holder.unwrap_or_default(), table: reply }))
 }
 
 /// Region.List: a bare list of names.

@@ -1,5 +1,7 @@
 //! The rules of enrolment: what a join token, a key and a certificate can and cannot get.
 
+mod names;
+
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::*;
@@ -19,7 +21,7 @@ fn cluster() -> World {
     let mut world = World::new();
     let info =
         ServerInfo { is_enrolled: true, acl_enabled: true, verify_tls_names: true, ..(*world.ctx.server).clone() };
-    world.ctx.server = Arc::new(info);
+    (world.ctx.server, world.ctx.supports_unique_names) = (Arc::new(info), true);
     world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 0, 1).unwrap()));
     for role in [EnrolledRole::Agent, EnrolledRole::Server] {
         let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default").unwrap();
@@ -29,7 +31,7 @@ fn cluster() -> World {
             role,
             is_reusable,
             policy: policy.name.clone(),
-            expires: SECONDS + 1,
+            expires: SECONDS + 3_600,
             ..Default::default()
         };
         world.write(Command::JoinTokenAdd { token, policy: Some(Box::new(policy)) });

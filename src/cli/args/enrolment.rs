@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use crate::base::host::{Host, not_an_address, split_address};
 use crate::base::time;
 
-/// Checks the value of `--fixed-address`.
+/// Checks a server's address.
 fn parse_address(text: &str) -> Result<String, String> {
     split_address(text).map_err(|why| not_an_address(text, &why))?;
     Host::parse_with_port(text).map(|_| text.to_owned()).ok_or_else(|| not_an_address(text, "the host is wrong"))
@@ -67,6 +67,12 @@ pub struct JoinArgs {
     /// The machine.
     #[command(flatten)]
     pub machine: MachineArgs,
+    /// Address of a server, if those that this machine knows have changed; can be given more than once
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    pub peer: Vec<String>,
+    /// Time limit for each step that waits for the cluster or for this machine's process [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub wait: Option<Duration>,
     /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,
@@ -130,7 +136,8 @@ pub enum EnrolmentCommand {
     /// Shut a machine or a profile out at once
     #[command(after_help = "Example: holdfast enrolment revoke web3")]
     Revoke {
-        /// Its name, its ID, or the start of that
+        /// Its ID, the start of that, or a name, which stands for all that have it; server:NAME, agent:NAME and
+        /// profile:NAME select one role
         #[arg(value_name = "NAME")]
         name: String,
     },

@@ -11,36 +11,19 @@ use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::found::JOIN_TOKEN_SECS;
 use crate::edge::sys::entropy;
-use crate::state::enrolment::JoinTokenStatus;
-use crate::wire::body::operator::RaftPeerByIdRequest;
 use crate::wire::body::query::{GenericRequest, GenericResponse, WriteRequest};
 use crate::wire::certificate::inspect_first;
 use crate::wire::enrolment::{
     AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
     JoinTokenStub, RevokeRequest,
 };
-use crate::wire::entry::enrolment::{EnrolledRole, JoinTokenRecord};
+use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::msgpack::Msg;
 
-use super::{lifetime_secs, profile_use, wait_for};
+use super::{lifetime_secs, profile_use, revoke, wait_for};
 
-/// The advice after a server's enrolment has been revoked.
-pub(super) const SERVER_KNEW: &str = "\
-A revoked or compromised server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
-
-  1. holdfast ca rotate --compromised
-  2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
-  3. holdfast operator secret rotate
-  4. holdfast operator keyring rotate --full
-  5. holdfast ca rotate --compromised, again, since the first new key was stored under the old key ring.
-  6. Replace the secrets in variables.";
-/// Least number of digits of an ID that select an enrolment, so that short names are not taken for them.
-const PREFIX_DIGITS_MIN: usize = 8;
-/// Maximum number of enrolments that an error names.
-const LISTED_MAX: usize = 10;
-
-fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
+pub(super) fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
     Ok(context.client().call(method, &GenericRequest { query: context.fresh_query() })?)
 }
 
@@ -48,7 +31,7 @@ pub(super) fn read_authority(context: &Context) -> Result<AuthorityResponse, Fai
     read(context, "Holdfast.CARead")
 }
 
-fn write(context: &Context, method: &str, request: &impl Msg) -> Result<u64, Failure> {
+pub(super) fn write(context: &Context, method: &str, request: &impl Msg) -> Result<u64, Failure> {
     Ok(context.client().call::<_, GenericResponse>(method, request)?.meta.index)
 }
 
@@ -61,14 +44,21 @@ fn only<T>(mut found: Vec<T>, what: &str) -> Result<T, Failure> {
     }
 }
 
-/// Makes a join token. Its secret never leaves this process.
-pub(super) fn make_join_token(context: &Context, mut request: JoinTokenRequest) -> Result<JoinToken, Failure> {
+/// Makes a join token. Its secret never leaves this process. Any `fixed` addresses replace the advertised ones.
+pub(super) fn make_join_token(
+    context: &Context,
+    mut request: JoinTokenRequest,
+    fixed: &[String],
+) -> Result<JoinToken, Failure> {
     let mut cluster = read_authority(context)?;
     // A joining machine tries the servers in turn, and would wait for one that is lost.
     cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));
     let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;
     let (region, secret) = (context.region.clone(), entropy::bytes().map_err(Failure::Other)?);
-    let token = JoinToken { role: request.role, region, servers: cluster.servers, authority, secret };
+    let servers = if fixed.is_empty() { cluster.servers } else { fixed.to_vec() };
+    // Servers reach each other at their advertised addresses.
+    let (role, has_fixed_servers) = (request.role, !fixed.is_empty() && request.role == EnrolledRole::Agent);
+    let token = JoinToken { role, region, servers, authority, secret, founder: cluster.founder, has_fixed_servers };
     request.digest = token.digest();
     request.write = WriteRequest { namespace: request.write.namespace, ..context.write() };
     write(context, "Holdfast.JoinTokenCreate", &request).map(|_| token)
@@ -97,15 +87,15 @@ pub(in crate::cli) fn join_token(
                 },
                 ..JoinTokenRequest::default()
             };
-            let token = make_join_token(context, request)?;
-            let (text, digest) = (token.to_text(), token.digest());
+            let token = make_join_token(context, request, &args.fixed_address)?;
+            let text = token.to_text();
             if let Some(name) = args.namespace.as_deref().filter(|name| !["default", "*"].contains(name)) {
                 log_line(&format!(
                     "the agents' files in services.d need namespace = {name:?}; Consul's API and DNS serve only the \
                      servers' consul.namespace"
                 ));
             }
-            context.print(out, &json!({ "id": JoinTokenRecord::id_of(&digest), "token": text }), &text)
+            context.print(out, &json!({ "id": token.id(), "token": text }), &text)
         }
         Some(JoinTokenCommand::List) => {
             let to_json = |token: &JoinTokenStub| {
@@ -122,8 +112,7 @@ pub(in crate::cli) fn join_token(
             })
         }
         Some(JoinTokenCommand::Revoke { id }) => {
-            let start = JoinToken::parse(id)
-                .map_or_else(|_| id.clone(), |token| JoinTokenRecord::id_of(&token.digest()).to_owned());
+            let start = JoinToken::parse(id).map_or_else(|_| id.clone(), |token| token.id());
             let found = list()?.into_iter().filter(|token| !start.is_empty() && token.id.starts_with(&start));
             let id = only(found.collect(), "join-token")?.id;
             let index =
@@ -133,7 +122,7 @@ pub(in crate::cli) fn join_token(
     }
 }
 
-fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
+pub(super) fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
     let mut all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
     all.sort_by(|one, other| (other.role.word(), &one.name).cmp(&(one.role.word(), &other.name)));
     Ok(all)
@@ -142,6 +131,7 @@ fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
 fn status(row: &EnrolmentStub) -> &'static str {
     match row.role {
         _ if row.is_revoked => "revoked",
+        _ if row.lacks_token => "no-token",
         EnrolledRole::Profile => "valid",
         _ if row.is_running => "running",
         _ => "away",
@@ -153,58 +143,26 @@ fn status(row: &EnrolmentStub) -> &'static str {
 /// # Errors
 /// A call fails, or no enrolment has the name.
 pub(in crate::cli) fn enrolment(
-    context: &Context,
+    context: &mut Context,
     out: &mut dyn Write,
     command: &EnrolmentCommand,
 ) -> Result<Exit, Failure> {
-    let mut all = enrolments(context)?;
-    let EnrolmentCommand::Revoke { name } = command else {
-        let expires = |row: &EnrolmentStub| (row.expires != 0).then(|| format_rfc3339(row.expires, 0));
-        let to_json = |row: &EnrolmentStub| {
-            json!({
-                "id": row.id, "role": row.role.word(), "name": row.name, "machine_id": row.machine_id, "status": status(row),
-                "accessor_id": row.accessor_id, "join_token": row.join_token, "expires": expires(row),
-                "present_ca": row.has_present_ca,
-            })
-        };
-        let head = ["ID", "Role", "Name", "Status", "Join token", "Present CA", "Certificate expires"];
-        return context.print_list(out, &all, to_json, head, |row| {
-            let (ca, expires) = (yes_no(row.has_present_ca), expires(row).unwrap_or_default());
-            [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires].map(output::or_dash)
-        });
+    if let EnrolmentCommand::Revoke { name } = command {
+        return revoke::run(context, out, name);
+    }
+    let expires = |row: &EnrolmentStub| (row.expires != 0).then(|| format_rfc3339(row.expires, 0));
+    let to_json = |row: &EnrolmentStub| {
+        json!({
+            "id": row.id, "role": row.role.word(), "name": row.name, "machine_id": row.machine_id, "status": status(row),
+            "accessor_id": row.accessor_id, "join_token": row.join_token, "expires": expires(row),
+            "present_ca": row.has_present_ca,
+        })
     };
-    all.retain(|row| !row.is_revoked);
-    // A holder chooses its name, which must not hide another's ID.
-    let is_id = all.iter().any(|row| row.id == *name);
-    all.retain(|row| (row.name == *name && !is_id) || (name.len() >= PREFIX_DIGITS_MIN && row.id.starts_with(name)));
-    if all.len() > 1 {
-        let each = all.iter().take(LISTED_MAX).map(|row| {
-            format!("{} ({}, {}, until {})", row.id, row.role.word(), status(row), format_rfc3339(row.expires, 0))
-        });
-        return Err(Failure::Other(output::clean(&format!(
-            "give one of the IDs {}",
-            each.collect::<Vec<_>>().join(", ")
-        ))));
-    }
-    let row = only(all, "enrolment")?;
-    if row.is_member {
-        let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
-        context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
-        wait_for(|| {
-            enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))
-        });
-    }
-    let index = write(context, "Holdfast.EnrolmentRevoke", &RevokeRequest { id: row.id, write: context.write() })?;
-    if row.role == EnrolledRole::Server {
-        log_line(SERVER_KNEW);
-    }
-    let tokens = read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList").unwrap_or_default().tokens;
-    if tokens.iter().any(|token| token.id == row.join_token && token.status == JoinTokenStatus::Valid.word()) {
-        let id = output::clean(&row.join_token);
-        log_line(&format!("warning: it can join again with its token until \"holdfast join-token revoke {id}\""));
-    }
-    log_line("keep a new snapshot off these machines, since an older one does not have this revocation");
-    context.done(out, &format!("Revoked {}", row.role.word()), &row.name, index)
+    let head = ["ID", "Role", "Name", "Status", "Join token", "Present CA", "Certificate expires"];
+    context.print_list(out, &enrolments(context)?, to_json, head, |row| {
+        let (ca, expires) = (yes_no(row.has_present_ca), expires(row).unwrap_or_default());
+        [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires].map(output::or_dash)
+    })
 }
 
 /// Runs a `ca` subcommand.

@@ -8,9 +8,9 @@ use serde_json::json;
 use crate::base::suggest::shell_path;
 use crate::cli::args::InitArgs;
 use crate::cli::{Context, Exit, Failure, output};
+use crate::console::log_line;
 use crate::edge::enrolment::backup::Backup;
 use crate::edge::enrolment::found::{Founding, JOIN_TOKEN_SECS, found};
-use crate::edge::sys::service_user;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::certificate::server_hosts;
 use crate::wire::enrolment::JoinTokenRequest;
@@ -54,6 +54,9 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     machine.clear_data(&plan, args.machine.reset)?;
     if let Some(backup) = &mut backup {
         keep_revocations(backup, &machine)?;
+        if let Some(former) = backup.state.server_enrolled_as(&plan.name) {
+            log_line(&format!("this server replaces the snapshot's {}, whose enrolment {} ends", plan.name, former.id));
+        }
     }
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;
@@ -80,7 +83,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     }
     let head = if args.restore.is_some() { "Rebuilt the cluster" } else { "Created a cluster" };
     let head = format!("{head} with the server {} at {}.", plan.name, plan.advertised[0]);
-    print(context, out, &head, (&machine, &plan, &profile_file), command.as_deref(), &founded.join_tokens)
+    print(context, out, (&head, true), (&machine, &plan, &profile_file), command.as_deref(), &founded.join_tokens)
 }
 
 const HAS_CLUSTER: &str = "this server has a cluster's data, which is never overwritten. Restore into a running cluster with \
@@ -90,7 +93,10 @@ const LOST_DATA: &str = "this machine is enrolled in a cluster but has none of i
                          the server, and it rejoins the others. If they are lost too, rebuild with --restore; to begin an \
                          unrelated cluster, use --reset";
 
-/// Completes an earlier `init`, and prints new join tokens.
+/// Number of servers that a cluster should have, and from which a repeated `init` makes no tokens for more.
+const SERVERS_WANTED: usize = 3;
+
+/// Completes an earlier `init`, and prints new join tokens. These do not count as a change.
 fn repeat(
     context: &mut Context,
     out: &mut dyn Write,
@@ -99,25 +105,30 @@ fn repeat(
     plan: &Plan,
 ) -> Result<Exit, Failure> {
     if args.certificate_lifetime.is_some() {
-        crate::console::log_line(
-            "the cluster exists, so its certificates keep their lifetime; see \"holdfast ca rotate\"",
-        );
+        log_line("the cluster exists, so its certificates keep their lifetime; see \"holdfast ca rotate\"");
     }
-    let region = machine.credentials()?.unwrap_or_default().record.region;
-    let has_changed = machine.write_config(plan, &region, &[])?;
-    if has_changed {
+    let mut held = machine.credentials()?.unwrap_or_default();
+    if machine.is_moved(plan) {
+        machine.stop()?;
+        held.record.servers = machine.servers_after_move(&held.record.servers, plan, &[]);
+        machine.install(&held, None)?;
+    }
+    let is_reconfigured = machine.write_config(plan, &held.record.region, &[])?;
+    if is_reconfigured {
         machine.stop()?;
     }
+    let mut has_changed = is_reconfigured || machine.needs_start();
     let (file, head) =
         (profile::file_for(machine, args.machine.dir.as_deref())?, "This machine is a server of a cluster already.");
     let command = machine.start()?;
-    if command.is_some() && (has_changed || !service_user::is_in_use(&machine.data_dir)) {
+    if command.is_some() && (has_changed || !machine.is_running()) {
         let head = format!("{head} Once it runs with this configuration, repeat this command for join tokens.");
-        return print(context, out, &head, (machine, plan, &file), command.as_deref(), &[]);
+        return print(context, out, (&head, has_changed), (machine, plan, &file), command.as_deref(), &[]);
     }
     let profile = match Profile::read(&file)?.filter(|profile| profile.is_of(machine)) {
         Some(profile) => profile,
         None => {
+            has_changed = true;
             let mut made = Err(machine.is_late("the server has not answered"));
             wait_for(|| {
                 made = profile::make_administrator(machine, &file);
@@ -134,9 +145,11 @@ fn repeat(
         ttl_secs: JOIN_TOKEN_SECS,
         ..JoinTokenRequest::default()
     };
-    let tokens = [Server, Server, Agent].into_iter().map(|role| admin::make_join_token(context, request(role)));
+    let servers = admin::enrolments(context)?.into_iter().filter(|row| row.role == Server && !row.is_revoked);
+    let roles: &[_] = if servers.count() < SERVERS_WANTED { &[Server, Server, Agent] } else { &[Agent] };
+    let tokens = roles.iter().map(|role| admin::make_join_token(context, request(*role), &[]));
     let tokens: Vec<JoinToken> = tokens.collect::<Result<_, _>>()?;
-    print(context, out, head, (machine, plan, &file), None, &tokens)
+    print(context, out, (head, has_changed), (machine, plan, &file), None, &tokens)
 }
 
 fn await_leader(context: &Context, machine: &Machine) -> Result<(), Failure> {
@@ -148,7 +161,7 @@ fn await_leader(context: &Context, machine: &Machine) -> Result<(), Failure> {
 fn print(
     context: &Context,
     out: &mut dyn Write,
-    head: &str,
+    (head, has_changed): (&str, bool),
     (machine, plan, profile_file): (&Machine, &Plan, &Path),
     command: Option<&str>,
     tokens: &[JoinToken],
@@ -159,7 +172,7 @@ fn print(
         let value = json!({
             "name": plan.name, "address": plan.advertised[0], "config": machine.config_file.to_string_lossy(),
             "profile": profile_file.to_string_lossy(), "page": page, "start": command, "server_tokens": servers,
-            "agent_token": agents.first(),
+            "agent_token": agents.first(), "changed": has_changed,
         });
         return context.print(out, &value, "");
     }
@@ -173,10 +186,14 @@ fn print(
     if let Some(command) = command {
         writeln!(out, "\nStart the server with:\n\n  {command}")?;
     }
-    for (text, tokens) in [
-        ("Within 24 hours, run one of these on each of two more servers", servers),
-        ("and this on any other machine", agents),
-    ] {
+    let for_agents = if servers.is_empty() {
+        "Within 24 hours, run this on any other machine"
+    } else {
+        "and this on any other machine"
+    };
+    for (text, tokens) in
+        [("Within 24 hours, run one of these on each of two more servers", servers), (for_agents, agents)]
+    {
         if !tokens.is_empty() {
             writeln!(out, "\n{text}:\n")?;
         }

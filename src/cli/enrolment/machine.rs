@@ -23,8 +23,9 @@ use crate::edge::daemon::host_name;
 use crate::edge::daemon::recover::holds_data;
 use crate::edge::enrolment::store::{Credentials, KEY, RECORD, TOKEN, read_text, write_text};
 use crate::edge::net::own_address::Advertised;
+use crate::edge::node::state_dir;
 use crate::edge::storage::cluster_file;
-use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
+use crate::edge::storage::files::{SERVER_ID_FILE, make_private_folder, sync_folder, unusable};
 use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::service_user;
 
@@ -40,7 +41,7 @@ const RPC_PORT: u16 = 4647;
 
 /// A server or an agent, whether it is set up or not.
 pub(super) struct Machine {
-    is_server: bool,
+    pub(super) is_server: bool,
     /// The value of `--dir`, made absolute; `None` for the package's paths.
     dir: Option<PathBuf>,
     pub(super) config_file: PathBuf,
@@ -112,6 +113,26 @@ impl Machine {
         })
     }
 
+    /// Reads a file of the service's that has one word; `None` if it does not exist.
+    fn read_word(&self, path: &Path) -> Result<Option<String>, Failure> {
+        Ok(self.as_user(|| read_text(path))?.map(|text| text.trim().to_owned()))
+    }
+
+    /// Returns the secret of an agent's ACL token; empty if it has none.
+    pub(super) fn acl_token(&self) -> Result<String, Failure> {
+        self.read_word(&self.enrolment_dir.join(TOKEN)).map(Option::unwrap_or_default)
+    }
+
+    /// Returns the ID in a server's data directory.
+    pub(super) fn server_id(&self) -> Result<Option<String>, Failure> {
+        self.read_word(&self.data_dir.join(SERVER_ID_FILE))
+    }
+
+    /// Returns the addresses in an agent's `relay.servers`.
+    pub(super) fn configured_servers(&self) -> &[String] {
+        self.config.as_ref().and_then(|config| config.relay.as_ref()).map_or(&[], |relay| &relay.servers)
+    }
+
     /// Whether the configuration is that of an enrolled process.
     pub(super) fn is_configured(&self) -> bool {
         self.config.is_some()
@@ -167,10 +188,7 @@ impl Machine {
                 Plan { name, advertised: Default::default(), listen: agent_ports(given, &self.server_ports()?) }
             }
         };
-        let differs = |old: &Config| {
-            let is_moved = self.is_server && old.advertise_rpc.as_deref().unwrap_or_default() != plan.advertised[0];
-            is_moved || old.name != plan.name || old.listen_rpc != plan.listen[0] || old.region != region
-        };
+        let differs = |old: &Config| self.is_moved(&plan) || old.name != plan.name || old.region != region;
         if self.is_edited && old.is_some_and(differs) {
             return Err(Failure::Other(format!(
                 "{file} has been edited, and is never overwritten; change its name, region or addresses there"
@@ -190,6 +208,27 @@ impl Machine {
     pub(super) fn is_own_address(&self, address: &String, plan: &Plan) -> bool {
         *address == plan.advertised[0]
             || self.config.as_ref().and_then(|old| old.advertise_rpc.as_ref()) == Some(address)
+    }
+
+    /// Whether the plan has other addresses than the configuration.
+    pub(super) fn is_moved(&self, plan: &Plan) -> bool {
+        self.config.as_ref().is_some_and(|old| {
+            old.listen_rpc != plan.listen[0]
+                || (self.is_server && old.advertise_rpc.as_deref().unwrap_or_default() != plan.advertised[0])
+        })
+    }
+
+    /// Returns the addresses of the servers once this machine has those of the plan, with `peers` added.
+    pub(super) fn servers_after_move(&self, servers: &[String], plan: &Plan, peers: &[String]) -> Vec<String> {
+        let is_own = |address: &String| self.is_server && self.is_own_address(address, plan);
+        let moved = servers.iter().map(|address| if is_own(address) { &plan.advertised[0] } else { address });
+        let mut all: Vec<String> = Vec::new();
+        for address in moved.chain(peers) {
+            if !all.contains(address) {
+                all.push(address.clone());
+            }
+        }
+        all
     }
 
     /// Returns a path below `--dir`, or else the package's.
@@ -334,6 +373,22 @@ impl Machine {
         Ok([ports, server.unit.map(Unit::socket_ports).unwrap_or_default()].concat())
     }
 
+    /// Whether systemd runs the process, so that commands can start it.
+    pub(super) fn has_unit(&self) -> bool {
+        self.unit.is_some()
+    }
+
+    /// Whether the process runs, with or without a unit.
+    pub(super) fn is_running(&self) -> bool {
+        let is_in_use = if self.is_server { service_user::is_in_use } else { state_dir::is_in_use };
+        is_in_use(&self.data_dir)
+    }
+
+    /// Whether [`Machine::start`] would change anything.
+    pub(super) fn needs_start(&self) -> bool {
+        self.unit.is_some_and(|unit| !(unit.is_enabled() && unit.is_running() == Ok(true)))
+    }
+
     /// Starts the unit, now and at every boot. Without one, returns the command that starts the process.
     pub(super) fn start(&self) -> Result<Option<String>, Failure> {
         let Some(unit) = self.unit else { return Ok(Some(format!("holdfastd -c {}", shell_path(&self.config_file)))) };
@@ -343,7 +398,7 @@ impl Machine {
     /// Returns the failure of a process that has not come up in time.
     pub(super) fn is_late(&self, what: &str) -> Failure {
         let unit = self.unit.map_or("", |unit| unit.name);
-        Failure::Other(format!("{what} within a minute, and goes on trying; see \"journalctl -u {unit}\""))
+        Failure::Other(format!("{what} in time, and goes on trying; see \"journalctl -u {unit}\""))
     }
 }
 

@@ -9,6 +9,7 @@ pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;
 mod rebuild;
+mod revoke;
 mod unit;
 
 use std::thread;
@@ -27,11 +28,16 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks until there is a result, or until [`WAIT_MAX`] has passed.
-fn wait_for<T>(mut ask: impl FnMut() -> Option<T>) -> Option<T> {
+fn wait_for<T>(ask: impl FnMut() -> Option<T>) -> Option<T> {
+    wait_within(WAIT_MAX, ask)
+}
+
+/// Asks until there is a result, or until `limit` has passed.
+fn wait_within<T>(limit: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
     let began = Instant::now();
     loop {
         match ask() {
-            None if began.elapsed() < WAIT_MAX => thread::sleep(POLL_INTERVAL),
+            None if began.elapsed() < limit => thread::sleep(POLL_INTERVAL),
             result => return result,
         }
     }
@@ -60,6 +66,6 @@ fn explained(error: &RenewalError, for_stranger: &str) -> Failure {
             Failure::Other(format!("{text}; {for_stranger}"))
         }
         RenewalErrorKind::Failed => Failure::Other(format!("{text}; try again")),
-        RenewalErrorKind::Refused => Failure::Other(text),
+        RenewalErrorKind::TooEarly | RenewalErrorKind::Refused => Failure::Other(text),
     }
 }

@@ -117,7 +117,6 @@ pub(super) fn adopt(profile: Profile, path: &Path, context: &mut Context) -> Res
 }
 
 /// Removes a server's address from those of later calls and from the stored profile, unless it is the only one.
-#[allow(dead_code)]
 pub(super) fn forget_server(context: &mut Context, address: &str) {
     let others: Vec<&str> = context.settings.addresses().into_iter().filter(|one| *one != address).collect();
     if !others.is_empty() {

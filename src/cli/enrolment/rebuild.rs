@@ -19,8 +19,8 @@ use crate::wire::certificate::new_key;
 use crate::wire::enrolment::RenewRequest;
 use crate::wire::entry::enrolment::EnrolledRole::Server;
 
-use super::admin::SERVER_KNEW;
 use super::machine::Machine;
+use super::revoke::SERVER_KNEW;
 
 /// Reads the files of `--restore`. `region` is the value of `--region`.
 pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup>, Failure> {

@@ -29,6 +29,11 @@ impl Unit {
         systemctl(&["is-enabled", self.name]).is_ok()
     }
 
+    /// Whether the unit runs or is starting. A server is `activating` until it serves, and between automatic restarts.
+    pub(super) fn is_running(self) -> Result<bool, Failure> {
+        Ok(["active", "activating", "reloading"].contains(&&*self.state()?))
+    }
+
     /// Returns the socket units that start this one, now or after a boot.
     pub(super) fn sockets(self) -> Vec<String> {
         let stem = self.name.trim_end_matches(".service");
@@ -57,8 +62,7 @@ impl Unit {
     pub(super) fn pause(self) -> Result<bool, Failure> {
         let file = self.pause_file();
         let start = systemctl(&["show", "--property=ExecMainStartTimestampMonotonic", self.name])?;
-        // A server is `activating` until it serves, and between automatic restarts.
-        if ["active", "activating", "reloading"].contains(&&*self.state()?) {
+        if self.is_running()? {
             fs::write(&file, &start).map_err(|error| Failure::in_file(Path::new(&file), error))?;
         }
         // If the unit has been started since, it was the operator who stopped it.

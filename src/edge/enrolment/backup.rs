@@ -93,7 +93,8 @@ impl Backup {
             // The entry that enrols a namesake ends the former enrolment, and clears its server ID.
             let replaces = |new: &Enrolment| {
                 new.id != row.id
-                    && (new.role, &new.name, Some(new.enrolled_at)) == (row.role, &row.name, row.revoked_at)
+                    && (new.role, Some(new.enrolled_at)) == (row.role, row.revoked_at)
+                    && new.name.eq_ignore_ascii_case(&row.name)
             };
             let is_replaced = is_server && row.machine_id.is_empty() && former.enrolments().any(replaces);
             self.has_revoked_server |= is_server && !is_replaced && saved.is_none_or(|it| it.revoked_at.is_none());

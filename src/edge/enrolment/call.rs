@@ -18,10 +18,9 @@ use crate::base::time::format_rfc3339;
 use crate::edge::tls::members::MembersOnly;
 use crate::edge::tls::trust::provider;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
-use crate::wire::body::query::GenericResponse;
 use crate::wire::certificate::{Fingerprint, inspect, signing_request};
 use crate::wire::class::{ErrorKind, split_status, without_hops};
-use crate::wire::enrolment::{ENROL, EnrolRequest, IssuedCertificate, RENEW, RenewRequest};
+use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, RENEW, RenewRequest, TOO_EARLY};
 use crate::wire::first_byte::{ENROLMENT, FirstByte};
 use crate::wire::msgpack::{Bytes, Decoder, Msg, owned};
 use crate::wire::{pem, rpc};
@@ -128,19 +127,43 @@ impl EnrolmentClient {
     ///
     /// # Errors
     /// No server has done so.
-    pub(crate) fn enrol(&self, new: &mut Credentials, mut request: EnrolRequest) -> Result<(), RenewalError> {
+    pub(crate) fn enrol(&self, new: &mut Credentials, request: EnrolRequest) -> Result<(), RenewalError> {
+        self.enrol_key(new, request)?;
+        self.renew(new, RenewRequest::default()).map(drop)
+    }
+
+    /// Like [`EnrolmentClient::enrol`], but gets no certificate.
+    ///
+    /// # Errors
+    /// No server has enrolled the key.
+    pub(crate) fn enrol_key(
+        &self,
+        new: &Credentials,
+        mut request: EnrolRequest,
+    ) -> Result<EnrolResponse, RenewalError> {
         (request.signing_request, request.name) = (Bytes(signing_request(&new.key)?), new.record.name.clone());
         request.time = crate::edge::sys::clock::wall().unix_seconds();
         request.write.region.clone_from(&new.record.region);
-        self.ask_each(|address| self.call::<GenericResponse>(address, ENROL, &request).map_err(|(error, _)| error))?;
-        self.renew(new, RenewRequest::default()).map(drop)
+        self.ask_each(|address| self.call(address, ENROL, &request).map_err(|(error, _)| error))
     }
 
     /// Gets a new certificate for `held`. Returns whether the leader has issued it.
     ///
     /// # Errors
     /// No server has issued one.
-    pub(crate) fn renew(&self, held: &mut Credentials, mut request: RenewRequest) -> Result<bool, RenewalError> {
+    pub(crate) fn renew(&self, held: &mut Credentials, request: RenewRequest) -> Result<bool, RenewalError> {
+        self.fetch(held, request).map(|issued| issued.is_from_leader)
+    }
+
+    /// Like [`EnrolmentClient::renew`], and returns the whole reply.
+    ///
+    /// # Errors
+    /// No server has issued a certificate.
+    pub(crate) fn fetch(
+        &self,
+        held: &mut Credentials,
+        mut request: RenewRequest,
+    ) -> Result<IssuedCertificate, RenewalError> {
         (request.signing_request, request.name) = (Bytes(signing_request(&held.key)?), held.record.name.clone());
         (request.id, request.query.region) = (held.id()?, held.record.region.clone());
         let mut stale = request.clone();
@@ -156,9 +179,8 @@ impl EnrolmentClient {
                 }
                 result => result.map_err(|(error, _)| error)?,
             };
-            let is_from_leader = issued.is_from_leader;
-            held.adopt(issued)?;
-            Ok(is_from_leader)
+            held.adopt(issued.clone())?;
+            Ok(issued)
         })
     }
 
@@ -167,7 +189,7 @@ impl EnrolmentClient {
         let (mut kind, mut texts) = (Kind::Unreachable, Vec::new());
         for address in &self.servers {
             match ask(address) {
-                Err(error) if error.kind < Kind::Refused => {
+                Err(error) if error.kind < Kind::TooEarly => {
                     kind = kind.max(error.kind);
                     texts.push(format!("{address}: {}", error.text));
                 }
@@ -199,6 +221,7 @@ impl EnrolmentClient {
         let kind = match of_server {
             ErrorKind::NotEnrolled => Kind::NotEnrolled,
             ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::ExpiredToken => Kind::Refused,
+            _ if status == TOO_EARLY => Kind::TooEarly,
             _ if status < 500 => Kind::Refused,
             _ => Kind::Failed,
         };

@@ -197,7 +197,8 @@ fn enrol_administrator(
 fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -> Result<JoinToken, String> {
     let (region, servers) = (server.record.region.clone(), server.record.servers.clone());
     let (authority, _) = inspect_first(&server.authorities)?;
-    let token = JoinToken { role, region, servers, authority, secret: entropy::bytes()? };
+    let (secret, founder) = (entropy::bytes()?, new.state.founder().map(|row| row.id.clone()).unwrap_or_default());
+    let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers: false };
     let is_reusable = role == EnrolledRole::Agent;
     let policy = is_reusable.then(|| agent_policy("default", &[], "default")).transpose()?;
     let record = JoinTokenRecord {

@@ -7,10 +7,10 @@ mod host_info;
 pub(crate) mod identity;
 mod maintenance;
 mod probe;
-pub(in crate::edge) mod registrations;
+pub(crate) mod registrations;
 pub(in crate::edge) mod servers_file;
 pub(in crate::edge) mod services_dir;
-pub(in crate::edge) mod state_dir;
+pub(crate) mod state_dir;
 mod stats;
 
 use std::net::IpAddr;

@@ -58,6 +58,18 @@ pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Res
     write_whole(&path, &bytes).map_err(|error| unwritable("writing", &path, &error))
 }
 
+/// Gives the registrations that were made with the secret `old` another token: a secret and its accessor.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&str, &str)) -> Result<(), String> {
+    let Some(Stored { node_id, mut services, .. }) = read(state_dir)? else { return Ok(()) };
+    for service in services.iter_mut().filter(|service| service.token == old && !old.is_empty()) {
+        (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
+    }
+    save(state_dir, node_id, Registrations(services.into_iter().map(Arc::new).collect()))
+}
+
 /// Returns the first address of a host name, and prefers IPv4.
 pub(super) fn resolve(host: &str) -> Result<IpAddr, String> {
     let all = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{Access, FlockOperation, access};
+use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::io::Errno;
 
 use super::identity;
@@ -37,6 +37,12 @@ impl StateDir {
         lock(&folder, FlockOperation::NonBlockingLockShared)?;
         Ok(StateDir { _folder: folder })
     }
+}
+
+/// Whether a relay holds the lock of a directory. A relay that starts meanwhile tries again.
+pub(crate) fn is_in_use(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|folder| flock(&folder, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK))
 }
 
 fn lock(folder: &File, operation: FlockOperation) -> Result<(), String> {

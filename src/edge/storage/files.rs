@@ -18,7 +18,7 @@ use crate::edge::sys::{advice, entropy};
 const LOG_TARGET: &str = "holdfast::edge::files";
 
 /// The file with the server's id.
-const SERVER_ID_FILE: &str = "server-id";
+pub(crate) const SERVER_ID_FILE: &str = "server-id";
 /// A server's id is a UUID.
 const SERVER_ID_BYTES: usize = 36;
 /// Remedy for a data directory that has lost data. An old copy will not do: it may lack what the server has promised

@@ -66,6 +66,8 @@ pub(crate) enum RenewalErrorKind {
     Clock,
     /// A server has failed, or the files cannot be written. Another attempt may succeed.
     Failed,
+    /// The leader has refused the request for a reason that may pass.
+    TooEarly,
     /// The request was refused for good.
     Refused,
     /// The leader does not know the key, or has revoked it.

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::state::node::{Node, NodeStatus};
+use crate::state::node::NodeStatus;
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::AclToken;
 use crate::wire::class::NOT_ENROLLED;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
 
+use super::names::name_is_taken;
 use super::{absorb, seconds};
 
 /// Number of enrolments in force from which agents are refused. Twice as many rows, revoked ones included, do the same.
 const ENROLMENTS_MAX: usize = 200_000;
-/// Time for which an agent's name is reserved before its node has registered, in seconds.
-const NAME_RESERVED: i64 = 600;
 /// The end of the common name of an enrolment's certificates.
 const NAME_SUFFIX: &str = ".holdfast";
 
@@ -101,7 +100,7 @@ impl State {
     /// Checks that the holder of a certificate may register a node with this ID and name. Only agents are limited.
     ///
     /// # Errors
-    /// The certificate is bound to another node, or the name is that of another live node.
+    /// The certificate is bound to another node, or the name is that of another agent or of a live node.
     pub(crate) fn check_node_binding(&self, names: &[String], node_id: &str, name: &str) -> Result<(), String> {
         let role = names.first().and_then(|first| first.strip_suffix(NAME_SUFFIX)?.split_once('.'));
         let Some((id, _)) = role.filter(|(_, role)| *role == EnrolledRole::Agent.word()) else { return Ok(()) };
@@ -116,28 +115,21 @@ impl State {
         if self.node(node_id).is_some_and(|node| *node.name == *name) {
             return Ok(());
         }
-        self.check_name_is_free(node_id, name, row.name == name)
+        self.check_node_name(row, name)
     }
 
-    /// Checks that no other node has a name. With `may_succeed`, a node that is down does not count.
-    fn check_name_is_free(&self, node_id: &str, name: &str, may_succeed: bool) -> Result<(), String> {
-        let is_rival = |node: &&Arc<Node>| {
-            node.name.eq_ignore_ascii_case(name)
-                && *node.id != *node_id
-                && !(may_succeed && node.status == NodeStatus::Down)
-        };
-        self.nodes_from("").find(is_rival).map_or(Ok(()), |_| Err(name_is_taken(name)))
+    /// Checks that the join token with this ID can be used at the time `now`. An empty ID stands for a profile's none.
+    fn check_join_token(&self, id: &str, now: i64) -> Result<(), String> {
+        let status = self.enrolments.join_tokens.row(id).map(|token| JoinTokenStatus::of(token, now));
+        JoinTokenStatus::refusal(status).filter(|_| !id.is_empty()).map_or(Ok(()), Err)
     }
 
-    /// Checks an enrolment of a key that is not enrolled yet. The handler and the command both do.
+    /// Checks the join token, the number of enrolments and an agent's claim to its node, for a key that is not enrolled.
     ///
     /// # Errors
     /// The reason why it is refused, with the remedy.
-    pub(crate) fn check_new_enrolment(&self, new: &Enrolment, now: i64) -> Result<(), String> {
-        if !new.join_token.is_empty() {
-            let token = self.enrolments.join_tokens.row(&new.join_token);
-            JoinTokenStatus::refusal(token.map(|token| JoinTokenStatus::of(token, now))).map_or(Ok(()), Err)?;
-        }
+    pub(crate) fn check_new_key(&self, new: &Enrolment, now: i64) -> Result<(), String> {
+        self.check_join_token(&new.join_token, now)?;
         if new.role != EnrolledRole::Agent {
             return Ok(());
         }
@@ -151,24 +143,32 @@ impl State {
         if is_held || former.is_some_and(|row| row.node_digest != new.node_digest) {
             return Err(format!("the node ID {} belongs to another machine", new.machine_id));
         }
-        if let Some(Enrolment { name, .. }) = former.filter(|row| self.is_running_agent(row)) {
-            return Err(format!(
-                "this is the node of the running agent {name}; on a copy of that machine, add --reset and another \
-                 --name; otherwise stop the agent, and revoke its enrolment or wait until its node is down"
-            ));
+        Ok(())
+    }
+
+    /// Checks the rules that `Enrol` has for the name and the node of an agent.
+    ///
+    /// # Errors
+    /// The reason why it is refused, with the remedy.
+    pub(crate) fn check_plain_enrolment(&self, new: &Enrolment, now: i64) -> Result<(), String> {
+        if new.role != EnrolledRole::Agent {
+            return Ok(());
+        }
+        if let Some(former) = self.agent_of(&new.machine_id).filter(|row| self.is_running_agent(row)) {
+            return Err(former.node_in_use());
         }
         let is_starting = |row: &Enrolment| {
             row.role == EnrolledRole::Agent
                 && row.revoked_at.is_none()
                 && row.name.eq_ignore_ascii_case(&new.name)
                 && row.machine_id != new.machine_id
-                && now < row.enrolled_at + NAME_RESERVED
+                && row.is_recent(now)
                 && self.node(&row.machine_id).is_none()
         };
         if self.enrolments().any(is_starting) {
             return Err(name_is_taken(&new.name));
         }
-        self.check_name_is_free(&new.machine_id, &new.name, true)
+        self.check_name_is_free(&new.name, true, |id| id == new.machine_id)
     }
 
     /// Returns the enrolment that is bound to a node. There is at most one.
@@ -187,29 +187,81 @@ impl State {
         if self.enrolment(&new.id).is_some() {
             return self.enrolment_in_force(&new.id).map_or_else(refused, |_| Applied::default());
         }
-        if let Err(why) = self.check_new_enrolment(new, seconds(at)) {
+        let now = seconds(at);
+        if let Err(why) = self.check_new_key(new, now).and_then(|()| self.check_plain_enrolment(new, now)) {
             return refused(why);
         }
+        let namesake = self.server_enrolled_as(&new.name).filter(|_| new.role == EnrolledRole::Server);
+        self.admit(at, new, token, namesake.map(|row| row.id.clone()).as_slice())
+    }
+
+    /// Applies `EnrolReplacing`. A repetition changes nothing.
+    pub(in crate::state) fn enrol_replacing(
+        &mut self,
+        at: EntryPosition,
+        new: &Enrolment,
+        token: Option<&AclToken>,
+        replaces: &[String],
+    ) -> Applied {
+        if self.enrolment(&new.id).is_some() {
+            return self.enrolment_in_force(&new.id).map_or_else(refused, |_| Applied::default());
+        }
+        if let Err(why) = self.check_new_key(new, seconds(at)) {
+            return refused(why);
+        }
+        if !self.predecessors(new).into_iter().map(|row| &row.id).eq(replaces) {
+            return refused("another machine has taken or left this name meanwhile");
+        }
+        self.admit(at, new, token, replaces)
+    }
+
+    /// Stores a new enrolment and its ACL token. Ends the enrolments in `replaces`, and the former one of its node.
+    fn admit(&mut self, at: EntryPosition, new: &Enrolment, token: Option<&AclToken>, replaces: &[String]) -> Applied {
         let mut applied = self.acl.upsert_tokens(at, token.map_or(&[], std::slice::from_ref));
         if applied.result.is_refusal() {
             return applied;
         }
-        let former = match new.role {
-            EnrolledRole::Agent => self.agent_of(&new.machine_id),
-            EnrolledRole::Server => self.server_enrolled_as(&new.name),
-            EnrolledRole::Profile => None,
-        };
-        if let Some(former) = former.cloned() {
-            absorb(&mut applied, self.end_enrolment(at, &Enrolment { machine_id: String::new(), ..former }));
+        let same_node = self.agent_of(&new.machine_id).filter(|row| row.has_node_of(new));
+        let namesakes = replaces.iter().filter_map(|id| self.enrolment(id)).filter(|row| !row.has_node_of(new));
+        for former in same_node.into_iter().chain(namesakes).cloned().collect::<Vec<_>>() {
+            let ended = if former.role == EnrolledRole::Server || former.has_node_of(new) {
+                self.end_enrolment(at, &Enrolment { machine_id: String::new(), ..former })
+            } else {
+                self.revoke_enrolment(at, &former.id)
+            };
+            absorb(&mut applied, ended);
         }
-        if let Some(used) = self.enrolments.join_tokens.row(&new.join_token).map(Arc::as_ref) {
-            self.enrolments.put_join_token(at.index, JoinTokenRecord { uses: used.uses + 1, ..used.clone() });
-        }
+        self.count_use(at, &new.join_token);
         self.enrolments.put(at.index, Enrolment { enrolled_at: seconds(at), ..new.clone() });
         applied
     }
-}
 
-fn name_is_taken(name: &str) -> String {
-    format!("another node is called {name:?} already; choose another name with --name, or revoke that node's enrolment")
+    fn count_use(&mut self, at: EntryPosition, join_token: &str) {
+        if let Some(used) = self.enrolments.join_tokens.row(join_token).map(Arc::as_ref) {
+            self.enrolments.put_join_token(at.index, JoinTokenRecord { uses: used.uses + 1, ..used.clone() });
+        }
+    }
+
+    /// Applies `EnrolmentTokenReplace`.
+    pub(in crate::state) fn replace_enrolment_token(
+        &mut self,
+        at: EntryPosition,
+        id: &str,
+        join_token: &str,
+        token: &AclToken,
+    ) -> Applied {
+        let row = match self.check_join_token(join_token, seconds(at)).and_then(|()| self.enrolment_in_force(id)) {
+            Ok(row) => row.clone(),
+            Err(why) => return refused(why),
+        };
+        // The old token goes first, since a repeated call brings the same secret again.
+        let mut applied = self.acl.delete_tokens(at, std::slice::from_ref(&row.accessor_id), |_| true);
+        self.drop_copies_of_token(&row.accessor_id);
+        let written = self.acl.upsert_tokens(at, std::slice::from_ref(token));
+        absorb(&mut applied, written);
+        self.count_use(at, join_token);
+        let (accessor_id, join_token) = (token.accessor_id.clone(), join_token.to_owned());
+        self.enrolments.put(at.index, Enrolment { accessor_id, join_token, ..row });
+        applied
+    }
 }

@@ -7,6 +7,7 @@
 //! **Invariant:** the CA's key is a digest here, and its copy is encrypted under the key ring.
 
 mod admission;
+mod names;
 mod origin;
 pub(super) mod rows;
 
@@ -248,6 +249,12 @@ impl State {
 
     pub(crate) fn enrolment(&self, id: &str) -> Option<&Enrolment> {
         self.enrolments.rows.row(id).map(Arc::as_ref)
+    }
+
+    /// Returns the enrolment of the cluster's first server. Its ID identifies the cluster, since a server's row is never
+    /// removed, and outlasts both a new CA and a rebuild.
+    pub(crate) fn founder(&self) -> Option<&Enrolment> {
+        self.enrolments().filter(|row| row.role == EnrolledRole::Server).min_by_key(|row| row.enrolled_at)
     }
 
     /// Returns the index of the last change to the CA, a join token or an enrolment, or 0 if there was none.

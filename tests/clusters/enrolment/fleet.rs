@@ -87,10 +87,10 @@ impl Machine {
         });
     }
 
-    /// Returns the number of servers that this agent has stored.
-    pub fn stored_servers(&self) -> usize {
+    /// Returns the addresses of the servers that this agent has stored.
+    pub fn stored_servers(&self) -> Vec<String> {
         let record = std::fs::read(self.dir().join("agent/enrolment/enrolment.json")).unwrap();
-        serde_json::from_slice::<Value>(&record).unwrap()["servers"].as_array().unwrap().len()
+        serde_json::from_value(serde_json::from_slice::<Value>(&record).unwrap()["servers"].take()).unwrap()
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Saves a snapshot and the key ring in a new folder.
-fn back_up(fleet: &Fleet, hf1: &Machine) -> (tempfile::TempDir, [String; 2]) {
+pub fn back_up(fleet: &Fleet, hf1: &Machine) -> (tempfile::TempDir, [String; 2]) {
     let kept = tempfile::tempdir().unwrap();
     let [snapshot, key_ring] = ["snap", "keyring.tgz"].map(|name| kept.path().join(name).to_str().unwrap().to_owned());
     assert_eq!(fleet.holdfast(&["operator", "snapshot", "save", &snapshot]).status, Some(0));
@@ -176,7 +176,7 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let restore = ["init", "--restore", &snapshot, "--keyring", &key_ring];
     let mut rebuilt = Machine::new("hf2");
     assert!(rebuilt.holdfast(&fleet, &restore).failed(1).contains("still has a leader"));
-    until("the agent to know all servers", || require(web.stored_servers() == 3, ()));
+    until("the agent to know all servers", || require(web.stored_servers().len() == 3, ()));
     [&mut hf1, &mut hf2, &mut hf3, &mut web].into_iter().for_each(Machine::kill);
     rebuilt.rpc = hf2.rpc;
     assert!(rebuilt.holdfast(&fleet, &[&restore[..], &["--revoke", "typo"]].concat()).failed(2).contains("typo"));

@@ -152,6 +152,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::FencesExemptHeld);
     registered_services(&mut log);
     enrolments(&mut log);
+    unique_names(&mut log);
     log.entries
 }
 
@@ -820,4 +821,42 @@ fn enrolments(log: &mut Log) {
         log.push(Command::EnrolmentRevoke { id: id.into() });
     }
     log.push(Command::AuthoritiesRetire);
+}
+
+fn unique_names(log: &mut Log) {
+    for (digest, role) in [("many", EnrolledRole::Agent), ("one", EnrolledRole::Server)] {
+        let mut token = JoinTokenRecord::default();
+        (token.digest, token.role, token.is_reusable) = (digest.into(), role, role == EnrolledRole::Agent);
+        token.expires = START / SECOND + 86_400;
+        log.push(Command::JoinTokenAdd { token, policy: None });
+    }
+    let acl_token = |id: &str| {
+        let (accessor_id, secret_id) = (id.into(), format!("secret-{id}"));
+        Box::new(decoded(AclToken { accessor_id, secret_id, create_time: go_time(START), ..AclToken::default() }))
+    };
+    // The second of each role overlooks its namesake, and the last agent is a new key of the same node.
+    for (id, name, node, replaces) in [
+        ("w1", "web", "first", &[][..]),
+        ("w2", "WEB", "second", &[]),
+        ("w3", "WEB", "second", &["w1"]),
+        ("w3", "WEB", "second", &["w1"]),
+        ("w4", "other", "second", &["w3"]),
+        ("t1", "S1", "", &[]),
+        ("t2", "S1", "", &["s1"]),
+    ] {
+        let (mut row, is_agent) = (Enrolment::default(), !node.is_empty());
+        (row.id, row.name, row.machine_id) = (id.into(), name.into(), node.into());
+        (row.role, row.join_token) =
+            if is_agent { (EnrolledRole::Agent, "many".into()) } else { (EnrolledRole::Server, "one".into()) };
+        row.accessor_id = if is_agent { id.into() } else { String::new() };
+        let (token, replaces) = (is_agent.then(|| acl_token(id)), replaces.iter().map(ToString::to_string).collect());
+        log.push(Command::EnrolReplacing { enrolment: Box::new(row), token, replaces });
+        if id == "w1" {
+            log.push(register(node));
+        }
+    }
+    for (id, join_token) in [("w4", "many"), ("w4", "a"), ("w1", "many")] {
+        let (id, join_token) = (id.into(), join_token.into());
+        log.push(Command::EnrolmentTokenReplace { id, join_token, token: acl_token("renewed") });
+    }
 }

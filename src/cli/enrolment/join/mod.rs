@@ -1,0 +1,255 @@
+//! `holdfast join`: makes this machine a working server or agent of a cluster.
+//!
+//! A machine without an enrolment gets one. An enrolled machine is compared with the cluster, and what differs is
+//! repaired. Under systemd, the command then starts the process and waits until it takes part.
+
+mod checks;
+mod comparison;
+mod new_key;
+
+use std::io::Write;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::base::secret::JOIN_TOKEN_PREFIX;
+use crate::base::suggest::shell_path;
+use crate::cli::args::JoinArgs;
+use crate::cli::{Context, Exit, Failure, output, read_input};
+use crate::console::log_line;
+use crate::edge::enrolment::store::{Credentials, read_text, write_text};
+use crate::edge::node::{identity, registrations};
+use crate::edge::sys::clock;
+use crate::server::io::{RenewalError, RenewalErrorKind};
+use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::join_token::JoinToken;
+
+use super::machine::{Machine, Plan};
+use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum};
+
+/// Longest pause between two attempts. The machines behind one address share two calls a second.
+const RETRY_MAX: Duration = Duration::from_secs(3);
+
+/// One run of the command.
+struct Join<'a> {
+    args: &'a JoinArgs,
+    token: Option<JoinToken>,
+    machine: Machine,
+    plan: Plan,
+}
+
+/// Runs `join`.
+///
+/// # Errors
+/// The token is refused, the machine has data or an edited configuration, or the process does not come up.
+pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArgs) -> Result<Exit, Failure> {
+    let (token, dir) = (args.token.as_deref().map(read_token).transpose()?, args.machine.dir.as_deref());
+    let server = Machine::find(true, dir)?;
+    let is_server = token.as_ref().map_or_else(|| server.is_configured(), |token| token.role == EnrolledRole::Server);
+    let machine = Machine::find(is_server, dir)?;
+    // A damaged enrolment does not stand in the way of a new one.
+    let is_anew = args.machine.reset && token.is_some();
+    let stored = machine.credentials().or_else(|failure| if is_anew { Ok(None) } else { Err(failure) })?;
+    let kept = stored.as_ref().filter(|_| !is_anew);
+    let region = kept.map(|kept| &kept.record.region).or(token.as_ref().map(|token| &token.region));
+    let plan = machine.plan(&args.machine, region.ok_or_else(needs_token)?)?;
+    if let Some(former) = stored.as_ref().filter(|_| is_server && is_anew) {
+        quorum::check_left(&machine, former, &plan)?;
+    }
+    machine.make_directories()?;
+
+    let mut join = Join { args, token, machine, plan };
+    let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
+    let (held, has_changed) = match current.zip(kept) {
+        Some((current, kept)) => join.repair(kept, &current).map(|has_changed| (current, has_changed))?,
+        None => (join.set_up(&server, stored.as_ref())?, true),
+    };
+    join.remove_pending()?;
+    let has_changed = has_changed || join.machine.needs_start();
+    let command = join.machine.start()?;
+    if command.is_none() {
+        join.await_process(&held)?;
+    }
+    if is_server && held.record.servers.iter().filter(|address| **address != join.plan.advertised[0]).count() == 1 {
+        log_line(TWO_SERVERS);
+    }
+    print(context, out, &join, has_changed, command.as_deref())
+}
+
+fn needs_token() -> Failure {
+    Failure::Usage("give the join token, a file with it, or \"-\" for standard input".to_owned())
+}
+
+impl Join<'_> {
+    /// Returns the time limit for each step.
+    fn wait(&self) -> Duration {
+        self.args.wait.unwrap_or(WAIT_MAX)
+    }
+
+    /// Repeats an attempt while its error may pass: a server restarts, a clock is set, or a namesake is found dead.
+    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, RenewalError>) -> Result<T, RenewalError> {
+        use RenewalErrorKind::{Clock, Failed, TooEarly, Unreachable};
+        let (began, mut pause, mut reported) = (Instant::now(), POLL_INTERVAL, None);
+        loop {
+            match attempt() {
+                Err(RenewalError { kind: kind @ (Unreachable | Clock | Failed | TooEarly), text })
+                    if began.elapsed() < self.wait() =>
+                {
+                    if reported.replace(kind) != Some(kind) {
+                        let limit = self.wait().as_secs();
+                        log_line(&format!("trying again for up to {limit} s: {}", output::clean(&text)));
+                    }
+                    thread::sleep(pause.min(self.wait().saturating_sub(began.elapsed())));
+                    pause = RETRY_MAX.min(pause * 2);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Whether `--name` differs from the name of an enrolment.
+    fn renames(&self, held: &Credentials) -> bool {
+        self.args.machine.name.as_ref().is_some_and(|name| *name != held.record.name)
+    }
+
+    /// Enrols a new key, and writes the machine's files. `server` is the package's server, and `former` an enrolment
+    /// that the new one replaces.
+    fn set_up(&mut self, server: &Machine, former: Option<&Credentials>) -> Result<Credentials, Failure> {
+        let (machine, is_reset) = (&self.machine, self.args.machine.reset);
+        // An agent that is reset under another name becomes another node, since it may be a copy of a running one.
+        let is_new_node = is_reset && !machine.is_server && former.is_some_and(|former| self.renames(former));
+        let new_node = is_new_node.then_some(machine.enrolment_dir.as_path());
+        let (held, secret) = self.enrol(self.token.as_ref().ok_or_else(needs_token)?, former, new_node)?;
+        if machine.is_server {
+            quorum::check_joined(machine, &held, &self.plan)?;
+            machine.clear_data(&self.plan, is_reset)?;
+        } else {
+            machine.stop()?;
+            server.retire_if_unused()?;
+            if let Some(staged) = new_node {
+                let copy = |text: Option<String>| {
+                    write_text(&machine.data_dir.join(identity::FILE), &text.unwrap_or_default())
+                };
+                machine.as_user(|| read_text(&staged.join(identity::FILE)).and_then(copy))?;
+            }
+            if machine.is_configured() {
+                log_line("programs that have registered services over HTTP must register them again");
+            } else if self.args.machine.advertise.is_none() {
+                // The package's server may have had the usual ports.
+                self.plan = machine.plan(&self.args.machine, &held.record.region)?;
+            }
+        }
+        machine.write_config(&self.plan, &held.record.region, &held.record.servers)?;
+        machine.install(&held, secret.as_deref()).map(|()| held)
+    }
+
+    /// Brings an enrolled machine in line with `current`, and stops a process that needs a restart for that. Returns
+    /// whether anything has changed.
+    fn repair(&self, stored: &Credentials, current: &Credentials) -> Result<bool, Failure> {
+        let (Join { machine, plan, args, .. }, record) = (self, &current.record);
+        if self.renames(stored) {
+            let name = output::clean(&stored.record.name);
+            return Err(Failure::Other(format!(
+                "this machine is enrolled as {name}; to enrol it as another, give a token and add --reset"
+            )));
+        }
+        if machine.is_server && args.machine.reset {
+            quorum::check_joined(machine, current, plan)?;
+            machine.clear_data(plan, true)?;
+            machine.write_config(plan, &record.region, &record.servers)?;
+            return machine.install(current, None).map(|()| true);
+        }
+        let has_new_token = !machine.is_server && self.repair_acl_token(current)?;
+        let is_redirected = record.has_fixed_servers != stored.record.has_fixed_servers
+            || (record.has_fixed_servers && record.servers != stored.record.servers);
+        let is_outdated = (record, &current.authorities) != (&stored.record, &stored.authorities)
+            || (current.chain != stored.chain && stored.validity().is_due(clock::wall().unix_seconds(), 0));
+        let must_store = is_redirected || machine.is_moved(plan) || (is_outdated && !self.is_connected(current));
+        if must_store {
+            machine.stop()?;
+            machine.install(current, None)?;
+        }
+        let mut has_changed = has_new_token || must_store;
+        // An agent finds the servers that its configuration lacks, but would keep trying those that are gone.
+        let listed = machine.configured_servers();
+        let is_listing_current = listed.iter().all(|address| record.servers.contains(address));
+        let is_given = args.machine.name.is_some() || args.machine.advertise.is_some();
+        if is_given || !machine.is_configured() || !is_listing_current {
+            let servers = if is_listing_current && !listed.is_empty() { listed } else { &record.servers };
+            has_changed |= machine.write_config(plan, &record.region, servers)?;
+        }
+        Ok(has_changed)
+    }
+
+    /// Gives an agent a new ACL token if its own is of no use. Returns whether it has done so.
+    fn repair_acl_token(&self, held: &Credentials) -> Result<bool, Failure> {
+        let (machine, old) = (&self.machine, self.machine.acl_token()?);
+        let Err(fault) = self.check_acl_token(held, &old)? else { return Ok(false) };
+        let failed = |why: &dyn std::fmt::Display| Failure::Other(format!("{fault}, and it gets no other: {why}"));
+        let token = self
+            .token
+            .as_ref()
+            .ok_or_else(|| failed(&"that needs a valid token from \"holdfast join-token --agent\""))?;
+        let new = self.request_acl_token(held, token).map_err(|failure| match failure {
+            Failure::Other(why) => failed(&why),
+            failure => failure,
+        })?;
+        let accessor = self.check_acl_token(held, &new)?.map_err(|_| failed(&"the leader runs an earlier version"))?;
+        machine.stop()?;
+        machine.as_user(|| registrations::replace_token(&machine.data_dir, &old, (&new, &accessor)))?;
+        machine.install(held, Some(&new))?;
+        log_line(&format!("{fault}, so it has a new one with the permissions of the join token"));
+        Ok(true)
+    }
+}
+
+/// Reads a token that is given as such, or as a file.
+fn read_token(argument: &str) -> Result<JoinToken, Failure> {
+    let is_file =
+        argument == "-" || (!argument.trim_start().starts_with(JOIN_TOKEN_PREFIX) && Path::new(argument).exists());
+    if !is_file && !argument.trim_start().starts_with(JOIN_TOKEN_PREFIX) {
+        return Err(Failure::Usage(
+            "the argument is neither a join token, which begins with hfj1-, nor a file".to_owned(),
+        ));
+    }
+    let text = if is_file { read_input(Path::new(argument))? } else { argument.to_owned() };
+    // A file may have the whole line that `init` has printed.
+    JoinToken::parse(text.split_at(text.find(JOIN_TOKEN_PREFIX).unwrap_or(0)).1)
+        .map_err(|why| Failure::Usage(why.to_owned()))
+}
+
+fn print(
+    context: &Context,
+    out: &mut dyn Write,
+    Join { machine, plan, .. }: &Join<'_>,
+    has_changed: bool,
+    command: Option<&str>,
+) -> Result<Exit, Failure> {
+    let is_server = machine.is_server;
+    let role = if is_server { EnrolledRole::Server } else { EnrolledRole::Agent }.word();
+    let listen: Vec<String> = plan.listen.iter().map(ToString::to_string).collect();
+    let addresses = if is_server { &plan.advertised[..] } else { &listen[..] };
+    let mut pairs: Vec<(&str, String)> =
+        ["RPC", "HTTP", "Consul", "DNS"].into_iter().zip(addresses.iter().cloned()).collect();
+    if context.json {
+        let mut value = json!({
+            "name": plan.name, "role": role, "config": machine.config_file.to_string_lossy(), "start": command,
+            "changed": has_changed,
+        });
+        pairs.into_iter().for_each(|(name, address)| value[name.to_lowercase()] = address.into());
+        return context.print(out, &value, "");
+    }
+    writeln!(out, "This machine is the {role} {} of the cluster.\n", plan.name)?;
+    pairs.push(("Configuration", shell_path(&machine.config_file)));
+    pairs.extend((!is_server).then(|| ("Services", shell_path(&machine.services_dir()))));
+    output::pairs(out, &pairs)?;
+    if is_server {
+        writeln!(out, "\nFor commands on this machine, \"holdfast profile admin\" makes a profile.")?;
+    }
+    if let Some(command) = command.filter(|_| has_changed || !machine.is_running()) {
+        writeln!(out, "\nStart it, or restart it if it runs, with:\n\n  {command}")?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,194 @@
+//! `holdfast enrolment revoke`. A server that is being revoked may be in other hands, so only the other servers are called.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cli::node::resolve::{Purpose, resolve};
+use crate::cli::{Context, Exit, Failure, output};
+use crate::client::{Client, Settings};
+use crate::console::log_line;
+use crate::state::enrolment::JoinTokenStatus;
+use crate::wire::body::acl::WhoAmIResponse;
+use crate::wire::body::health::HealthResponse;
+use crate::wire::body::operator::RaftPeerByIdRequest;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::status::ServerRow;
+use crate::wire::enrolment::{
+    ConsistentRequest, EnrolledServers, EnrolmentListResponse, EnrolmentStub, HolderRequest, JoinTokenListResponse,
+    RevokeRequest,
+};
+use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::msgpack::Raw;
+
+use super::{admin, profile_use, wait_for};
+
+/// The advice after a server's enrolment has been revoked.
+pub(super) const SERVER_KNEW: &str = "\
+A revoked or compromised server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
+
+  1. holdfast ca rotate --compromised
+  2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
+  3. holdfast operator secret rotate
+  4. holdfast operator keyring rotate --full
+  5. holdfast ca rotate --compromised, again, since the first new key was stored under the old key ring.
+  6. Replace the secrets in variables.";
+/// Least number of digits of an ID that select an enrolment, so that short names are not taken for them.
+const PREFIX_DIGITS_MIN: usize = 8;
+/// Time limit for asking the server at one address for its name.
+const NAME_WAIT: Duration = Duration::from_secs(3);
+
+/// The command's argument: a name or an ID, which may follow a role and a colon.
+struct Wanted<'a> {
+    role: Option<&'a str>,
+    name: &'a str,
+}
+
+impl Wanted<'_> {
+    fn parse(text: &str) -> Wanted<'_> {
+        text.split_once(':').map_or(Wanted { role: None, name: text }, |(role, name)| Wanted { role: Some(role), name })
+    }
+
+    fn allows(&self, role: EnrolledRole) -> bool {
+        self.role.is_none_or(|wanted| wanted == role.word())
+    }
+
+    /// Returns the argument if it is long enough to be the start of an ID.
+    fn id_start(&self) -> Option<&str> {
+        Some(self.name).filter(|name| name.len() >= PREFIX_DIGITS_MIN)
+    }
+
+    /// Whether this is the name of a server, as `holdfast server members` shows it or without the region.
+    fn is_name_of(&self, server: &ServerRow, region: &str) -> bool {
+        self.allows(EnrolledRole::Server)
+            && (self.name == server.name || self.name == format!("{}.{region}", server.name))
+    }
+
+    /// Returns the enrolments with this name or ID. Revoked ones count only if there is no other.
+    fn select<'a>(&self, all: &'a [EnrolmentStub]) -> Result<Vec<&'a EnrolmentStub>, Failure> {
+        let rows = || all.iter().filter(|row| self.allows(row.role));
+        // A holder chooses its name, which must not hide another's ID.
+        if let Some(row) = rows().find(|row| row.id == self.name) {
+            return Ok(vec![row]);
+        }
+        let has_id = |row: &&EnrolmentStub| self.id_start().is_some_and(|start| row.id.starts_with(start));
+        let mut found: Vec<_> = rows().filter(|row| row.name == self.name || has_id(row)).collect();
+        if found.iter().any(|row| !row.is_revoked) {
+            found.retain(|row| !row.is_revoked);
+        }
+        if found.len() > 1 && found.iter().any(has_id) {
+            let count = found.len();
+            return Err(Failure::Other(format!("{count} match; give the whole ID from \"holdfast enrolment list\"")));
+        }
+        Ok(found)
+    }
+}
+
+/// Revokes the enrolments that `argument` names. A repetition succeeds too.
+///
+/// # Errors
+/// A call fails, or no enrolment has the name.
+pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) -> Result<Exit, Failure> {
+    let wanted = Wanted::parse(argument);
+    // This call has no token, since any server may get it.
+    let enrolment = wanted.id_start().filter(|_| wanted.allows(EnrolledRole::Server)).unwrap_or_default().to_owned();
+    let request = HolderRequest { enrolment, query: anonymous(context) };
+    let EnrolledServers { holder, table, .. } = context.client().call("Holdfast.Servers", &request)?;
+    let is_named = |server: &&ServerRow| server.id == holder || wanted.is_name_of(server, &context.region);
+    let named: Vec<&ServerRow> = table.servers.iter().filter(is_named).collect();
+    named.iter().for_each(|server| avoid(context, server, &table.servers));
+
+    let all = list(context)?;
+    let mut rows = wanted.select(&all)?;
+    if rows.is_empty() {
+        // A machine's configuration may give it another name than it was enrolled under.
+        let node =
+            wanted.allows(EnrolledRole::Agent).then(|| resolve(context, &mut io::sink(), wanted.name, Purpose::Remove));
+        let node_id = node.and_then(Result::ok).filter(|node| node.name == wanted.name).map(|node| node.id);
+        let ids: Vec<&String> = named.iter().map(|server| &server.id).chain(&node_id).collect();
+        rows = all.iter().filter(|row| ids.contains(&&row.machine_id)).collect();
+    }
+    if rows.is_empty() {
+        return Err(Failure::Other("there is no such enrolment; see \"holdfast enrolment list\"".to_owned()));
+    }
+    let is_revoked = |server: &&ServerRow| rows.iter().any(|row| row.machine_id == server.id);
+    let servers: Vec<&ServerRow> = table.servers.iter().filter(is_revoked).collect();
+    servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &table.servers));
+    // The caller can revoke nothing after its own profile.
+    let own = admin::read::<WhoAmIResponse>(context, "ACL.WhoAmI")?.identity.and_then(|it| it.acl_token);
+    rows.sort_by_key(|row| own.as_ref().is_some_and(|token| token.accessor_id == row.accessor_id));
+    let tokens = admin::read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList");
+
+    let mut index = 0;
+    for row in &rows {
+        index = revoke(context, row)?;
+        if !context.json {
+            context.done(out, &format!("Revoked {}", row.role.word()), &row.name, index)?;
+        }
+    }
+    servers.iter().for_each(|server| profile_use::forget_server(context, &server.address));
+    advise(&rows, &tokens.unwrap_or_default());
+    if context.json {
+        let revoked: Vec<_> = rows.iter().map(|row| json!({ "id": row.id, "role": row.role.word() })).collect();
+        return context.print(out, &json!({ "name": rows[0].name, "index": index, "revoked": revoked }), "");
+    }
+    Ok(Exit::Done)
+}
+
+fn anonymous(context: &Context) -> QueryOptions {
+    QueryOptions { auth_token: String::new(), ..context.query() }
+}
+
+/// Makes later calls go to other servers than `server`, if there are any.
+fn avoid(context: &mut Context, server: &ServerRow, all: &[ServerRow]) {
+    // Without TLS the caller is behind an agent, which chooses the server.
+    if context.settings.tls.is_none() {
+        return;
+    }
+    let request = GenericRequest { query: anonymous(context) };
+    // Another address may lead to the server too, as that of a tunnel does.
+    let leads_elsewhere = |address: &&str| {
+        let settings = Settings { address: (*address).to_owned(), timeout: NAME_WAIT, ..context.settings.clone() };
+        let health = || Client::new(settings).call::<_, HealthResponse>("Holdfast.Health", &request);
+        *address != server.address && health().is_ok_and(|health| health.name != server.name)
+    };
+    let mut others: Vec<&str> = context.settings.addresses().into_iter().filter(leads_elsewhere).collect();
+    if others.is_empty() {
+        others.extend(all.iter().filter(|other| other.id != server.id).map(|other| other.address.as_str()));
+    }
+    if !others.is_empty() {
+        context.settings.address = others.join(",");
+    }
+}
+
+/// Lists the enrolments without the leader's seeing the call, since it may be the server that is being revoked.
+fn list(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
+    let request = ConsistentRequest { is_consistent: true, query: context.query() };
+    Ok(context.client().call::<_, EnrolmentListResponse>("Holdfast.EnrolmentList", &request)?.enrolments)
+}
+
+/// Removes a server from the members if necessary, and revokes an enrolment. Returns the index of that.
+fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
+    if row.is_member {
+        let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
+        context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
+        wait_for(|| {
+            admin::enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))
+        });
+    }
+    admin::write(context, "Holdfast.EnrolmentRevoke", &RevokeRequest { id: row.id.clone(), write: context.write() })
+}
+
+/// Says what is left to do after these enrolments have been revoked.
+fn advise(rows: &[&EnrolmentStub], tokens: &JoinTokenListResponse) {
+    if rows.iter().any(|row| row.role == EnrolledRole::Server) {
+        log_line(SERVER_KNEW);
+    }
+    let valid = tokens.tokens.iter().filter(|token| token.status == JoinTokenStatus::Valid.word());
+    for token in valid.filter(|token| rows.iter().any(|row| row.join_token == token.id)) {
+        let id = output::clean(&token.id);
+        log_line(&format!("warning: it can join again with its token until \"holdfast join-token revoke {id}\""));
+    }
+    log_line("keep a new snapshot off these machines, since an older one does not have this revocation");
+}

@@ -71,7 +71,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let founded = machine.as_user(|| found(founding))?;
     machine.install(&founded.server, None)?;
     let (credentials, token) = founded.administrator;
-    let profile = Profile { credentials, token, enrolment_dir: Some(machine.enrolment_dir.clone()) };
+    let profile = Profile::new(credentials, token, Some(machine.enrolment_dir.clone()));
     profile.replace(&profile_file)?;
     let command = machine.start()?;
     if command.is_none() {

@@ -3,6 +3,7 @@
 //! Users paste a key or a token where a file name belongs, or put a password in an address. Errors end up in logs,
 //! which more people can read than the keys.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::base::uuid::is_uuid;
@@ -11,6 +12,10 @@ use crate::base::uuid::is_uuid;
 const RUN_MAX: usize = 39;
 /// Longest text of only Base64 characters that still counts as a name, in characters.
 const BASE64_MAX: usize = 59;
+/// Longest path of only Base64 characters, in characters. Longer ones are Base64 that happens to begin with a slash.
+const BASE64_PATH_MAX: usize = 199;
+/// Shortest part of a secret that is hidden on its own, in characters.
+const PIECE_CHARS: usize = 16;
 
 /// The start of every join token.
 pub(crate) const JOIN_TOKEN_PREFIX: &str = "hfj";
@@ -19,16 +24,25 @@ pub(crate) const JOIN_TOKEN_PREFIX: &str = "hfj";
 pub fn may_be_secret(text: &str) -> bool {
     let text = text.trim();
     let in_run = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '=');
+    has_mark(text)
+        || text.split(|c| !in_run(c)).any(|run| run.len() > RUN_MAX)
+        || text.len() > BASE64_MAX && text.chars().all(|c| in_run(c) || matches!(c, '/' | '\\'))
+}
+
+/// Whether a text has something that names do not have, and that keys, tokens, profiles or passwords come with.
+fn has_mark(text: &str) -> bool {
     text.contains("-----")
         || text.contains("PRIVATE KEY")
+        || text.contains("\"token\"")
         || text.contains('\n')
-        || text.contains("://") && text.contains('@')
-        || text.contains("password=")
+        || has_password(text)
         || text.len() > RUN_MAX && text.starts_with(JOIN_TOKEN_PREFIX)
         // An access token is a UUID.
         || is_uuid(text)
-        || text.split(|c| !in_run(c)).any(|run| run.len() > RUN_MAX)
-        || text.len() > BASE64_MAX && text.chars().all(|c| in_run(c) || matches!(c, '/' | '\\'))
+}
+
+fn has_password(text: &str) -> bool {
+    text.contains("://") && text.contains('@') || text.contains("password=")
 }
 
 /// Returns `text` in quotes, or only its length if it may be a secret.
@@ -46,26 +60,54 @@ pub fn path(path: &Path) -> String {
 pub fn is_content(path: &Path) -> bool {
     let text = path.to_string_lossy();
     // Folders may have long names; no key and no token begins so.
-    let is_path = text.starts_with(['/', '.', '~']) && !text.contains("-----") && !text.contains('\n');
+    let is_base64 = text.len() > BASE64_PATH_MAX
+        && text.contains(|c: char| c.is_ascii_uppercase())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "+/= ".contains(c));
+    let is_path = text.starts_with(['/', '.', '~']) && !text.contains("-----") && !text.contains('\n') && !is_base64;
     !is_path && may_be_secret(&text)
 }
 
-/// Redacts from the message `message` every argument in the command line `line` that may be a secret.
+/// Whether a text has the form of a key, a token or a profile, and not that of a name with a hash in it.
+pub(crate) fn is_credential(text: &str) -> bool {
+    let has = |is_wanted: fn(&u8) -> bool| text.as_bytes().iter().any(is_wanted);
+    let is_random = has(u8::is_ascii_digit) && has(u8::is_ascii_alphabetic);
+    let is_name = !is_random || (text.contains(['/', '.']) && !has(u8::is_ascii_uppercase));
+    is_content(Path::new(text)) && (!is_name || has_mark(text.trim()))
+}
+
+/// Redacts from the message `message` every argument in the command line `line` that may be a secret, also where the
+/// message has escaped it or has only a part of it.
 pub fn scrub<'a>(message: &str, line: impl IntoIterator<Item = &'a str>) -> String {
     let mut message = message.to_owned();
     for argument in line {
-        // In `--key-file=...` only the value is checked; the option's name may stay.
-        let given = if argument.starts_with("--") && !argument.starts_with("---") {
-            argument.split_once('=').map_or(argument, |(_, value)| value)
-        } else {
-            argument
-        };
-        // A key that begins with hyphens is taken for an option, and named without what comes after its first `=`.
-        for part in std::iter::once(given).chain(given.split('=')).filter(|part| may_be_secret(part)) {
-            message = message.replace(part, &hidden(part));
+        // In `--key-file=...` and in `key=...`, the name may stay.
+        let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_.".contains(&byte));
+        let given = argument.split_once('=').filter(|(name, _)| is_name(name)).map_or(argument, |(_, value)| value);
+        let words = given.split(|c: char| c.is_whitespace() || ",:;=@'\"".contains(c));
+        for part in std::iter::once(given).chain(words).map(str::trim).filter(|part| is_credential(part)) {
+            let escaped = format!("{part:?}");
+            for form in [part, escaped.get(1..escaped.len() - 1).unwrap_or(part)] {
+                message = message.replace(form, &hidden(part));
+            }
+        }
+        if is_credential(given) && !has_password(given) {
+            message = without_pieces(&message, given);
         }
     }
     message
+}
+
+/// Hides each word of `message` that has [`PIECE_CHARS`] consecutive characters in common with `secret`.
+fn without_pieces(message: &str, secret: &str) -> String {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/=-_".contains(c);
+    let lower = secret.to_ascii_lowercase();
+    let pieces: BTreeSet<&[u8]> = lower.as_bytes().windows(PIECE_CHARS).collect();
+    let shown = |with_end: &str| {
+        let word = with_end.trim_end_matches(is_separator);
+        let is_piece = word.to_ascii_lowercase().as_bytes().windows(PIECE_CHARS).any(|piece| pieces.contains(piece));
+        if is_piece { with_end.replacen(word, &hidden(word), 1) } else { with_end.to_owned() }
+    };
+    message.split_inclusive(is_separator).map(shown).collect()
 }
 
 fn hidden(text: &str) -> String {

@@ -1,21 +1,29 @@
 //! `holdfast events` and `holdfast monitor`: print a server's event stream or log until either side ends it.
 
-use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::time::Duration;
+mod resume;
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cli::args::{EventsArgs, MonitorArgs};
+use crate::cli::args::{EventsArgs, Global, MonitorArgs};
+use crate::cli::connection::Connection;
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, namespace, output};
 use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
-use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::event::{EventStreamRequest, means_from_now};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::status::RaftStatsResponse;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
+
+use self::resume::{Attempt, resume};
 
 /// Maximum time without a message on an event stream. Servers send a heartbeat every 30 s.
 const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(75);
@@ -25,8 +33,13 @@ const MONITOR_SILENCE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Prints events, one JSON document per line.
 ///
 /// # Errors
-/// Fails if the call fails or the server ends the stream.
-pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) -> Result<Exit, Failure> {
+/// Fails if the call fails or the server ends the stream and it cannot be resumed.
+pub(crate) fn events(
+    context: &Context,
+    global: &Global,
+    out: &mut dyn Write,
+    args: &EventsArgs,
+) -> Result<Exit, Failure> {
     let mut selectors = args.topic.iter().map(|text| Selector::parse(text)).collect::<Result<Vec<_>, _>>()?;
     for selector in selectors.iter_mut().filter(|one| one.topic == TOPIC_NODE && !one.is_prefix && !one.key.is_empty())
     {
@@ -42,21 +55,45 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
     }
     let selects_here = selectors.iter().any(|selector| selector.is_prefix && !selector.key.is_empty());
     namespace::warn_if_unknown(context, &args.namespace);
-    let query = QueryOptions { namespace: args.namespace.clone(), ..context.query() };
-    let request = EventStreamRequest { topics, index: args.index, query };
-    let mut stream = context.client().stream("Event.Stream", &request)?;
-    while let Some(message) = stream.next(EVENTS_SILENCE_MAX)? {
-        let message = read::<EventStreamWrapper>(&message)?;
-        refused(message.error)?;
-        let document = message.event.map(|event| event.data.0).unwrap_or_default();
-        let document = if selects_here { selected(document, &selectors) } else { Some(document) };
-        if let Some(document) = document.filter(|document| document != b"{}") {
-            out.write_all(&document)?;
-            out.write_all(b"\n")?;
-            out.flush()?;
+    let is_from_now = args.index < 0 || means_from_now(args.index);
+    let mut next_index = is_from_now.then(|| index_after_now(context)).flatten();
+    let mut index = args.index;
+    let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
+        let request = EventStreamRequest { topics: topics.clone(), index, query: connection.scope().query() };
+        let mut stream = connection.client().stream("Event.Stream", &request)?;
+        attempt.opened_at = Some(Instant::now());
+        loop {
+            index = next_index.unwrap_or(index);
+            let message = stream.next(EVENTS_SILENCE_MAX)?.ok_or_else(|| ended(context))?;
+            let message = read::<EventStreamWrapper>(&message)?;
+            refused(message.error)?;
+            attempt.has_message = true;
+            let document = message.event.map(|event| event.data.0).unwrap_or_default();
+            next_index = index_after(&document).or(next_index);
+            let document = if selects_here { selected(document, &selectors) } else { Some(document) };
+            if let Some(document) = document.filter(|document| document != b"{}") {
+                attempt.print(out, &[document.as_slice(), b"\n"].concat())?;
+            }
         }
+    };
+    resume(Connection::new(context, global, &args.namespace), true, read_stream)
+}
+
+/// Returns the index at which a stream continues after `document`; `None` for a heartbeat.
+fn index_after(document: &[u8]) -> Option<i64> {
+    #[derive(Deserialize)]
+    struct Head {
+        #[serde(rename = "Index")]
+        index: i64,
     }
-    Err(ended(context))
+    serde_json::from_slice::<Head>(document).ok().map(|head| head.index.saturating_add(1))
+}
+
+/// Returns the index at which a stream of new events continues if it is lost before its first one.
+fn index_after_now(context: &Context) -> Option<i64> {
+    let request = context.has_profile.then(|| GenericRequest { query: context.query() })?;
+    let stats: RaftStatsResponse = context.client().call("Status.RaftStats", &request).ok()?;
+    i64::try_from(stats.last_index).ok().map(|last| last.saturating_add(1))
 }
 
 /// Returns the ID of the node that `text` names. Candidates go to standard error, since the output is the stream.
@@ -143,30 +180,40 @@ fn known(name: &str) -> Result<&'static str, Failure> {
 ///
 /// # Errors
 /// As [`events`].
-pub(crate) fn monitor(context: &Context, out: &mut dyn Write, args: &MonitorArgs) -> Result<Exit, Failure> {
+pub(crate) fn monitor(
+    context: &Context,
+    global: &Global,
+    out: &mut dyn Write,
+    args: &MonitorArgs,
+) -> Result<Exit, Failure> {
     let request = MonitorRequest {
         log_level: args.level.clone(),
         log_json: context.json,
         node_id: if args.node.is_empty() { String::new() } else { node_id(context, &args.node)? },
         server_id: args.server.clone(),
         plain_text: true,
-        query: context.query(),
         ..MonitorRequest::default()
     };
-    let mut stream = context.client().stream("Agent.Monitor", &request)?;
-    while let Some(message) = stream.next(MONITOR_SILENCE_MAX)? {
-        let message = read::<StreamErrWrapper>(&message)?;
-        refused(message.error)?;
-        let payload = message.payload.map(|payload| payload.0).unwrap_or_default();
-        if context.is_terminal {
-            let lines: Vec<String> = String::from_utf8_lossy(&payload).split('\n').map(output::clean).collect();
-            out.write_all(lines.join("\n").as_bytes())?;
-        } else {
-            out.write_all(&payload)?;
+    let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
+        let request = MonitorRequest { query: connection.scope().query(), ..request.clone() };
+        let mut stream = connection.client().stream("Agent.Monitor", &request)?;
+        attempt.opened_at = Some(Instant::now());
+        loop {
+            let message = stream.next(MONITOR_SILENCE_MAX)?.ok_or_else(|| ended(context))?;
+            let message = read::<StreamErrWrapper>(&message)?;
+            refused(message.error)?;
+            attempt.has_message = true;
+            let mut payload = message.payload.map(|payload| payload.0).unwrap_or_default();
+            if context.is_terminal {
+                let lines: Vec<String> = String::from_utf8_lossy(&payload).split('\n').map(output::clean).collect();
+                payload = lines.join("\n").into_bytes();
+            }
+            attempt.print(out, &payload)?;
         }
-        out.flush()?;
-    }
-    Err(ended(context))
+    };
+    // Without a name, another server would send its own log.
+    let is_named = !args.node.is_empty() || !args.server.is_empty();
+    resume(Connection::new(context, global, ""), is_named, read_stream)
 }
 
 /// Returns the error for a stream that the server ended. A script must be able to tell this from an interrupt.

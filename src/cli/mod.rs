@@ -6,11 +6,13 @@
 mod acl;
 pub mod args;
 pub mod completion;
+mod connection;
 mod debug;
 mod diagnosis;
 mod doctor;
 mod enrolment;
 mod follow;
+mod given_secrets;
 mod kv;
 mod long_commands;
 mod namespace;
@@ -37,14 +39,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
-use crate::cli::args::{Cli, Command, Global};
-use crate::cli::enrolment::profile_use;
+use crate::cli::args::{CaCommand, Cli, Command, Global, ProfileCommand};
+use crate::cli::enrolment::{profile, profile_use};
 use crate::client;
 use crate::client::interactive::Interactive;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
@@ -62,57 +64,69 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
         return var::child::guard::run_internal(rest, err);
     }
     let mut detail = None;
-    let (outcome, as_json) = match parse(&line) {
-        Ok((cli, names_region)) => {
-            let as_json = cli.global.json;
-            (execute(cli, names_region, out, &mut detail), as_json)
-        }
+    let (cli, matches) = match parse(&line) {
+        Ok(parsed) => parsed,
         Err(error) => return report_usage(&error, &line, out, err),
     };
+    let (as_json, given) = (cli.global.json, given_secrets::of(&matches));
+    crate::console::never_repeat(&given);
+    let names_region = matches.value_source("region") == Some(ValueSource::CommandLine);
+    let outcome = given_secrets::check(&matches).and_then(|()| execute(cli, names_region, out, &mut detail));
     match outcome.and_then(|exit| Ok(out.flush().map(|()| exit)?)) {
         Ok(exit) => exit,
         Err(failure) => {
             if failure != Failure::OutputClosed {
                 // If this write fails too, the exit status still reports the failure.
-                let _ = report_failure(&failure, detail, as_json, err);
+                let _ = report_failure(&failure, detail, &given, as_json, err);
             }
             failure.exit()
         }
     }
 }
 
-/// Parses a command line. Also returns whether it has `--region`.
-fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
+/// Parses a command line. Also returns its arguments as they were typed.
+fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
     let matches = Cli::command().try_get_matches_from(kv::flags::translate(line)?)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
-    Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
+    Ok((cli, matches))
 }
 
-/// Prints a failure with its hint, and its detail on a second line.
-fn report_failure(failure: &Failure, detail: Option<String>, as_json: bool, err: &mut dyn Write) -> io::Result<()> {
+/// Prints a failure with its hint, and its detail on a second line, without the secrets among the values in `given`.
+fn report_failure(
+    failure: &Failure,
+    detail: Option<String>,
+    given: &[String],
+    as_json: bool,
+    err: &mut dyn Write,
+) -> io::Result<()> {
+    let scrub = |text: &str| secret::scrub(text, given.iter().map(String::as_str));
+    let (text, detail) = (scrub(&failure.to_string()), detail.as_deref().map(scrub));
     if as_json {
         let mut json = failure.to_json();
-        if let (Some(detail), Some(fields)) = (detail, json.as_object_mut()) {
-            fields.insert("detail".to_owned(), detail.into());
+        if let Some(fields) = json.as_object_mut() {
+            fields.insert("error".to_owned(), text.into());
+            fields.extend(detail.map(|detail| ("detail".to_owned(), detail.into())));
         }
         return output::json(err, &json);
     }
     match failure.hint() {
-        Some(hint) => writeln!(err, "holdfast: {failure}; {hint}")?,
-        None => writeln!(err, "holdfast: {failure}")?,
+        Some(hint) => writeln!(err, "holdfast: {text}; {hint}")?,
+        None => writeln!(err, "holdfast: {text}")?,
     }
     detail.map_or(Ok(()), |detail| writeln!(err, "holdfast: {}", output::clean(&detail)))
 }
 
 /// Prints the help or the version to `out`, or a usage error to `err`.
 fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err: &mut dyn Write) -> Exit {
-    let text = secret::scrub(&error.render().to_string(), line.iter().filter_map(|one| one.to_str()));
+    let line: Vec<_> = line.iter().map(|one| one.to_string_lossy()).collect();
+    let text = secret::scrub(&error.render().to_string(), line.iter().map(|one| &**one));
     let _ = if error.use_stderr() { write!(err, "{text}") } else { write!(out, "{text}").and_then(|()| out.flush()) };
     if error.use_stderr() { Exit::Usage } else { Exit::Done }
 }
 
 /// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
 fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
+    check_profile_is_file(&cli.command)?;
     let mut context = Context {
         interactive: None,
         has_profile: false,
@@ -154,8 +168,8 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Kv(command) => kv::run(&context, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
         Command::Namespace(command) => namespace::run(&context, out, &command),
-        Command::Events(args) => follow::events(&context, out, &args),
-        Command::Monitor(args) => follow::monitor(&context, out, &args),
+        Command::Events(args) => follow::events(&context, &cli.global, out, &args),
+        Command::Monitor(args) => follow::monitor(&context, &cli.global, out, &args),
         Command::Server(command) => server::run(&context, out, command),
         Command::Session(command) => session::run(&context, out, &command),
         Command::Operator(command) => operator::run(&context, out, &command),
@@ -164,7 +178,7 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
         Command::Enrolment(command) => enrolment::admin::enrolment(&context, out, &command),
         Command::Ca(command) => enrolment::admin::ca(&mut context, &cli.global, out, &command),
-        Command::Profile(command) => enrolment::profile::run(&context, out, &command),
+        Command::Profile(command) => profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),
         Command::Doctor(args) => doctor::run(&context, out, &args),
         Command::Completion { shell } => {
@@ -176,12 +190,27 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
     outcome.map_err(|failure| {
         // Without a region, a call fails for reasons that would hide the first one, and no write is applied.
         let failure = unreached.filter(|_| matches!(failure, Failure::Call(_))).unwrap_or(failure);
-        let failure = diagnosis::unified(&context, failure);
-        let lacks_profile = calls_server && !has_profile && failure.exit() == Exit::Unreachable;
-        *detail =
-            diagnosis::detail(&context, &failure).or_else(|| lacks_profile.then(profile_use::why_unused).flatten());
-        failure
+        diagnose(&context, failure, calls_server && !has_profile, detail)
     })
+}
+
+/// Returns a failure in its clearest form, and puts what else is known about its cause into `detail`.
+fn diagnose(context: &Context, failure: Failure, lacks_profile: bool, detail: &mut Option<String>) -> Failure {
+    let failure = diagnosis::unified(context, failure);
+    let is_unreached = lacks_profile && failure.exit() == Exit::Unreachable;
+    *detail = diagnosis::detail(context, &failure).or_else(|| is_unreached.then(profile_use::why_unused).flatten());
+    is_unreached.then(|| profile_use::why_closed(context, &failure)).flatten().unwrap_or(failure)
+}
+
+/// Refuses a command that must write the profile, if the profile has no file.
+fn check_profile_is_file(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Init(_) => profile::check_is_file("init"),
+        Command::Profile(ProfileCommand::Admin { .. }) => profile::check_is_file("profile admin"),
+        // The caller's own profile is shut out unless it keeps the new CA.
+        Command::Ca(CaCommand::Rotate { compromised: true, .. }) => profile::check_is_file("ca rotate --compromised"),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the hint for an unknown name: the most similar known name, or else the command that lists them.

@@ -8,6 +8,7 @@ mod target;
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
@@ -18,6 +19,15 @@ use crate::cli::Failure;
 use crate::console::log_line;
 
 use self::target::Target;
+
+/// The inode, the size and the time of the last change of a file.
+pub(super) type Version = (u64, u64, i64, i64);
+
+/// Returns the version of a regular file. Standard input and pipes have none, because they can be read only once.
+pub(super) fn version(file: &Path) -> Option<Version> {
+    let there = file.metadata().ok().filter(|there| there.is_file() && file.as_os_str() != "-")?;
+    Some((there.ino(), there.size(), there.ctime(), there.ctime_nsec()))
+}
 
 /// A file that is being written. Dropped before [`PrivateFile::keep`], it leaves nothing.
 pub(crate) struct PrivateFile {
@@ -86,11 +96,22 @@ impl PrivateFile {
     ///
     /// # Errors
     /// As [`PrivateFile::write_all`].
-    pub(crate) fn keep(mut self) -> Result<(), Failure> {
+    pub(crate) fn keep(self) -> Result<(), Failure> {
+        self.keep_if(|| true)
+    }
+
+    /// Like [`PrivateFile::keep`], but discards the file unless `is_wanted` holds after the sync, which may take long.
+    ///
+    /// # Errors
+    /// As [`PrivateFile::write_all`].
+    pub(crate) fn keep_if(mut self, is_wanted: impl FnOnce() -> bool) -> Result<(), Failure> {
         if let Some(part) = &self.part {
             let Target { folder, entry, .. } = &self.target;
-            let kept = self.file.sync_all().and_then(|()| Ok(renameat(folder, part, folder, entry)?));
-            kept.map_err(|error| self.failed(&error))?;
+            self.file.sync_all().map_err(|error| self.failed(&error))?;
+            if !is_wanted() {
+                return Ok(());
+            }
+            renameat(folder, part, folder, entry).map_err(|error| self.failed(&error.into()))?;
             self.part = None;
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
+use crate::cli::enrolment::profile::withhold;
 use crate::cli::output;
 use crate::cli::server::{is_responder, tag};
 use crate::cli::web::{self, Endpoint};
@@ -46,8 +47,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
     context.print(out, &json!({ "url": url }), &url)?;
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if context.is_terminal && has_desktop && !only_print {
-        let quiet =
-            Command::new("xdg-open").arg(&url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let quiet = withhold(&mut Command::new("xdg-open"))
+            .arg(&url)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
         if quiet.is_err() {
             writeln!(out, "open it in a browser: xdg-open is not installed")?;
         }

@@ -117,6 +117,16 @@ impl Error {
         self.answer().map_or(ErrorKind::Other, ErrorKind::of_reply)
     }
 
+    /// Returns whether the server has closed a connection without TLS before its first byte.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_plaintext_refused(&self) -> bool {
+        match self {
+            Error::NotSent(cause) | Error::Broken(cause) => cause == super::transport::socket::CLOSED_PLAIN,
+            Error::OutcomeUnknown { cause, .. } => cause.is_plaintext_refused(),
+            _ => false,
+        }
+    }
+
     /// Converts the error of a write that cannot be retried: if the write may have been applied, the result is
     /// [`Error::OutcomeUnknown`].
     pub(crate) fn of_write(self, place: Option<Place>) -> Error {

@@ -7,11 +7,12 @@ use std::fmt;
 use std::io;
 use std::io::Write;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
 use crate::api::http::PATH_RULE;
+use crate::base::secret;
 use crate::client;
 use crate::client::interactive::Interactive;
 use crate::client::{Client, Settings};
@@ -279,8 +280,21 @@ impl Context {
     }
 }
 
+/// The values of the arguments and variables of this process.
+static GIVEN: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Makes [`scrubbed`] and [`log_line`] hide the secrets among these values.
+pub(crate) fn never_repeat(given: &[String]) {
+    GIVEN.get_or_init(|| given.to_vec());
+}
+
+/// Returns a message without the secrets that the user has given.
+pub(crate) fn scrubbed(text: &str) -> String {
+    secret::scrub(text, GIVEN.get().into_iter().flatten().map(String::as_str))
+}
+
 /// Prints a message on standard error, which leaves standard output to the command's results.
 pub(crate) fn log_line(text: &str) {
     // A closed pipe or a terminal that has hung up is no reason to abandon the work.
-    let _ = io::stderr().write_all(format!("holdfast: {text}\n").as_bytes());
+    let _ = io::stderr().write_all(format!("holdfast: {}\n", scrubbed(text)).as_bytes());
 }

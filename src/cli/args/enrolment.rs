@@ -182,6 +182,10 @@ pub enum ProfileCommand {
         /// The file to create
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
+        /// Address at which it reaches the servers, as behind NAT or a load balancer, and which is never replaced; can
+        /// be given more than once [default: the advertised addresses]
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+        fixed_address: Vec<String>,
         /// Name of the profile
         #[arg(value_name = "NAME")]
         name: String,

@@ -2,6 +2,9 @@
 //!
 //! A profile is an enrolment with an ACL token, as one JSON file with mode 0600.
 
+mod addresses;
+mod source;
+
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,7 +16,7 @@ use crate::base::suggest::shell_path;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::ProfileCommand;
 use crate::cli::private_file::PrivateFile;
-use crate::cli::{Context, Exit, Failure, environment, output};
+use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::{Credentials, Record, parse, read_text};
@@ -24,15 +27,17 @@ use crate::wire::enrolment::EnrolRequest;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::Bytes;
 
+pub(super) use self::source::Source;
+pub(in crate::cli) use self::source::{check_is_file, is_content, withhold};
 use super::machine::Machine;
 use super::{admin, explained};
 
-/// Environment variable that names the profile's file.
+/// Environment variable that names the profile's file, or has its content.
 pub(super) const VARIABLE: &str = "HOLDFAST_PROFILE";
 const FILE: &str = "profile.json";
 
 /// The contents of a profile's file.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Profile {
     #[serde(flatten)]
     pub(super) credentials: Credentials,
@@ -41,13 +46,17 @@ pub(super) struct Profile {
     /// The enrolment of the server on which the profile was made, whose list of servers is always current.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) enrolment_dir: Option<PathBuf>,
+    /// Those of the addresses that came from the cluster. Empty in a profile that version 0.1.1 has written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    advertised: Vec<String>,
+    /// Whether the addresses are never replaced.
+    #[serde(default, rename = "fixed", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_fixed: bool,
 }
 
-/// Returns the file that commands read: the one that the environment names, or else the user's.
+/// Returns the file that commands read, unless the environment has the profile's content.
 pub(super) fn file() -> Option<PathBuf> {
-    let absolute = |name| environment(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let of_user = || absolute("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
-    environment(VARIABLE).map(PathBuf::from).or_else(|| Some(of_user()?.join("holdfast").join(FILE)))
+    Source::find()?.file().map(PathBuf::from)
 }
 
 pub(super) fn is_default(path: &Path) -> bool {
@@ -71,6 +80,13 @@ pub(super) fn administrator(server: &str) -> String {
 }
 
 impl Profile {
+    /// Creates a profile whose addresses are the advertised ones.
+    pub(super) fn new(credentials: Credentials, token: String, enrolment_dir: Option<PathBuf>) -> Profile {
+        let mut advertised = credentials.record.servers.clone();
+        advertised.sort();
+        Profile { credentials, token, enrolment_dir, advertised, is_fixed: false }
+    }
+
     /// Reads a profile; `None` if the file does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<Profile>, Failure> {
         let check = |profile: Profile| profile.credentials.record.check_format(path).map(|()| profile);
@@ -84,9 +100,12 @@ impl Profile {
         self.enrolment_dir.as_ref() == Some(&machine.enrolment_dir)
     }
 
+    pub(super) fn to_text(&self) -> Result<String, Failure> {
+        serde_json::to_string_pretty(self).map(|text| text + "\n").map_err(|error| Failure::Other(error.to_string()))
+    }
+
     pub(super) fn write(&self, file: PrivateFile) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(self).map_err(|error| Failure::Other(error.to_string()))?;
-        file.write_and_keep(format!("{text}\n").as_bytes())
+        file.write_and_keep(self.to_text()?.as_bytes())
     }
 
     /// Stores a new profile. One that is there already is kept under another name.
@@ -117,7 +136,7 @@ impl Profile {
         let client = EnrolmentClient::trusting(like, &like.record.servers).map_err(Failure::Other)?;
         let enrolled = client.enrol(&mut credentials, EnrolRequest { token_secret: token.clone(), ..request });
         enrolled.map_err(|error| explained(&error, "use a server that is a member of the cluster"))?;
-        Ok(Profile { credentials, token, enrolment_dir: None })
+        Ok(Profile::new(credentials, token, None))
     }
 }
 
@@ -141,57 +160,77 @@ pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profi
     profile.replace(path).map(|()| profile)
 }
 
+/// Enrols a profile for somebody else, with the addresses in `fixed` if there are any.
+fn create(context: &Context, name: &str, request: EnrolRequest, fixed: &[String]) -> Result<Profile, Failure> {
+    let cluster = admin::read_authority(context)?;
+    // The caller may reach the servers only through a tunnel. Without a profile, its address may be a relay's.
+    let own = context.settings.addresses().into_iter().map(str::to_owned);
+    let mut servers: Vec<String> = own.collect();
+    let at = if context.has_profile { servers.len() } else { 0 };
+    let others: Vec<String> = cluster.servers.into_iter().filter(|address| !servers.contains(address)).collect();
+    servers.splice(at..at, others);
+    let record = Record::new(EnrolledRole::Profile, name, &context.region, &servers);
+    let like = Credentials { record, authorities: cluster.authorities, ..Credentials::default() };
+    let mut profile = Profile::enrol(name, &like, |_| Ok(request))?;
+    if !fixed.is_empty() {
+        (profile.credentials.record.servers, profile.advertised, profile.is_fixed) = (fixed.to_vec(), Vec::new(), true);
+    } else if let Some(tunnel) =
+        servers.first().filter(|first| context.has_profile && !profile.servers().contains(first))
+    {
+        profile.credentials.record.servers.push(tunnel.clone());
+    }
+    Ok(profile)
+}
+
 /// Runs a `profile` subcommand.
 ///
 /// # Errors
 /// A call fails, or a file cannot be read or written.
 pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &ProfileCommand) -> Result<Exit, Failure> {
-    let (path, profile) = match command {
+    let (source, profile) = match command {
         ProfileCommand::Admin { dir } => {
             let machine = Machine::find(true, dir.as_deref())?;
             let path = file_for(&machine, dir.as_deref())?;
-            (path.clone(), make_administrator(&machine, &path)?)
+            (Source::File(path.clone()), make_administrator(&machine, &path)?)
         }
-        ProfileCommand::Create { policy, admin, out: path, name } => {
+        ProfileCommand::Create { policy, admin, out: path, name, fixed_address } => {
             if path.is_file() {
                 return Err(Failure::in_file(path, "the file exists already; remove it, or choose another --out"));
             }
-            let (file, cluster) = (PrivateFile::create(path)?, admin::read_authority(context)?);
-            let record = Record::new(EnrolledRole::Profile, name, &context.region, &cluster.servers);
-            let like = Credentials { record, authorities: cluster.authorities, ..Credentials::default() };
+            let file = PrivateFile::create(path)?;
             let request = EnrolRequest {
                 policies: policy.clone(),
                 is_management: *admin,
                 write: context.write(),
                 ..EnrolRequest::default()
             };
-            let profile = Profile::enrol(name, &like, |_| Ok(request))?;
+            let profile = create(context, name, request, fixed_address)?;
             profile.write(file)?;
-            (path.clone(), profile)
+            (Source::File(path.clone()), profile)
         }
         ProfileCommand::Show { token } => {
             let missing = || Failure::Other("there is no profile; see \"holdfast profile --help\"".to_owned());
-            let path = file().ok_or_else(missing)?;
-            let profile = Profile::read(&path)?.ok_or_else(missing)?;
+            let source = Source::find().ok_or_else(missing)?;
+            let profile = source.read()?.ok_or_else(missing)?;
             if *token {
                 return context.print(out, &json!({ "token": profile.token }), &output::clean(&profile.token));
             }
-            (path, profile)
+            (source, profile)
         }
     };
-    if !is_default(&path) {
+    if source.file().is_some_and(|path| !is_default(path)) {
         log_line(&format!("to use this profile, name it in {VARIABLE}, or move it to ~/.config/holdfast/{FILE}"));
     }
-    let (record, id) =
-        (&profile.credentials.record, profile.credentials.id().map_err(|why| Failure::in_file(&path, why))?);
+    let (record, id) = (&profile.credentials.record, profile.credentials.id().map_err(|why| source.fault(why))?);
     let expires = format_rfc3339(profile.credentials.validity().ends, 0);
     let value = json!({
-        "file": path.to_string_lossy(), "id": id, "name": record.name, "region": record.region, "servers": record.servers,
-        "expires": expires,
+        "file": source.file().map(Path::to_string_lossy), "id": id, "name": record.name, "region": record.region,
+        "servers": record.servers, "fixed": profile.is_fixed, "expires": expires,
     });
-    let pairs =
-        [("File", shell_path(&path)), ("ID", id), ("Name", record.name.clone()), ("Region", record.region.clone())];
-    let pairs = pairs.into_iter().chain([("Servers", record.servers.join(" ")), ("Certificate expires", expires)]);
+    let file = source.file().map_or_else(|| format!("none; {VARIABLE} has the content"), shell_path);
+    let servers = record.servers.join(" ") + if profile.is_fixed { " (fixed)" } else { "" };
+    let pairs = [("File", file), ("ID", id), ("Name", record.name.clone()), ("Region", record.region.clone())];
+    let pairs = pairs.into_iter().chain([("Servers", servers), ("Certificate expires", expires)]);
     context.print_pairs(out, &value, &pairs.map(|(name, text)| (name, output::clean(&text))).collect::<Vec<_>>())
 }
 
@@ -202,7 +241,7 @@ mod tests {
     #[test]
     fn format_1_is_read() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/enrolment/profile.json");
-        let Profile { credentials, token, enrolment_dir } = Profile::read(&path).unwrap().unwrap();
+        let Profile { credentials, token, enrolment_dir, .. } = Profile::read(&path).unwrap().unwrap();
         let texts = [credentials.authorities, credentials.chain, credentials.key, token, credentials.record.name];
         assert_eq!(texts, ["CA", "CERTIFICATE", "KEY", "TOKEN", "admin@hf1"]);
         assert_eq!((credentials.record.generation, enrolment_dir), (3, Some("/var/lib/holdfast-enrolment".into())));

@@ -12,8 +12,8 @@ use crate::base::backoff::Delays;
 use crate::base::rng::Rng;
 use crate::base::suggest::shell_word;
 use crate::base::time::format_duration;
+use crate::cli::connection::Connection;
 use crate::cli::var::child::{Mailbox, say};
-use crate::cli::var::connection::Connection;
 use crate::cli::{Context, Failure};
 use crate::client::pauses::Pauses;
 use crate::wire::class::without_hops;
@@ -86,12 +86,16 @@ pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readi
                         QUERY_PAUSE,
                     )
                 }
-                // The token expired during the wait, and its successor is there.
-                Err(_) if connection.reload() => continue,
                 Err(error) => {
+                    let failure = Failure::Call(error);
+                    // The token or the profile has ended during the wait, and its successor is there.
+                    if connection.recover(&failure) {
+                        thread::sleep(QUERY_PAUSE);
+                        continue;
+                    }
                     index = 0;
                     connection.try_next_server();
-                    (Err(Failure::Call(error)), pauses.next_pause())
+                    (Err(connection.explained(failure)), pauses.next_pause())
                 }
             };
             if !readings.send((nth, items)) {

@@ -11,9 +11,9 @@ use rustix::process::Signal;
 
 use crate::base::time::Instant;
 use crate::cli::args::{ExecArgs, Global};
+use crate::cli::connection::Connection;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
 use crate::cli::var::child::{self, Event, Program, Supervisor, guard, say};
-use crate::cli::var::connection::Connection;
 use crate::cli::var::environment::{self, Environment};
 use crate::cli::var::path;
 use crate::cli::{Context, Exit, Failure};
@@ -47,6 +47,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
         return Ok(guard::execute(Command::new(program).args(arguments).envs(&environment.values), &mut io::stderr()));
     }
     let supervisor = Supervisor::new()?;
+    connection.keep_current();
     for (nth, path) in variables.paths.iter().enumerate() {
         changes::follow(connection.clone(), nth, path.clone(), supervisor.mailbox());
     }

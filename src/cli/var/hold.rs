@@ -11,8 +11,8 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use crate::base::time::{Instant, format_duration, parse_duration};
 use crate::cli::args::{Global, LockArgs};
+use crate::cli::connection::Connection;
 use crate::cli::var::child::{self, End, Event, Mailbox, Program, Supervisor, say};
-use crate::cli::var::connection::Connection;
 use crate::cli::var::{once, path};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
@@ -26,7 +26,7 @@ const MARGIN_MAX: Duration = Duration::from_secs(1);
 const ONCE_WAIT_MIN: Duration = Duration::from_secs(2);
 
 /// The send time and the result of a renewal.
-type Renewal = (Instant, Result<(), client::Error>);
+type Renewal = (Instant, Result<(), Failure>);
 
 /// Acquires the lock, runs the command, and releases the lock.
 ///
@@ -37,6 +37,7 @@ pub(crate) fn run(context: &Context, global: &Global, args: &LockArgs) -> Result
     child::end_on_signals_as_init()?;
     let path = path::resolve(context, &args.namespace, args.path.as_deref().unwrap_or_default());
     let mut connection = Connection::new(context, global, &args.namespace);
+    connection.keep_current();
     let Some((mut claim, grant)) = acquire(&mut connection, args, &path)? else {
         say(&format!("another client holds the lock on {path}: see \"holdfast var lock show\", and --wait"));
         return Ok(Exit::NotLocked);
@@ -86,9 +87,9 @@ fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<O
         let client = connection.client().clone();
         let mut has_new_credentials = false;
         let mut should_retry = |error: &client::Error| {
-            has_new_credentials = connection.reload();
             let failure = Failure::Call(error.clone());
-            let retries = !has_new_credentials && is_temporary(&failure);
+            has_new_credentials = connection.recover(&failure);
+            let retries = !has_new_credentials && !connection.is_revoked() && is_temporary(&failure);
             if retries && !logged {
                 say(&format!("{failure}: trying again"));
                 logged = true;
@@ -100,9 +101,9 @@ fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<O
         match claim.acquire(&client, policy) {
             Ok(grant) => return Ok(grant.map(|grant| (claim, grant))),
             Err(_) if has_new_credentials || (now() < give_up && connection.reload()) => {}
-            Err(AcquireError::Failed(error)) => return Err(Failure::Call(error)),
+            Err(AcquireError::Failed(error)) => return Err(connection.explained(Failure::Call(error))),
             Err(AcquireError::NotRenewed(error)) => {
-                let error = Failure::Call(error);
+                let error = connection.explained(Failure::Call(error));
                 return Err(Failure::Lost(format!("the lock on {path} was acquired but not renewed: {error}")));
             }
         }
@@ -125,7 +126,8 @@ fn release(connection: &mut Connection, claim: &mut Claim) -> Result<(), Failure
     connection.reload();
     connection.reconnect();
     claim.set_token(&connection.scope().token);
-    let released = claim.release(connection.client(), connection.client().settings().timeout)?;
+    let released = claim.release(connection.client(), connection.client().settings().timeout);
+    let released = released.map_err(|error| connection.explained(Failure::Call(error)))?;
     if released { Ok(()) } else { Err(Failure::Other("another holds it".to_owned())) }
 }
 
@@ -232,6 +234,8 @@ fn renew(
             next = now() + RETRY;
         }
         let is_lost = answer.as_ref().is_err_and(says_lost);
+        let answer = answer.map_err(Failure::Call);
+        let answer = if is_lost { answer } else { answer.map_err(|failure| connection.explained(failure)) };
         if !renewals.send((sent, answer)) || is_lost {
             return;
         }
@@ -272,12 +276,12 @@ fn supervise(
                 "no answer".clone_into(&mut problem);
                 supervisor.set_deadlines(limits(args, sent));
             }
-            Ok(Event::Message((_, Err(error)))) if says_lost(&error) => {
+            Ok(Event::Message((_, Err(Failure::Call(error))))) if says_lost(&error) => {
                 is_lost = true;
                 supervisor.set_deadlines((now(), gone.min(now() + args.kill_after)));
                 say(&format!("the lock on {path} is lost ({}): ending the command", Failure::Call(error)));
             }
-            Ok(Event::Message((_, Err(error)))) => problem = Failure::Call(error).to_string(),
+            Ok(Event::Message((_, Err(failure)))) => problem = failure.to_string(),
             Ok(Event::Signal(_) | Event::Timeout) => {}
         }
     }

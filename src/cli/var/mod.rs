@@ -2,7 +2,6 @@
 
 mod changes;
 pub(super) mod child;
-mod connection;
 mod dotenv;
 mod edit;
 mod environment;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::Failure;
+use crate::cli::connection::Connection;
 use crate::cli::var::changes::RETRY_DELAYS;
 use crate::cli::var::child::say;
-use crate::cli::var::connection::Connection;
 use crate::cli::var::time;
 use crate::client;
 use crate::client::lock::Claim;

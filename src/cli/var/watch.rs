@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::{AccessArgs, Global, NO_VALUE, WatchArgs};
+use crate::cli::connection::Connection;
 use crate::cli::private_file::access;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
 use crate::cli::var::child::{self, End, Event, Program, Supervisor, say};
-use crate::cli::var::connection::Connection;
 use crate::cli::var::environment::{is_name, is_reserved};
 use crate::cli::var::{dotenv, once, path};
 use crate::cli::{Context, Exit, Failure};
@@ -46,6 +46,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &WatchArgs) -> Resul
         Watcher { args, format, path, supervisor, content, next: None, warned: Vec::new(), reading, write, reload };
     watcher.warn(warnings);
     watcher.write_file(true)?;
+    connection.keep_current();
     changes::follow(connection, 0, watcher.path.clone(), watcher.supervisor.mailbox());
     watcher.run()
 }

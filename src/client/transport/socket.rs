@@ -52,7 +52,7 @@ pub(crate) struct TimedSocket {
 }
 
 /// Error text for a server that closes a plaintext connection without sending anything.
-const CLOSED_PLAIN: &str =
+pub(crate) const CLOSED_PLAIN: &str =
     "the server closed the connection without a word: it may want TLS, or have too many connections";
 /// Error text for a server that closes the connection at the start of the TLS handshake.
 const NO_TLS: &str = "the server closed the connection when TLS began: it may have no TLS on this port";

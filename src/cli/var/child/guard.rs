@@ -22,7 +22,9 @@ use rustix::process::{
     Pid, Signal, getppid, kill_current_process_group, kill_process_group, set_parent_process_death_signal,
 };
 
+use crate::base::secret;
 use crate::base::time::Instant;
+use crate::cli::enrolment::profile::withhold;
 use crate::cli::var::child::job::{FORWARDED_SIGNALS, STOP_SIGNALS};
 use crate::cli::var::child::terminal::say;
 use crate::cli::{Exit, Failure};
@@ -77,8 +79,8 @@ fn become_command(supervisor: &OsString, command: &OsString, arguments: &[OsStri
 
 /// Replaces this process with `command`. If that fails, reports it and returns the status that a shell would.
 pub(crate) fn execute(command: &mut Command, err: &mut dyn Write) -> Exit {
-    let error = command.exec();
-    let _ = writeln!(err, "holdfast: {}: {error}", command.get_program().to_string_lossy());
+    let error = withhold(command).exec();
+    let _ = writeln!(err, "holdfast: {}: {error}", secret::path(Path::new(command.get_program())));
     Exit::Of(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
 }
 
@@ -94,7 +96,7 @@ pub(crate) struct Guard {
 fn this_program() -> Command {
     let name = std::env::args_os().next().unwrap_or_else(|| "holdfast".into());
     let mut command = if Path::new(OWN_FILE).exists() { Command::new(OWN_FILE) } else { Command::new(&name) };
-    command.arg0(name);
+    withhold(&mut command).arg0(name);
     command
 }
 

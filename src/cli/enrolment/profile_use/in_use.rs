@@ -1,0 +1,317 @@
+//! Keeps the certificate and the addresses of a profile current while a command uses it.
+//!
+//! **Invariant:** no mutex that [`ProfileInUse::access`] needs is held during a call or a write to disk, since the
+//! renewal of a lock must not wait for either.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::base::backoff::Delays;
+use crate::cli::Failure;
+use crate::client::pauses::Pauses;
+use crate::client::{self, Client, Settings, TlsSettings};
+use crate::edge::enrolment::call::EnrolmentClient;
+use crate::edge::sys::clock;
+use crate::server::io::{RenewalError, RenewalErrorKind};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::status::ServersRequest;
+use crate::wire::enrolment::{EnrolledServers, RenewRequest};
+
+use super::super::explained;
+use super::held::Held;
+use super::{NEW_PROFILE, tls_settings};
+
+/// Time limit for asking all servers for their list, and for asking an address that may have to be dropped.
+const LIST_WAIT: Duration = Duration::from_secs(5);
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+/// The wait of one blocking query for a change of the list.
+const CHANGE_WAIT: Duration = Duration::from_secs(60);
+/// Minimum time between two such queries.
+const QUERY_PAUSE: Duration = Duration::from_millis(100);
+/// Time after which a running command begins these queries, so that a short one needs no second connection.
+const FOLLOW_AFTER: Duration = Duration::from_millis(500);
+/// The first and the longest pause after no server has listed the members.
+const RETRY_DELAYS: Delays = Duration::from_millis(250)..=Duration::from_secs(15);
+/// Least time between two renewals of a running command whose certificate is due, and of one that keeps reconnecting.
+const DUE_RETRY: Duration = Duration::from_secs(1);
+const RECONNECT_RETRY: Duration = Duration::from_secs(30);
+/// Two connections within this time count as reconnecting.
+const RECONNECTING: Duration = Duration::from_secs(5);
+
+/// The values with which calls are made at one time.
+#[derive(Clone)]
+pub(in crate::cli) struct Access {
+    pub(in crate::cli) addresses: Vec<String>,
+    pub(in crate::cli) region: String,
+    pub(in crate::cli) token: String,
+    /// Gives each new connection the present certificate.
+    pub(in crate::cli) tls: TlsSettings,
+    /// Number of times that the file has got another key, token or region.
+    pub(in crate::cli) replacements: u64,
+}
+
+/// A profile that the threads of a command share.
+#[derive(Clone)]
+pub(in crate::cli) struct ProfileInUse(Arc<Shared>);
+
+struct Shared {
+    held: Mutex<Held>,
+    times: Mutex<Times>,
+    /// Locked while the file is written, since all threads would use the same temporary file.
+    saving: Mutex<()>,
+    settings: Settings,
+}
+
+struct Times {
+    /// The start of the last attempt to renew, or else of the command.
+    tried_at: Instant,
+    connected_at: Instant,
+}
+
+/// The reply of one server to the request for the members.
+struct Listing {
+    reply: EnrolledServers,
+    /// The client whose only address has answered.
+    client: Client,
+    /// The value of [`Held::replacements`] for the key that has asked.
+    replacements: u64,
+}
+
+/// Returns the members' addresses, unless the server knows no leader. Such a server may have been removed long ago.
+fn members(reply: &EnrolledServers) -> Option<Vec<String>> {
+    let mut members: Vec<String> = reply.table.servers.iter().map(|server| server.address.clone()).collect();
+    members.sort();
+    (!reply.table.leader.is_empty() && !members.is_empty()).then_some(members)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ProfileInUse {
+    pub(super) fn new(held: Held, settings: &Settings) -> ProfileInUse {
+        let times = Mutex::new(Times { tried_at: Instant::now(), connected_at: Instant::now() });
+        let (held, settings) = (Mutex::new(held), settings.clone());
+        ProfileInUse(Arc::new(Shared { held, times, saving: Mutex::default(), settings }))
+    }
+
+    /// Locks the profile, and takes up a change of its file.
+    fn held(&self) -> MutexGuard<'_, Held> {
+        let mut held = lock(&self.0.held);
+        held.follow_file();
+        held
+    }
+
+    fn save(&self) {
+        let _saving = lock(&self.0.saving);
+        let held = self.held().clone();
+        held.save();
+    }
+
+    /// Returns the present values. Makes no call.
+    pub(in crate::cli) fn access(&self) -> Access {
+        let (held, shared) = (self.held(), self.clone());
+        Access {
+            addresses: held.addresses(),
+            region: held.profile.credentials.record.region.clone(),
+            token: held.profile.token.clone(),
+            tls: held.tls.clone().renewed_by(move || shared.for_next_connection()),
+            replacements: held.replacements,
+        }
+    }
+
+    /// Returns the error for a profile that is known to be revoked. Makes no call.
+    pub(in crate::cli) fn revocation(&self) -> Option<Failure> {
+        let held = self.held();
+        held.is_revoked.then(|| held.revocation())
+    }
+
+    pub(super) fn forget(&self, address: &str) {
+        let mut held = self.held();
+        held.profile.forget(address);
+        held.spare.retain(|one| one != address);
+        drop(held);
+        self.save();
+    }
+
+    /// Asks for the members, and renews the certificate if it is due or refused.
+    ///
+    /// # Errors
+    /// The cluster no longer accepts the profile. It is no error that no server answers.
+    pub(in crate::cli) fn refresh(&self) -> Result<(), Failure> {
+        self.list_and_renew().map(drop)
+    }
+
+    fn list_and_renew(&self) -> Result<Option<Listing>, Failure> {
+        let listing = match self.list() {
+            Ok(listing) => Some(listing),
+            Err(client::Error::Deadline { .. }) => None,
+            // The servers may have refused the certificate.
+            Err(_) => match self.renew() {
+                Ok(()) => self.list().ok(),
+                Err(error) if [RenewalErrorKind::Unreachable, RenewalErrorKind::Failed].contains(&error.kind) => None,
+                Err(error) => return Err(self.revocation().unwrap_or_else(|| explained(&error, NEW_PROFILE))),
+            },
+        };
+        listing.iter().for_each(|listing| self.take(listing));
+        Ok(listing)
+    }
+
+    /// Asks one address after the other, until a server knows the leader. Otherwise returns the first reply.
+    fn list(&self) -> Result<Listing, client::Error> {
+        let held = self.held().clone();
+        let (candidates, deadline) = (held.candidates(), Instant::now() + self.0.settings.timeout.min(LIST_WAIT));
+        let (mut best, mut refusing) = (Err(client::Error::Deadline { sent: false }), Vec::new());
+        for (nth, address) in candidates.iter().enumerate() {
+            let others = u32::try_from(candidates.len() - nth).unwrap_or(u32::MAX);
+            match self.ask(&held, address, deadline.saturating_duration_since(Instant::now()) / others) {
+                Ok(listing) if members(&listing.reply).is_some() => {
+                    best = Ok(listing);
+                    break;
+                }
+                Ok(listing) => best = best.or(Ok(listing)),
+                Err(client::Error::Deadline { .. }) => {}
+                Err(error) => {
+                    refusing.extend(error.answer().map(|_| address.clone()));
+                    best = best.or(Err(error));
+                }
+            }
+        }
+        let mut now = self.held();
+        if now.replacements == held.replacements {
+            now.refusing = refusing;
+            if !best.as_ref().is_ok_and(|listing| members(&listing.reply).is_some()) {
+                now.spare =
+                    candidates.into_iter().filter(|address| !held.profile.servers().contains(address)).collect();
+            }
+        }
+        best
+    }
+
+    fn ask(&self, held: &Held, address: &str, timeout: Duration) -> Result<Listing, client::Error> {
+        let (address, tls) = (address.to_owned(), Some(held.tls.clone()));
+        let client = Client::new(Settings { address, tls, timeout, ..self.0.settings.clone() });
+        let reply = client.call("Holdfast.Servers", &ServersRequest::default())?;
+        Ok(Listing { reply, client, replacements: held.replacements })
+    }
+
+    /// Takes up a server's reply, renews the certificate if it is due or of an old CA, and stores the profile.
+    fn take(&self, listing: &Listing) {
+        let (before, members) = (self.held().clone(), members(&listing.reply));
+        let mut answering = vec![listing.client.address().to_owned()];
+        // The result is stored, so that each address is probed only once.
+        if let Some(members) = members.as_ref().filter(|_| before.own_file().is_some()) {
+            let agrees = |address: &String| {
+                let other = self.ask(&before, address, self.0.settings.timeout.min(PROBE_WAIT));
+                other.is_ok_and(|other| self::members(&other.reply).as_ref() == Some(members))
+            };
+            let unknown = before.profile.of_unknown_origin(members).into_iter();
+            answering.extend(unknown.filter(|address| address != listing.client.address()).filter(agrees));
+        }
+        let mut held = self.held();
+        if held.replacements != listing.replacements {
+            return;
+        }
+        held.answering = answering.first().cloned();
+        if let Some(members) = members {
+            held.profile.learn(&members, &answering);
+            held.spare.retain(|address| answering.contains(address) && !members.contains(address));
+            held.is_revoked = false;
+        }
+        let needs_renewal = held.is_due() || listing.reply.generation > held.profile.credentials.record.generation;
+        drop(held);
+        if !needs_renewal || self.renew().is_err() {
+            self.save();
+        }
+    }
+
+    /// Gets a new certificate and stores the profile, or records that the profile is revoked.
+    fn renew(&self) -> Result<(), RenewalError> {
+        lock(&self.0.times).tried_at = Instant::now();
+        let before = self.held().clone();
+        let (mut credentials, servers) = (before.profile.credentials.clone(), before.candidates());
+        let mut from = |first: usize| {
+            let client = EnrolmentClient::trusting(&credentials, servers.get(first..).unwrap_or_default())?;
+            client.renew(&mut credentials, RenewRequest::default()).map(drop)
+        };
+        let mut result = from(0);
+        // A revoked server refuses everybody, which says nothing about the others.
+        for first in 1..servers.len() {
+            if result.as_ref().is_err_and(|error| error.kind == RenewalErrorKind::Refused) {
+                result = from(first);
+            }
+        }
+        let mut held = self.held();
+        if let Err(error) = result {
+            held.is_revoked |= error.kind == RenewalErrorKind::NotEnrolled && held.replacements == before.replacements;
+            return Err(error);
+        }
+        held.take_certificate(&credentials, tls_settings(&credentials).map_err(|why| why.to_string())?);
+        drop(held);
+        self.save();
+        Ok(())
+    }
+
+    /// Returns the settings for a new connection. Renews in the background if the certificate is due, or if connections
+    /// keep failing, as they do once the CA is retired. Waits for that only if it has expired.
+    fn for_next_connection(&self) -> TlsSettings {
+        let (held, mut times) = (self.held().clone(), lock(&self.0.times));
+        let is_reconnecting = std::mem::replace(&mut times.connected_at, Instant::now()).elapsed() < RECONNECTING;
+        let rested = times.tried_at.elapsed();
+        if !((rested >= DUE_RETRY && held.is_due()) || (rested >= RECONNECT_RETRY && is_reconnecting)) {
+            return held.tls;
+        }
+        times.tried_at = Instant::now();
+        drop(times);
+        if held.profile.credentials.validity().ends <= clock::wall().unix_seconds() + 1 {
+            // The connection reports the failure.
+            let _ = self.renew();
+            lock(&self.0.times).tried_at = Instant::now();
+        } else {
+            let shared = self.clone();
+            let _ = thread::Builder::new().name("renewal".to_owned()).spawn(move || shared.renew());
+        }
+        self.held().tls.clone()
+    }
+
+    /// Starts a thread that learns of each change of the members and of the CA, for the rest of the process.
+    pub(in crate::cli) fn keep_current(&self) {
+        let shared = self.clone();
+        // Without the thread, the members are still asked for after each failure.
+        let _ = thread::Builder::new().name("profile".to_owned()).spawn(move || {
+            thread::sleep(FOLLOW_AFTER);
+            let mut pauses = Pauses::new(RETRY_DELAYS);
+            loop {
+                let (began, replacements) = (Instant::now(), shared.held().replacements);
+                if shared.list_and_renew().ok().flatten().is_some_and(|listing| shared.await_changes(listing))
+                    && began.elapsed() >= DUE_RETRY
+                {
+                    pauses.reset();
+                }
+                let until = Instant::now() + pauses.next_pause();
+                while Instant::now() < until && shared.held().replacements == replacements {
+                    thread::sleep(*RETRY_DELAYS.start());
+                }
+            }
+        });
+    }
+
+    /// Takes up each change at the server of `listing`, until that fails, it loses the leader, or the profile is
+    /// replaced. Returns whether it knew the leader at first.
+    fn await_changes(&self, mut listing: Listing) -> bool {
+        let knew_leader = members(&listing.reply).is_some();
+        while members(&listing.reply).is_some() && self.held().replacements == listing.replacements {
+            thread::sleep(QUERY_PAUSE);
+            let max_query_time = i64::try_from(CHANGE_WAIT.as_nanos()).unwrap_or(i64::MAX);
+            let query = QueryOptions { max_query_time, ..QueryOptions::default() };
+            let request = ServersRequest { known: listing.reply.table.mark, query };
+            // Servers add up to a sixteenth to the wait.
+            let limit = CHANGE_WAIT + CHANGE_WAIT / 16 + LIST_WAIT;
+            let Ok(reply) = listing.client.call_within("Holdfast.Servers", &request, limit) else { break };
+            listing.reply = reply;
+            self.take(&listing);
+        }
+        knew_leader
+    }
+}

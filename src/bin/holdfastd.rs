@@ -71,9 +71,14 @@ fn report_usage(error: &clap::Error) -> u8 {
         let _ = error.print();
         return daemon::STOPPED;
     }
-    let line: Vec<String> = std::env::args_os().map(|one| one.to_string_lossy().into_owned()).collect();
-    eprint!("{}", secret::scrub(&error.render().to_string(), line.iter().map(String::as_str)));
+    eprint!("{}", scrubbed(&error.render().to_string()));
     daemon::BAD_CONFIGURATION
+}
+
+/// Returns a message without the arguments that may be secrets.
+fn scrubbed(text: &str) -> String {
+    let line: Vec<String> = std::env::args_os().map(|one| one.to_string_lossy().into_owned()).collect();
+    secret::scrub(text, line.iter().map(String::as_str))
 }
 
 #[allow(clippy::print_stdout, clippy::print_stderr)]
@@ -112,18 +117,18 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
 
 #[allow(clippy::print_stdout, clippy::print_stderr)]
 fn check(source: &ConfigSource) -> u8 {
-    let name = source.name();
+    let name = scrubbed(&source.name());
     match source.check() {
         Ok(warnings) => {
             for warning in warnings {
-                eprintln!("{name}: warning: {warning}");
+                eprintln!("{name}: warning: {}", scrubbed(&warning));
             }
             println!("{name}: ok");
             daemon::STOPPED
         }
         Err(errors) => {
             for error in errors {
-                eprintln!("{error}");
+                eprintln!("{}", scrubbed(&error));
             }
             daemon::BAD_CONFIGURATION
         }

@@ -56,7 +56,9 @@ pub(super) struct Finding {
 
 impl Finding {
     fn new(verdict: Verdict, what: impl Into<String>, detail: impl Into<String>, hint: impl Into<String>) -> Finding {
-        Finding { verdict, what: what.into(), detail: detail.into(), hint: hint.into() }
+        let [what, detail, hint] =
+            [what.into(), detail.into(), hint.into()].map(|text| crate::console::scrubbed(&text));
+        Finding { verdict, what, detail, hint }
     }
 
     pub(super) fn ok(what: impl Into<String>, detail: impl Into<String>) -> Finding {

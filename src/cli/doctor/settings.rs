@@ -23,7 +23,7 @@ pub(super) fn read(source: &ConfigSource) -> Result<(Option<Config>, Vec<Finding
     let mut found = vec![Finding::ok("file", source.name())];
     if let Some(file) = &source.file {
         let meta = match fs::File::open(file).and_then(|open| open.metadata()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => {
                 return Err(Failure::Usage(format!("{}: {error}; see --config and --set", file.display())));
             }
             Err(error) => return Ok((None, vec![Finding::unseen("file", &error)])),

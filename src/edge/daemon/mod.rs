@@ -117,7 +117,7 @@ fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Res
     let status = match serve(loaded, logs.clone()) {
         Ok(status) => status,
         Err(why) => {
-            error!(target: LOG_TARGET, "could not start: {why}");
+            error!(target: LOG_TARGET, "could not start: {}", scrubbed(&why));
             NO_START
         }
     };
@@ -129,8 +129,14 @@ fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Res
 #[allow(clippy::print_stderr)]
 fn report(lines: &[String]) {
     for line in lines {
-        eprintln!("holdfastd: {line}");
+        eprintln!("holdfastd: {}", scrubbed(line));
     }
+}
+
+/// Returns a message without those arguments of this process that may be secrets.
+fn scrubbed(text: &str) -> String {
+    let line: Vec<String> = std::env::args_os().map(|one| one.to_string_lossy().into_owned()).collect();
+    crate::base::secret::scrub(text, line.iter().map(String::as_str))
 }
 
 /// Handle to the consensus thread.

@@ -9,6 +9,7 @@ use std::path::Path;
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::Config;
+use crate::edge::sys::service_user::running_pid;
 
 use super::finding::Finding;
 
@@ -50,13 +51,7 @@ pub(super) fn check_limits(config: &Config) -> Vec<Finding> {
 }
 
 fn descriptors(config: &Config) -> Finding {
-    let lock = config.data_dir.as_ref().map(|dir| dir.join("lock"));
-    let pid = lock.and_then(|lock| fs::read_to_string(lock).ok()).and_then(|text| text.trim().parse::<u32>().ok());
-    let proc = pid.map(|pid| format!("/proc/{pid}"));
-    // The lock file outlives the server, so the process ID may have been reused.
-    let is_server =
-        |proc: &String| fs::read_to_string(format!("{proc}/comm")).is_ok_and(|name| name.trim() == "holdfastd");
-    if let Some(proc) = proc.filter(is_server) {
+    if let Some(proc) = config.data_dir.as_deref().and_then(running_pid).map(|pid| format!("/proc/{pid}")) {
         let limits = fs::read_to_string(format!("{proc}/limits")).unwrap_or_default();
         if let Some(limit) = limit_of(&limits) {
             let open = fs::read_dir(format!("{proc}/fd")).ok().map(|entries| entries.count() as u64);

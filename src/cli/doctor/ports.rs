@@ -1,7 +1,6 @@
 //! Checks the listen addresses (free, held by a responding server, or held by another program) and the advertised
 //! addresses.
 
-use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -10,6 +9,7 @@ use serde_json::Value;
 
 use crate::cli::web;
 use crate::edge::net::own_address;
+use crate::edge::storage::files::read_server_id;
 use crate::edge::sys::service_user;
 
 use super::finding::Finding;
@@ -75,7 +75,7 @@ fn listener(
 
 /// Compares the id that a server reported with the one in the data folder.
 fn check_id(data_dir: Option<&Path>, reported: Option<&str>, who: &str) -> Holder {
-    let read = data_dir.map(|dir| fs::read_to_string(dir.join("server-id")));
+    let read = data_dir.map(read_server_id);
     match (read, reported) {
         (Some(Ok(own)), Some(reported)) if own.trim() == reported => Holder::Ours(format!("{who}, which answers")),
         (Some(Ok(own)), Some(reported)) => {
@@ -151,7 +151,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let checked = |reported| check_id(Some(folder.path()), reported, "hf1.global");
         assert!(matches!(checked(Some("a-1")), Holder::Other(_)), "this one was never started");
-        fs::write(folder.path().join("server-id"), "a-1\n").unwrap();
+        std::fs::write(folder.path().join("server-id"), "a-1\n").unwrap();
         assert!(matches!(checked(Some("a-1")), Holder::Ours(_)));
         assert!(matches!(checked(Some("b-2")), Holder::Other(_)));
         assert!(matches!(checked(None), Holder::Perhaps(_)));

@@ -11,13 +11,17 @@ use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::daemon::recover;
 use crate::edge::daemon::recover::{Dropped, Plan};
+use crate::edge::storage::owner::OwnerGuard;
+use crate::edge::sys::service_file::as_owner;
 
 /// Prints the recovery plan, and carries it out if `yes` is set.
 ///
 /// # Errors
 /// Fails if the folder is in use, is damaged, or is not a server's data folder.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
-    let plan = recover::plan(data_dir).map_err(Failure::Other)?;
+    // The owner controls the contents, and could make root write through a link.
+    OwnerGuard::new(data_dir).restore();
+    let plan = as_owner(data_dir, || recover::plan(data_dir)).map_err(Failure::Other)?;
     let mut report = to_json(&plan);
     if !context.json {
         print(out, &plan)?;
@@ -28,7 +32,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         return context.print(out, &report, "\nNothing was changed. Run again with --yes to recover.");
     }
     let progress = Progress::new(context, "Writing the recovered state");
-    let done = recover::perform(plan).map_err(Failure::Other)?;
+    let done = as_owner(data_dir, || recover::perform(plan)).map_err(Failure::Other)?;
     progress.end();
     if context.json {
         report["done"] = json!({ "cluster_id": done.cluster_id, "index": done.index.0 });

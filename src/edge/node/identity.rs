@@ -13,9 +13,10 @@ use ring::hmac;
 use super::state_dir::unwritable;
 use crate::base::crc32c::crc32c;
 use crate::base::uuid::is_uuid;
-use crate::edge::storage::files::{read_start, unusable, write_whole};
+use crate::edge::storage::files::{unusable, write_whole};
 use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::sys::entropy;
+use crate::edge::sys::service_file;
 use crate::server::io::Token;
 
 const LOG_TARGET: &str = "holdfast::edge::node";
@@ -92,7 +93,7 @@ impl Identity {
 /// The file is unreadable, damaged or of a newer format. The message names it and the remedy.
 pub(super) fn read(state_dir: &Path) -> Result<Option<Identity>, String> {
     let path = state_dir.join(FILE);
-    let bytes = match read_start(&path, FILE_BYTES_MAX) {
+    let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| unusable("reading", &path, &error))?,
     };

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::state_dir::unwritable;
 use crate::base::service::Maintenance;
-use crate::edge::storage::files::{read_start, unusable, write_whole};
+use crate::edge::storage::files::{unusable, write_whole};
+use crate::edge::sys::service_file;
 use crate::server::io::NodeInput;
 
 const FILE: &str = "maintenance.json";
@@ -32,7 +33,7 @@ impl Stored {
         if !path.exists() {
             return Ok(Stored::default());
         }
-        let bytes = read_start(&path, FILE_BYTES_MAX).map_err(|error| unusable("reading", &path, &error))?;
+        let bytes = service_file::read(&path, FILE_BYTES_MAX).map_err(|error| unusable("reading", &path, &error))?;
         serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT).ok_or_else(|| {
             format!("{} is damaged or from a newer version; delete it to end all maintenance", path.display())
         })

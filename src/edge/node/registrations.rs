@@ -8,7 +8,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::state_dir::unwritable;
-use crate::edge::storage::files::{read_start, unusable, write_whole};
+use crate::edge::storage::files::{unusable, write_whole};
+use crate::edge::sys::service_file;
 use crate::server::io::Registrations;
 use crate::wire::body::registration::Registration;
 
@@ -30,7 +31,7 @@ pub(super) struct Stored {
 /// The file is unreadable, damaged or too new. Programs would not notice if it were ignored.
 pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
     let path = state_dir.join(FILE);
-    let bytes = match read_start(&path, FILE_BYTES_MAX) {
+    let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| unusable("reading", &path, &error))?,
     };

@@ -13,8 +13,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use super::started;
 use super::state_dir::unwritable;
 use crate::base::crc32c::crc32c;
-use crate::edge::storage::files::{read_start, unusable, write_whole};
+use crate::edge::storage::files::{unusable, write_whole};
 use crate::edge::storage::owner::OwnerGuard;
+use crate::edge::sys::service_file;
 use crate::server::io::KnownServers;
 
 const LOG_TARGET: &str = "holdfast::edge::node";
@@ -49,7 +50,7 @@ fn parse(bytes: &[u8]) -> Option<KnownServers> {
 /// Returns the stored servers. An unusable file is logged and counts as empty.
 pub(in crate::edge) fn load(state_dir: &Path) -> KnownServers {
     let path = state_dir.join(FILE);
-    let why = match read_start(&path, FILE_BYTES_MAX).map(|bytes| parse(&bytes)) {
+    let why = match service_file::read(&path, FILE_BYTES_MAX).map(|bytes| parse(&bytes)) {
         Ok(Some(known)) => return known,
         Err(error) if error.kind() == ErrorKind::NotFound => return KnownServers::default(),
         Ok(None) => format!("{} is damaged or not of format {FORMAT}, and will be replaced", path.display()),

@@ -9,11 +9,11 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use rustix::fs::FlockOperation;
+use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
 
 use crate::base::id::{Index, Term};
@@ -191,7 +191,14 @@ impl DataDirLock {
     pub fn take(data_dir: &Path) -> Result<DataDirLock, String> {
         let path = data_dir.join("lock");
         let failed = |e: std::io::Error| unusable("taking the lock", &path, &e);
-        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        // The file is truncated below, so root must not follow a link of the service's user.
+        let opened = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+            .open(&path);
         let mut file = opened.map_err(failed)?;
         match lock_with_retries(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => return Err(held(data_dir, &mut file)),

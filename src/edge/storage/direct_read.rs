@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::files::{sync, unusable};
 use crate::edge::sys::os::unallocated_ranges;
+use crate::edge::sys::service_file;
 
 const LOG_TARGET: &str = "holdfast::edge::from_disk";
 
@@ -73,7 +74,7 @@ fn clear_failed_writes(path: &Path) -> io::Result<()> {
 
 /// Opens a file, syncs it and evicts its pages from the cache.
 fn synced(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
+    let file = service_file::open(path)?;
     if let Err(error) = sync(&file) {
         // The error may concern an earlier process's write, and is reported only once. Data that did not reach the disk
         // is evicted, not synced again: the second sync is for the file's length and block map.

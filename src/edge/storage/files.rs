@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::log_store::{FOLDER, LOCK_PAUSE, LOCK_TRIES};
 use super::{direct_read, format};
-use crate::edge::sys::{advice, entropy};
+use crate::edge::sys::{advice, entropy, service_file};
 
 const LOG_TARGET: &str = "holdfast::edge::files";
 
@@ -199,8 +199,20 @@ pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Reads at most `bytes_max` bytes from the start of a file or a pipe.
+/// Reads the ID in a data directory, which a server may be using. The text is not checked.
+///
+/// # Errors
+/// As [`service_file::open`].
+pub(crate) fn read_server_id(data_dir: &Path) -> io::Result<String> {
+    let bytes = service_file::read(&data_dir.join(SERVER_ID_FILE), 2 * SERVER_ID_BYTES as u64)?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+/// Reads at most `bytes_max` bytes from the start of a file or a pipe that the user or the configuration names.
 pub(in crate::edge) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    if service_file::is_in_packaged_folder(path) {
+        return service_file::read(path, bytes_max);
+    }
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max).read_to_end(&mut bytes)?;
     Ok(bytes)

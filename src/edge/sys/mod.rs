@@ -12,6 +12,7 @@ pub(crate) mod os;
 pub(super) mod panics;
 pub(super) mod procfs;
 pub(super) mod receive;
+pub(crate) mod service_file;
 pub(crate) mod service_user;
 pub(crate) mod signals;
 pub(crate) mod systemd;

@@ -4,6 +4,7 @@
 //! Only owner, group and mode are considered; a directory with an ACL counts as searchable. Changes nothing.
 
 use std::fs::{self, Metadata};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +13,8 @@ use crate::base::suggest::{shell_path, shell_word};
 use crate::config::Config;
 
 use crate::edge::tls::validate::Fault;
+
+use super::service_file;
 
 /// The names of the packaged units (`systemd.unit(5)`).
 const UNIT: &str = "holdfastd.service";
@@ -25,6 +28,9 @@ pub(crate) const USERS: &str = "/etc/passwd";
 pub(crate) const GROUPS: &str = "/etc/group";
 /// The extended attribute that holds a file's ACL (`acl(5)`).
 pub(crate) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+
+/// Number of bytes that are read of a lock file, which has a process ID.
+const LOCK_BYTES_MAX: u64 = 32;
 
 /// Mode bits for reading, writing and searching, in the position for "others".
 const READ: u32 = 0o4;
@@ -150,12 +156,18 @@ pub fn is_in_use(data_dir: &Path) -> bool {
     running(data_dir).is_some()
 }
 
+/// Returns the ID of the server's process that holds a data directory's lock.
+pub(crate) fn running_pid(data_dir: &Path) -> Option<u32> {
+    let mut text = String::new();
+    service_file::open_regular(&data_dir.join("lock")).ok()?.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
+    let pid: u32 = text.trim().parse().ok()?;
+    // The file stays when a server ends, and the number may be another program's by now.
+    (fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim() == "holdfastd").then_some(pid)
+}
+
 /// Returns the user of the process that holds a data directory's lock.
 fn running(data_dir: &Path) -> Option<ServiceUser> {
-    let pid: u32 = fs::read_to_string(data_dir.join("lock")).ok()?.trim().parse().ok()?;
-    // The file stays when a server ends, and the number may be another program's by now.
-    let comm = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok().filter(|_| comm.trim() == "holdfastd")?;
+    let status = fs::read_to_string(format!("/proc/{}/status", running_pid(data_dir)?)).ok()?;
     let numbers = |key: &str| -> Vec<u32> {
         let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         line.split_whitespace().filter_map(|number| number.parse().ok()).collect()
@@ -166,7 +178,8 @@ fn running(data_dir: &Path) -> Option<ServiceUser> {
     Some(ServiceUser { name: named(USERS, uid), uid, gids })
 }
 
-fn of_owner(meta: &Metadata) -> ServiceUser {
+/// Returns the owner of a file.
+pub(super) fn of_owner(meta: &Metadata) -> ServiceUser {
     let name = named(USERS, meta.uid());
     by_name(&name).unwrap_or(ServiceUser { name, uid: meta.uid(), gids: vec![meta.gid()] })
 }

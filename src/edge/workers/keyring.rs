@@ -19,7 +19,7 @@ use crate::edge::storage::direct_read::read_if_present;
 use crate::edge::storage::files::{list_folder, make_private_folder, sync_folder, unusable, write_whole};
 use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
-use crate::edge::sys::entropy;
+use crate::edge::sys::{entropy, service_file};
 use crate::wire::archive::small_files;
 
 const LOG_TARGET: &str = "holdfast::edge::keyring";
@@ -302,6 +302,9 @@ impl Keyring {
     }
 }
 
+/// Number of bytes that are read of a key's file in a copy. A longer file counts as damaged.
+const KEY_FILE_BYTES_MAX: u64 = 4096;
+
 /// Loads the keys in a copy of a keyring for decryption.
 ///
 /// # Errors
@@ -323,7 +326,8 @@ pub(in crate::edge) fn read_keys(copy: &Path, wrapping: &WrappingKeys) -> Result
     let mut files = Vec::new();
     if folder.is_dir() {
         for (id, path) in key_files(&folder).map_err(|error| wrong(&folder, &error))? {
-            files.push((id, fs::read(&path).map_err(|error| wrong(&path, &error))?, path));
+            let file = service_file::read(&path, KEY_FILE_BYTES_MAX).map_err(|error| wrong(&path, &error))?;
+            files.push((id, file, path));
         }
     } else {
         let archive =

@@ -38,8 +38,8 @@ pub struct ExportArgs {
     /// Read the variables from this snapshot, without a server
     #[arg(long, value_name = "FILE", requires = "keyring")]
     pub snapshot: Option<PathBuf>,
-    /// Key ring directory for decrypting the snapshot's variables
-    #[arg(long, value_name = "DIR", requires = "snapshot")]
+    /// Key ring for decrypting the snapshot's variables: a directory or a tar archive
+    #[arg(long, value_name = "PATH", requires = "snapshot")]
     pub keyring: Option<PathBuf>,
     /// File with the wrapping key, if the key ring is encrypted
     #[arg(long, value_name = "FILE", requires = "keyring")]

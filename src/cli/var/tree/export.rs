@@ -152,9 +152,6 @@ fn from_snapshot(
     namespace: &str,
     args: &ExportArgs,
 ) -> Result<Tree, Failure> {
-    if keys.is_file() {
-        return Err(Failure::in_file(keys, "--keyring names a directory; unpack an archive first"));
-    }
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
     let cipher = keyring::read_copy(keys, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     let wrong = |why: String| Failure::in_file(file, why);

@@ -4,9 +4,18 @@
 #     - job_name: holdfast
 #       metrics_path: /v1/metrics
 #       params: { format: [prometheus] }
+#       scheme: https
+#       tls_config:
+#         ca_file: /etc/prometheus/holdfast-ca.pem
+#         server_name: server.global.nomad
 #       static_configs:
 #         - targets: ["10.0.0.1:4646", "10.0.0.2:4646", "10.0.0.3:4646"]
 #
+# This fits a cluster from "holdfast init" in the region "global". Save its CA now, and after each "holdfast ca rotate":
+#
+#   holdfast ca show > /etc/prometheus/holdfast-ca.pem
+#
+# For servers without tls.http, leave out scheme and tls_config.
 # With another name of the job, change the rules that contain job="holdfast". Scrape relays in a job of their own.
 # Metrics are in holdfast-metrics(7).
 groups:

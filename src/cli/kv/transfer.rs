@@ -109,7 +109,7 @@ pub(super) fn import(
         progress.add(request.ops.len());
     }
     drop(progress);
-    context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {total} keys"))
+    context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {}", keys(total)))
 }
 
 /// Reads the writes from a file or, as `consul kv import` does, from `@FILE` or from the argument itself.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
+use crate::client::bound::Process;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Msg;
 
@@ -12,6 +13,8 @@ pub(crate) struct Interactive {
     pub(super) leader_query: Vec<u8>,
     /// The method and the encoded argument of the last request that may have been denied.
     denied: Mutex<Option<(String, Vec<u8>)>>,
+    /// The only process that calls may reach, if the command concerns one. Streams are not checked.
+    pub(crate) bound_to: Option<Process>,
 }
 
 impl fmt::Debug for Interactive {
@@ -25,7 +28,12 @@ impl Interactive {
     /// Creates the state for a command whose requests go to `region`.
     pub(crate) fn new(region: &str) -> Interactive {
         let query = QueryOptions { region: region.to_owned(), allow_stale: true, ..QueryOptions::default() };
-        Interactive { leader_query: GenericRequest { query }.to_bytes(), denied: Mutex::default() }
+        Interactive { leader_query: GenericRequest { query }.to_bytes(), denied: Mutex::default(), bound_to: None }
+    }
+
+    /// Lets calls reach only this process.
+    pub(crate) fn bound_to(self, process: Process) -> Interactive {
+        Interactive { bound_to: Some(process), ..self }
     }
 
     /// Records a call that was denied, or the start of a stream, whose denial arrives later as a message.

@@ -30,6 +30,7 @@
 //! Source: Nomad `helper/pool/pool.go`. Rules: R2.1 to R2.13, R2.21 to R2.30, R2.35 to R2.38, R3.1 to R3.18.
 
 pub mod body;
+pub(crate) mod bound;
 mod clock;
 mod counters;
 mod error;

@@ -157,7 +157,7 @@ impl RetryState<'_> {
         if fresh {
             add(&self.core.counters.fresh);
         }
-        let (mut lease, at) = self.core.pool.take(self.at, fresh, deadline).map_err(|error| (error, None))?;
+        let (mut lease, at) = self.core.take(self.at, fresh, deadline).map_err(|error| (error, None))?;
         let reached = Some((at, lease.is_used));
         let seq = self.core.last_seq.fetch_add(1, Ordering::Relaxed) + 1;
         let Some(link) = lease.link() else { return Err((Error::NotSent("no connection".to_owned()), reached)) };

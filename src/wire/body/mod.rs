@@ -22,7 +22,6 @@ pub mod operator;
 pub mod query;
 #[cfg(feature = "server")]
 pub(crate) mod registration;
-#[cfg(feature = "server")]
 pub(crate) mod relay;
 pub mod search;
 pub mod service;

@@ -11,7 +11,7 @@ use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
-use crate::cli::args::{Cli, Global};
+use crate::cli::args::{Cli, Global, SERVER_ID};
 use crate::cli::{Context, Failure, follow, node, output, server, service, settings, token};
 use crate::wire::body::namespace::NamespaceListResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -88,7 +88,7 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
         ("node status", "id") | (_, "node") => Some(Names::Nodes),
         ("service list", "prefix") | (_, "service") => Some(Names::Services),
         ("service delete", "instance") => Some(Names::ServiceInstances),
-        ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
+        (_, SERVER_ID) | ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
         ("operator raft remove-peer" | "operator raft transfer-leadership", "id") => Some(Names::ServerIds),
         ("events", "topic") => Some(Names::Topics),
         (command, "path" | "paths" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
@@ -134,6 +134,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         allows_stale: false,
         interactive: None,
         has_profile: false,
+        enrolment_dir: None,
         is_terminal: false,
         shows_progress: false,
     };

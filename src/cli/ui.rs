@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::output;
 use crate::cli::server::{is_responder, tag};
 use crate::cli::web::{self, Endpoint};
-use crate::cli::{Context, Exit, Failure};
+use crate::cli::{Context, Exit, Failure, target};
 use crate::client;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
 use crate::wire::body::operator::WriteOnly;
@@ -43,7 +43,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
             other => drop(other?),
         }
     }
-    context.print(out, &json!({ "url": url }), &url)?;
+    let mut value = json!({ "url": url });
+    if let Some(name) = target::name(context) {
+        value["server"] = name.into();
+    }
+    context.print(out, &value, &url)?;
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if context.is_terminal && has_desktop && !only_print {
         let quiet =

@@ -6,7 +6,7 @@ pub(crate) mod web;
 use std::fmt;
 use std::io;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -132,7 +132,7 @@ fn hint_for_call(error: &client::Error) -> Option<&'static str> {
             Some(HandshakeFault::ServerName) => "see --region and --tls-server-name",
             Some(HandshakeFault::ServerCertificate) => "see --ca-file and HOLDFAST_CA_FILE",
             Some(HandshakeFault::ClientCertificate) => CERTIFICATE,
-            None => "is it up, and is --address or HOLDFAST_RPC_ADDR right?",
+            None => "is it up, and is the address right? It is from --address, HOLDFAST_RPC_ADDR or else the profile",
         },
         client::Error::NotSent(cause) if HandshakeFault::of(cause) == Some(HandshakeFault::ClientCertificate) => {
             CERTIFICATE
@@ -187,6 +187,7 @@ impl From<io::Error> for Failure {
 }
 
 /// The connection settings and output options of a run.
+#[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) region: String,
@@ -196,6 +197,8 @@ pub(crate) struct Context {
     pub(crate) allows_stale: bool,
     /// Whether the settings and the token are from a profile, whose servers have TLS on every port.
     pub(crate) has_profile: bool,
+    /// The enrolment of the server on which the profile was made, if it was made on one.
+    pub(crate) enrolment_dir: Option<PathBuf>,
     /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
     /// Whether to show progress, which is the case if standard error is a terminal.

@@ -42,6 +42,8 @@ pub use self::operator::{
 };
 pub use self::run::{ExecArgs, FollowArgs, WatchArgs};
 pub use self::server::ServerCommand;
+use self::server::{READS, server_option};
+pub(crate) use self::server::{SERVER_ID, YES_ID};
 pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 pub use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
@@ -147,10 +149,10 @@ pub struct Global {
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Command {
     /// Show the servers, leader, regions and number of nodes that are up
-    #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 status")]
+    #[command(after_help = "Example: holdfast status --server hf2", arg = server_option(READS))]
     Status,
     /// Print the address of the server's web page, and open it in a browser
-    #[command(after_help = "Example: holdfast ui")]
+    #[command(after_help = "Example: holdfast ui", arg = server_option(READS))]
     Ui {
         /// Only print the address
         #[arg(long)]
@@ -315,7 +317,8 @@ pub struct MonitorArgs {
     /// Print the log of this node's agent instead of a server's log; takes a name, an ID or a prefix of the ID
     #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
     pub node: String,
-    /// Print the log of this server, given by name, by ID or as "leader" [default: the server that is called]
+    /// Print the log of this server, given by name, by ID or as "leader" [default: this machine's, or the
+    /// first that answers]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, conflicts_with = "node")]
     pub server: String,
 }

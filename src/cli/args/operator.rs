@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::NO_FILE;
+use super::server::{CHANGES, READS, SERVER_ID, YES_ID, server_option};
 use crate::base::time;
 use crate::config::Assignment;
 
@@ -26,10 +27,11 @@ pub enum RelayCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
-    #[command(after_help = "Example: holdfast operator connections --json | jq length")]
+    #[command(after_help = "Example: holdfast operator connections --json | jq length", arg = server_option(READS))]
     Connections,
     /// Show the heaviest clients of the last five minutes by calls, bytes and refusals
     #[command(after_help = "Example: holdfast operator top --limit 3")]
+    #[command(arg = server_option("Count only at this server, given by name, by ID or as \"leader\" [default: all]"))]
     Top {
         /// Number of rows in each list, at most 50
         #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=50))]
@@ -43,10 +45,11 @@ pub enum OperatorCommand {
         command: Option<RelayCommand>,
     },
     /// Shut down a server or a relay after it has answered the requests in progress
-    #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 operator drain")]
+    #[command(after_help = "Example: holdfast operator drain --server hf2", arg = server_option(CHANGES))]
+    #[command(arg = Arg::new(YES_ID).long("yes").action(ArgAction::SetTrue).help("Do not ask about the quorum"))]
     Drain,
     /// Make a server or a relay read its configuration and certificates again, and fail if it refuses them
-    #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 operator reload")]
+    #[command(after_help = "Example: holdfast operator reload --server hf2", arg = server_option(CHANGES))]
     Reload,
     /// Show the health of the servers
     #[command(after_help = "Example: holdfast operator health || echo unhealthy")]
@@ -101,8 +104,8 @@ pub struct DebugArgs {
     /// Lowest severity of the log lines to record
     #[arg(long, value_name = "LEVEL", default_value = "debug", ignore_case = true, value_parser = ["trace", "debug", "info", "warn", "error"])]
     pub log_level: String,
-    /// Query only these servers, by name or RPC address [default: all that the called server knows]
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    /// Query only these servers, by name, ID or RPC address [default: all that the called server knows]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', visible_alias = "server")]
     pub servers: Vec<String>,
 }
 
@@ -113,17 +116,20 @@ pub enum RaftCommand {
     #[command(after_help = "Example: holdfast operator raft list-peers")]
     ListPeers,
     /// Remove a server that is permanently gone
-    #[command(after_help = "Example:\n  holdfast operator raft remove-peer 677c8919-51f9-466c-a688-76cf391a2d31")]
+    #[command(after_help = "Example: holdfast operator raft remove-peer hf2", arg = server_option("The same as ID"))]
     RemovePeer {
-        /// ID of the server
-        #[arg(value_name = "ID")]
+        /// ID, name or RPC address of the server
+        #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
+        #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
         id: String,
     },
     /// Make another server the leader
-    #[command(after_help = "Example: holdfast operator raft transfer-leadership 10.0.0.2:4647")]
+    #[command(after_help = "Example: holdfast operator raft transfer-leadership hf2")]
+    #[command(arg = server_option("The same as ID"))]
     TransferLeadership {
-        /// ID or RPC address of the server
-        #[arg(value_name = "ID")]
+        /// ID, name or RPC address of the server
+        #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
+        #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
         id: String,
     },
 }
@@ -133,8 +139,9 @@ pub enum RaftCommand {
 pub enum SnapshotCommand {
     /// Save a snapshot to a file; it does not contain the key ring
     #[command(after_help = "Example: holdfast operator snapshot save /var/backups/holdfast.snap")]
+    #[command(arg = server_option(READS))]
     Save {
-        /// Take the snapshot from whichever server is called, even if it is slightly behind
+        /// Take the snapshot from the server of --server, even if it is slightly behind
         #[arg(long)]
         stale: bool,
         /// File to write, or "-" for standard output

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::cli::{Context, web};
-use crate::client::{Client, Settings, Speech};
+use crate::client::Client;
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -35,6 +35,10 @@ const OF_CLUSTER: [(&str, &str, bool, &str); 9] = [
 pub(super) struct Target {
     /// The server's folder in the archive.
     pub(super) folder: String,
+    /// The server's name, or its address if the name is unknown.
+    pub(super) name: String,
+    /// The server's ID; empty if it is unknown.
+    pub(super) id: String,
     /// The server's RPC address.
     pub(super) rpc: String,
     /// The server's HTTP address; empty if it is unknown.
@@ -64,11 +68,9 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
 }
 
 /// Collects from one server. Its log is recorded between the first and the last sample of its metrics.
-pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture) -> Vec<Item> {
-    let address = target.rpc.clone();
-    let client = Client::new(Settings { address, speech: Speech::Plain, ..context.settings.clone() });
+pub(super) fn server(context: &Context, client: &Client, target: &Target, listening: &LogCapture) -> Vec<Item> {
     let item = |file: &str, source: &str, content| Item::new(format!("{}/{file}", target.folder), source, content);
-    let configuration = agent_self(&client, context);
+    let configuration = agent_self(client, context);
     // If the server does not report whether HTTP uses TLS, assume the same as for RPC.
     let secure = match &configuration {
         Ok(reply) => reply.pointer("/config/TLSConfig/EnableHTTP") == Some(&Value::Bool(true)),
@@ -79,17 +81,17 @@ pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture)
         let source = format!("GET {path}");
         item(&format!("metrics-{when}.{end}"), &source, web_text(context, target, secure, &path))
     };
-    let fetch = |method: &str| call(&client, method, context.query());
+    let fetch = |method: &str| call(client, method, context.query());
     let mut items = vec![item("agent-self.json", "Holdfast.AgentSelf", configuration.map(Content::Json))];
     items.push(item("connections.json", "Holdfast.Connections", fetch("Holdfast.Connections")));
     items.push(item("raft-begin.json", "Status.RaftStats", fetch("Status.RaftStats")));
     items.push(json_of_text(metrics("begin", "", "json")));
     items.push(metrics("begin", "?format=prometheus", "prom"));
-    items.push(item("log.txt", "Agent.Monitor", log(&client, context, listening).map(Content::Text)));
+    items.push(item("log.txt", "Agent.Monitor", log(client, context, target, listening).map(Content::Text)));
     items.push(json_of_text(metrics("end", "", "json")));
     items.push(metrics("end", "?format=prometheus", "prom"));
     items.push(item("raft-end.json", "Status.RaftStats", fetch("Status.RaftStats")));
-    let at_end = agent_self(&client, context).map(|reply| reply.get("stats").cloned().unwrap_or_default());
+    let at_end = agent_self(client, context).map(|reply| reply.get("stats").cloned().unwrap_or_default());
     items.push(item("stats-end.json", "Holdfast.AgentSelf", at_end.map(Content::Json)));
     items
 }
@@ -135,10 +137,12 @@ fn json_of_text(mut item: Item) -> Item {
 }
 
 /// Records the server's log for the given duration, in whole lines.
-fn log(client: &Client, context: &Context, listening: &LogCapture) -> Result<Vec<u8>, String> {
+fn log(client: &Client, context: &Context, target: &Target, listening: &LogCapture) -> Result<Vec<u8>, String> {
     let deadline = Instant::now() + listening.duration;
     let request = MonitorRequest {
         log_level: listening.level.clone(),
+        // Behind a load balancer, the stream may begin at another server, which passes it on.
+        server_id: target.id.clone(),
         plain_text: true,
         query: context.query(),
         ..MonitorRequest::default()

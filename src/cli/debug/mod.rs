@@ -17,9 +17,10 @@ use crate::base::time::WallTime;
 use crate::cli::args::DebugArgs;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
-use crate::cli::server::rpc_address;
+use crate::cli::server::{rpc_address, tag};
+use crate::cli::target::table::{Route, Table};
 use crate::cli::{Context, Exit, Failure};
-use crate::client;
+use crate::client::{self, Client, Settings};
 use crate::edge::sys::clock;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
@@ -41,10 +42,22 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     let began = clock::wall();
     let file = args.out.clone().unwrap_or_else(|| default_name(began));
     let members = context.client().call("Status.Members", &GenericRequest { query: context.query() });
+    let is_reached = matches!(members, Ok(_) | Err(client::Error::Answered { .. }));
+    let table = is_reached.then(|| Table::fetch(context).ok().flatten()).flatten();
+    let address_of = |text: &String| match table.as_ref().map(|table| table.find(text)) {
+        Some(Ok(row)) => Ok(row.address.clone()),
+        Some(Err(failure)) if members.is_err() => Err(failure),
+        // Among the members, a name may also mean several servers, or one that has not joined yet.
+        _ => Ok(text.clone()),
+    };
+    let wanted = args.servers.iter().map(address_of).collect::<Result<Vec<_>, _>>()?;
     let targets = match &members {
-        Ok(members) => targets(members, &args.servers)?,
+        Ok(members) => targets(members, &wanted)?,
         // The server is reachable, but refuses to list the members.
-        Err(client::Error::Answered { .. }) => only_addressed_server(context),
+        Err(client::Error::Answered { .. }) if table.is_some() && !wanted.is_empty() => {
+            at_addresses(wanted.iter().map(String::as_str))
+        }
+        Err(client::Error::Answered { .. }) => at_addresses(context.settings.addresses().into_iter()),
         Err(_) => Vec::new(),
     };
     let to = PrivateFile::create(&file)?;
@@ -54,7 +67,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
         bundle.add(Item::new("servers", "Status.Members", Err(error.to_string())));
     }
     let listening = LogCapture { duration: args.duration, level: args.log_level.clone() };
-    for item in collect_all(context, &targets, &listening) {
+    for item in collect_all(context, table.as_ref(), &targets, &listening) {
         bundle.add(item);
     }
     let about = json!({
@@ -66,11 +79,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     let (files, missing) = bundle.counts();
     let bytes = bundle.into_archive(u64::try_from(began.unix_seconds()).unwrap_or(0)).map_err(Failure::Other)?;
     to.write_and_keep(&bytes)?;
+    let names: Vec<&str> = targets.iter().map(|one| one.name.as_str()).collect();
     if context.json {
-        output::json(
-            out,
-            &json!({ "file": file.to_string_lossy(), "bytes": bytes.len(), "files": files, "missing": missing }),
-        )?;
+        let value = json!({
+            "file": file.to_string_lossy(), "bytes": bytes.len(), "files": files, "missing": missing, "servers": names,
+        });
+        output::json(out, &value)?;
     } else {
         writeln!(
             out,
@@ -79,6 +93,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
             bytes.len(),
             file.display()
         )?;
+        writeln!(out, "Servers: {}", output::or_dash(&names.join(", ")))?;
         if missing > 0 {
             writeln!(out, "{missing} parts are missing; index.json in the archive says why")?;
         }
@@ -87,10 +102,20 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
 }
 
 /// Collects from all servers and from the cluster concurrently.
-fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) -> Vec<Item> {
+fn collect_all(context: &Context, table: Option<&Table>, targets: &[Target], listening: &LogCapture) -> Vec<Item> {
+    let of_server = |target: &Target| {
+        let row = table.and_then(|table| Some((table, table.find(&target.rpc).ok()?)));
+        match row.map(|(table, row)| table.reach(context, row, Route::Any)) {
+            Some(Ok(bound)) => collect::server(&bound, &bound.client(), target, listening),
+            Some(Err(why)) => vec![Item::new(&target.folder, &target.rpc, Err(why.to_string()))],
+            None => {
+                let client = Client::new(Settings { address: target.rpc.clone(), ..context.settings.clone() });
+                collect::server(context, &client, target, listening)
+            }
+        }
+    };
     thread::scope(|scope| {
-        let requests: Vec<_> =
-            targets.iter().map(|one| scope.spawn(move || collect::server(context, one, listening))).collect();
+        let requests: Vec<_> = targets.iter().map(|one| scope.spawn(|| of_server(one))).collect();
         let mut items = if targets.is_empty() { Vec::new() } else { collect::cluster(context) };
         for (one, target) in requests.into_iter().zip(targets) {
             items.extend(one.join().unwrap_or_else(|_| {
@@ -101,14 +126,16 @@ fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) ->
     })
 }
 
-/// Returns the servers of `--address`, for use when the members cannot be listed.
-fn only_addressed_server(context: &Context) -> Vec<Target> {
+/// Returns the servers at these addresses, for use when the members cannot be listed.
+fn at_addresses<'a>(addresses: impl Iterator<Item = &'a str>) -> Vec<Target> {
     let target = |(nth, address): (usize, &str)| Target {
         folder: format!("servers/{:02}-{}", nth + 1, folder_name(address)),
+        name: address.to_owned(),
+        id: String::new(),
         rpc: address.to_owned(),
         http: String::new(),
     };
-    context.settings.addresses().into_iter().take(SERVERS_MAX).enumerate().map(target).collect()
+    addresses.take(SERVERS_MAX).enumerate().map(target).collect()
 }
 
 /// Returns the members that `wanted` selects by name or address, or all members if it is empty.
@@ -126,6 +153,8 @@ fn targets(members: &ServerMembersResponse, wanted: &[String]) -> Result<Vec<Tar
         members.members.iter().filter(|member| wanted.is_empty() || wanted.iter().any(|one| means(one, member)));
     let target = |(nth, member): (usize, &Member)| Target {
         folder: format!("servers/{:02}-{}", nth + 1, folder_name(&name(member))),
+        name: name(member),
+        id: tag(member, "id").to_owned(),
         rpc: rpc_address(member),
         http: member.tags.get("http_addr").cloned().unwrap_or_default(),
     };

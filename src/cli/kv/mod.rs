@@ -112,7 +112,7 @@ fn warn(context: &Context, text: &str) {
 }
 
 /// Asks a question on the terminal, and fails unless the answer is yes.
-fn confirm(question: &str) -> Result<(), Failure> {
+pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     match io::stdin().read_line(&mut answer).map(|_| answer.trim().to_ascii_lowercase()).as_deref() {

@@ -15,7 +15,7 @@ use crate::cli::debug;
 use crate::cli::output;
 use crate::cli::server;
 use crate::cli::server::yes_no;
-use crate::cli::{Context, Exit, Failure};
+use crate::cli::{Context, Exit, Failure, target};
 use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::wire::body::agent::ReloadResponse;
@@ -24,7 +24,7 @@ use crate::wire::body::operator::{
     RaftPeerRequest, RaftServer, RelayMoveRequest, RelayResponse, WriteOnly,
 };
 use crate::wire::body::query::GenericRequest;
-use crate::wire::msgpack::Raw;
+use crate::wire::msgpack::{Msg, Raw};
 
 /// Runs an `operator` subcommand.
 ///
@@ -42,9 +42,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
             context.print(out, &json!({ "left": server }), &text)
         }
         OperatorCommand::Drain => {
-            context.client().call::<_, Raw>("Holdfast.Drain", &GenericRequest { query: context.query() })?;
+            change::<Raw>(context, "Holdfast.Drain")?;
             let text = "Shutting down: the process finishes the requests in progress and exits.";
-            context.print(out, &json!({ "drains": true }), text)
+            context.print(
+                out,
+                &json!({ "drains": true, "server": target::name(context) }),
+                &target::labelled(context, text),
+            )
         }
         OperatorCommand::Reload => reload(context, out),
         OperatorCommand::Health => server::health(context, out),
@@ -58,24 +62,29 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
     }
 }
 
+/// Sends a request that changes the process to which the command is bound, and names that process if it fails.
+fn change<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
+    let reply = context.client().call(method, &GenericRequest { query: context.query() });
+    Ok(reply.inspect_err(|_| target::announce(context, None))?)
+}
+
 fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
-    if context.settings.addresses().len() > 1 {
-        return Err(Failure::Usage("a reload concerns one server: give only its address with --address".to_owned()));
-    }
-    let reply: ReloadResponse = context.client().call("Holdfast.Reload", &GenericRequest { query: context.query() })?;
+    let reply: ReloadResponse = change(context, "Holdfast.Reload")?;
     let text = match (reply.reloaded, reply.needs_restart.as_slice()) {
         (false, _) => "A reload has begun. This version of the server reports the result only in its log.".to_owned(),
         (true, []) => "Reloaded.".to_owned(),
         (true, keys) => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
     };
-    context.print(out, &json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart }), &text)
+    let value =
+        json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart, "server": target::name(context) });
+    context.print(out, &value, &target::labelled(context, &text))
 }
 
 fn connections(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.query() };
     let reply: ConnectionsResponse = context.client().call("Holdfast.Connections", &request)?;
     if context.json {
-        output::json(out, &reply.connections.iter().map(to_json).collect())?;
+        output::json(out, &reply.connections.iter().map(|stub| to_json(stub, target::name(context))).collect())?;
     } else {
         print(out, &reply)?;
     }
@@ -199,10 +208,10 @@ fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Re
     }
 }
 
-fn to_json(stub: &ConnectionStub) -> Value {
+fn to_json(stub: &ConnectionStub, server: Option<&str>) -> Value {
     json!({
         "peer": stub.peer, "protocol": stub.protocol, "tls": stub.tls, "certificate_names": stub.certificate_names,
-        "node_id": stub.node_id, "streams": stub.streams, "calls": stub.calls,
+        "node_id": stub.node_id, "streams": stub.streams, "calls": stub.calls, "server": server,
     })
 }
 

@@ -11,7 +11,7 @@ use crate::cli::args::SnapshotCommand;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
-use crate::cli::{Context, Exit, Failure, open_input, read_bytes};
+use crate::cli::{Context, Exit, Failure, open_input, read_bytes, target};
 use crate::client::Error;
 use crate::console::log_line;
 use crate::state::snapshot::summary::{first_pass, summarize_once};
@@ -91,7 +91,11 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     let Some(to) = to else { return Ok(Exit::Done) };
     to.keep()?;
     if context.json {
-        let value = json!({"file": file.to_string_lossy(), "bytes": bytes, "index": head.meta.index, "checksum": text});
+        let mut value =
+            json!({"file": file.to_string_lossy(), "bytes": bytes, "index": head.meta.index, "checksum": text});
+        if let Some(name) = target::name(context) {
+            value["server"] = name.into();
+        }
         output::json(out, &value)?;
     } else {
         writeln!(out, "Saved {bytes} bytes, index {}, to {}", head.meta.index, file.display())?;

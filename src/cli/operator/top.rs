@@ -5,7 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::cli::{Context, Exit, Failure, output};
+use crate::cli::{Context, Exit, Failure, output, target};
 use crate::wire::body::top::{TOP, TopRequest, TopResponse, TopRow};
 
 type Measure = fn(&TopRow) -> u64;
@@ -18,7 +18,9 @@ const MEASURES: [(&str, Measure); 3] = [
 
 /// Prints the first `limit` rows by each measure.
 pub(super) fn run(context: &Context, out: &mut dyn Write, limit: u8) -> Result<Exit, Failure> {
-    let reply: TopResponse = context.client().call(TOP, &TopRequest { local: false, query: context.query() })?;
+    let server = target::name(context);
+    let reply: TopResponse =
+        context.client().call(TOP, &TopRequest { local: server.is_some(), query: context.query() })?;
     let rankings = MEASURES.map(|(name, measure)| {
         let mut rows: Vec<&TopRow> = reply.clients.iter().filter(|row| measure(row) > 0).collect();
         rows.sort_by_key(|row| Reverse(measure(row)));
@@ -28,10 +30,11 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, limit: u8) -> Result<E
     if context.json {
         let missing = reply.missing.iter().map(|server| json!({ "address": server.address, "error": server.error }));
         let lists = rankings.into_iter().map(|(name, rows)| (name, rows.into_iter().map(to_json).collect::<Value>()));
-        output::json(out, &lists.chain([("missing", missing.collect())]).collect())?;
+        let lists = lists.chain([("missing", missing.collect())]);
+        output::json(out, &lists.chain(server.map(|name| ("server", name.into()))).collect())?;
         return Ok(Exit::Done);
     }
-    writeln!(out, "The heaviest clients of the last five minutes")?;
+    writeln!(out, "{}", target::labelled(context, "The heaviest clients of the last five minutes"))?;
     writeln!(out, "What a relay or agent answers or refuses itself appears only if you call it.")?;
     for server in &reply.missing {
         writeln!(out, "Without the server {}: {}", output::clean(&server.address), output::clean(&server.error))?;

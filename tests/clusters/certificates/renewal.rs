@@ -140,7 +140,8 @@ fn the_command_names_the_changes_that_need_a_restart() {
     let daemon = Daemon::start("");
     let _ = daemon.setup.clone().config("datacenter = \"other\"");
     let report = daemon.holdfast(&["--json", "operator", "reload"]).json();
-    assert_eq!(report, rig::json!({ "reloaded": true, "needs_restart": ["datacenter"] }));
+    let name = daemon.holdfast(&["--json", "status"]).json()["server"]["name"].clone();
+    assert_eq!(report, rig::json!({ "reloaded": true, "needs_restart": ["datacenter"], "server": name }));
 }
 
 #[test]

@@ -1,0 +1,218 @@
+//! Chooses the server for each command that concerns one: the server of `--server`, or else a default.
+//!
+//! The choice binds the command's [`Context`], so that none of its calls reaches another process.
+
+mod local;
+mod quorum;
+pub(super) mod table;
+
+use std::sync::Arc;
+
+use clap::ArgMatches;
+
+use crate::cli::args::{
+    Command, MonitorArgs, OperatorCommand, RaftCommand, SERVER_ID, ServerCommand, SnapshotCommand, YES_ID,
+};
+use crate::cli::{Context, Failure, output};
+use crate::client::Error;
+use crate::client::bound::Process;
+use crate::client::interactive::Interactive;
+use crate::console::log_line;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::relay::ProcessHealth;
+use crate::wire::body::status::ServerRow;
+
+use self::table::{Route, Table};
+
+/// The options that [`Command`] has no fields for, since its variants are part of the released API.
+#[derive(Debug, PartialEq)]
+pub(super) struct Choice {
+    /// The value of `--server`.
+    server: Option<String>,
+    /// Whether `operator drain` has `--yes`.
+    yes: bool,
+}
+
+impl Choice {
+    /// Reads the options from a whole command line.
+    pub(super) fn of(mut matches: &ArgMatches) -> Choice {
+        while let Some((_, inner)) = matches.subcommand() {
+            matches = inner;
+        }
+        Choice {
+            server: matches.try_get_one::<String>(SERVER_ID).ok().flatten().cloned(),
+            yes: matches.try_get_one::<bool>(YES_ID).ok().flatten() == Some(&true),
+        }
+    }
+}
+
+/// Binds `context` to the server that `command` concerns, or writes that server's ID into the command if the called
+/// server passes it on. Does nothing for other commands.
+///
+/// # Errors
+/// The server is unknown, does not answer or has to be named, or the user has declined a drain.
+pub(super) fn select(context: &mut Context, command: &mut Command, choice: &Choice) -> Result<(), Failure> {
+    use OperatorCommand::{Connections, Drain, Raft, Reload, Snapshot, Top};
+    let named = choice.server.as_deref();
+    match command {
+        Command::Status => for_reading(context, named, Route::Any).map(drop),
+        Command::Ui { .. } | Command::Server(ServerCommand::Members) => {
+            for_reading(context, named, Route::Any).map(|_| announce(context, named))
+        }
+        Command::Operator(Top { .. }) if named.is_some() => for_reading(context, named, Route::Any).map(drop),
+        Command::Operator(Connections) => {
+            if !for_reading(context, named, Route::Any)? {
+                bind_called(context)?;
+            }
+            announce(context, named);
+            Ok(())
+        }
+        Command::Operator(Snapshot(SnapshotCommand::Save { stale: true, .. })) => for_snapshot(context, named),
+        Command::Operator(Snapshot(SnapshotCommand::Save { .. })) if named.is_some() => {
+            Err(Failure::Usage("--server needs --stale, since the leader provides the snapshot otherwise".to_owned()))
+        }
+        Command::Operator(Reload) => for_changing(context, named),
+        Command::Operator(Drain) => {
+            let unbound = context.clone();
+            for_changing(context, named)?;
+            if choice.yes { Ok(()) } else { quorum::confirm_drain(&unbound, context) }
+        }
+        Command::Operator(Raft(RaftCommand::RemovePeer { id } | RaftCommand::TransferLeadership { id })) => {
+            for_peer(context, named, id)
+        }
+        Command::Monitor(args) if args.node.is_empty() => for_monitor(context, args),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the name of the process to which a command is bound.
+pub(super) fn name(context: &Context) -> Option<&str> {
+    process(context).map(|process| process.name.as_str()).filter(|name| !name.is_empty())
+}
+
+fn process(context: &Context) -> Option<&Process> {
+    context.interactive.as_ref()?.bound_to.as_ref()
+}
+
+/// Returns a line of output with the name of the process in front.
+pub(super) fn labelled(context: &Context, text: &str) -> String {
+    name(context).map_or_else(|| text.to_owned(), |name| format!("{}: {text}", output::clean(name)))
+}
+
+/// Names the process on standard error, for output that has no place for it.
+pub(super) fn announce(context: &Context, named: Option<&str>) {
+    if let Some(process) = process(context) {
+        remark(context, named.is_some(), process.role(), &process.name, &context.settings.address);
+    }
+}
+
+fn remark(context: &Context, is_named: bool, role: &str, name: &str, address: &str) {
+    // Scripts that were written without profiles expect no remark, and with `--json` an error must stand alone.
+    if !context.json && (is_named || context.has_profile || context.shows_progress) {
+        log_line(&output::clean(&format!("{role} {name} at {address}")));
+    }
+}
+
+/// Returns a context whose calls all go to one process at one address.
+fn bound(context: &Context, process: Process, address: &str) -> Context {
+    let mut bound = context.clone();
+    address.clone_into(&mut bound.settings.address);
+    bound.interactive = Some(Arc::new(Interactive::new(&context.region).bound_to(process)));
+    bound
+}
+
+/// Binds a command to the process that answers first. One that cannot name itself, such as Nomad, stays unbound.
+fn bind_called(context: &mut Context) -> Result<(), Failure> {
+    let client = context.client();
+    match client.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest::default()) {
+        Ok(reply) => *context = bound(context, Process::of(&reply), client.address()),
+        Err(Error::Answered { .. } | Error::Malformed(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Binds a read to the named server, or else to this machine's if that answers. Returns whether it is bound.
+fn for_reading(context: &mut Context, named: Option<&str>, route: Route) -> Result<bool, Failure> {
+    if let Some(named) = named {
+        let table = Table::needed(context)?;
+        *context = table.reach(context, table.find(named)?, route)?;
+        return Ok(true);
+    }
+    // An address that the user has given says which server is meant.
+    let Some(table) = context.has_profile.then(|| Table::fetch(context).ok().flatten()).flatten() else {
+        return Ok(false);
+    };
+    let own = local::server(context, &table).filter(|own| own.alive || table.leader().is_none());
+    let Some(reached) = own.and_then(|own| table.reach_soon(context, own)) else { return Ok(false) };
+    *context = reached;
+    Ok(true)
+}
+
+/// Binds a stale snapshot. A stream cannot ask which process it has reached, so it needs the server's own address.
+fn for_snapshot(context: &mut Context, named: Option<&str>) -> Result<(), Failure> {
+    if !for_reading(context, named, Route::Advertised)?
+        && context.has_profile
+        && let Ok(Some(table)) = Table::fetch(context)
+        && let Some(reached) = table.called().and_then(|called| table.reach_soon(context, called))
+    {
+        *context = reached;
+    }
+    announce(context, named);
+    Ok(())
+}
+
+/// Binds a command that changes a process, and never guesses which.
+fn for_changing(context: &mut Context, named: Option<&str>) -> Result<(), Failure> {
+    let has_one_address = context.settings.addresses().len() == 1;
+    // A profile's only address may be out of date, or lead to several servers.
+    if named.is_none() && has_one_address && !context.has_profile {
+        return bind_called(context);
+    }
+    let table = Table::needed(context)?;
+    let is_given = |row: &&ServerRow| context.has_profile || context.settings.addresses().contains(&&*row.address);
+    let only = || {
+        let is_complete = has_one_address || table.leader().is_some();
+        table.only().filter(|_| context.has_profile && is_complete && !local::has_made_profile(context))
+    };
+    let row = match named {
+        Some(named) => table.find(named)?,
+        None => local::server(context, &table).filter(is_given).or_else(only).ok_or_else(|| {
+            Failure::Usage(format!("this command changes one server: name it with --server; {}", table.names()))
+        })?,
+    };
+    *context = table.reach(context, row, Route::Any)?;
+    Ok(())
+}
+
+/// Replaces the name of a member by its ID. An ID or address that is not in the table is left for the leader to judge.
+fn for_peer(context: &Context, named: Option<&str>, id: &mut String) -> Result<(), Failure> {
+    let table = if named.is_some() { Some(Table::needed(context)?) } else { Table::fetch(context)? };
+    let Some(table) = table else { return Ok(()) };
+    let text = named.unwrap_or(id);
+    if named.is_some() || table.has(text) {
+        let row = table.find(text)?;
+        remark(context, named.is_some(), "server", &row.name, &row.address);
+        id.clone_from(&row.id);
+    }
+    Ok(())
+}
+
+/// Gives `monitor` the ID of its server. Without a profile, the called server judges an unknown name.
+fn for_monitor(context: &mut Context, args: &mut MonitorArgs) -> Result<(), Failure> {
+    let Some(table) = Table::fetch(context)? else { return Ok(()) };
+    let own = || local::server(context, &table).filter(|own| context.has_profile && own.alive);
+    let row = match args.server.as_str() {
+        "" => own().or_else(|| table.called()),
+        named if table.has(named) || context.has_profile => Some(table.find(named)?),
+        _ => None,
+    };
+    let Some(row) = row else { return Ok(()) };
+    remark(context, false, "server", &row.name, &row.address);
+    args.server.clone_from(&row.id);
+    // The log of a server that is cut off from the others is available only at its own address.
+    let mut addresses = context.settings.addresses();
+    addresses.sort_by_key(|address| *address != row.address);
+    context.settings.address = addresses.join(",");
+    Ok(())
+}

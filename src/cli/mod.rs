@@ -24,6 +24,7 @@ mod server;
 mod service;
 mod session;
 mod status;
+mod target;
 mod tls;
 mod ui;
 mod var;
@@ -63,9 +64,9 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     }
     let mut detail = None;
     let (outcome, as_json) = match parse(&line) {
-        Ok((cli, names_region)) => {
+        Ok((cli, names_region, choice)) => {
             let as_json = cli.global.json;
-            (execute(cli, names_region, out, &mut detail), as_json)
+            (execute(cli, names_region, &choice, out, &mut detail), as_json)
         }
         Err(error) => return report_usage(&error, &line, out, err),
     };
@@ -81,11 +82,11 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     }
 }
 
-/// Parses a command line. Also returns whether it has `--region`.
-fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
+/// Parses a command line. Also returns whether it has `--region`, and its choice of a server.
+fn parse(line: &[OsString]) -> Result<(Cli, bool, target::Choice), clap::Error> {
     let matches = Cli::command().try_get_matches_from(kv::flags::translate(line)?)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
-    Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
+    Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine), target::Choice::of(&matches)))
 }
 
 /// Prints a failure with its hint, and its detail on a second line.
@@ -112,10 +113,17 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
 }
 
 /// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
-fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
+fn execute(
+    mut cli: Cli,
+    names_region: bool,
+    choice: &target::Choice,
+    out: &mut dyn Write,
+    detail: &mut Option<String>,
+) -> Result<Exit, Failure> {
     let mut context = Context {
         interactive: None,
         has_profile: false,
+        enrolment_dir: None,
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
             Command::Tls(_) => Settings::new(args::DEFAULT_ADDRESS),
@@ -143,9 +151,11 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
     }
     let is_bench = matches!(cli.command, Command::Bench(_));
     context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
+    let selected = target::select(&mut context, &mut cli.command, choice);
     let mut watched = long_commands::Output::new(&context, &cli.command, out);
     let out: &mut dyn Write = &mut watched;
     let outcome = match cli.command {
+        _ if selected.is_err() => selected.map(|()| Exit::Done),
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),

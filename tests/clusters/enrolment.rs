@@ -1,6 +1,7 @@
 //! Clusters that `holdfast init` and `holdfast join` make, each machine in a directory of its own.
 
 mod fleet;
+mod one_server;
 mod rebuilds;
 
 use std::fs;

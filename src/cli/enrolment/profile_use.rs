@@ -74,6 +74,7 @@ pub(in crate::cli) fn why_unused() -> Option<String> {
 
 /// Gives `context` the servers, the certificate, the region and the token of a profile, which is renewed if necessary.
 pub(super) fn adopt(profile: Profile, path: &Path, context: &mut Context) -> Result<(), Failure> {
+    context.enrolment_dir.clone_from(&profile.enrolment_dir);
     let mut held = Held::new(profile, path)?;
     let list = |held: &Held| {
         let (address, timeout) = (held.servers().join(","), context.settings.timeout.min(LIST_WAIT));

@@ -169,7 +169,15 @@ fn for_changing(context: &mut Context, named: Option<&str>) -> Result<(), Failur
     if named.is_none() && has_one_address && !context.has_profile {
         return bind_called(context);
     }
-    let table = Table::needed(context)?;
+    let unnamed =
+        |more: &str| Failure::Usage(format!("this command changes one server: name it with --server; {more}"));
+    let table = match Table::needed(context) {
+        // Several addresses are a fault of the command line, whether they answer or not.
+        Err(why) if named.is_none() && !context.has_profile => {
+            return Err(unnamed(&format!("the servers cannot be listed: {why}")));
+        }
+        table => table?,
+    };
     let is_given = |row: &&ServerRow| context.has_profile || context.settings.addresses().contains(&&*row.address);
     let only = || {
         let is_complete = has_one_address || table.leader().is_some();
@@ -177,9 +185,7 @@ fn for_changing(context: &mut Context, named: Option<&str>) -> Result<(), Failur
     };
     let row = match named {
         Some(named) => table.find(named)?,
-        None => local::server(context, &table).filter(is_given).or_else(only).ok_or_else(|| {
-            Failure::Usage(format!("this command changes one server: name it with --server; {}", table.names()))
-        })?,
+        None => local::server(context, &table).filter(is_given).or_else(only).ok_or_else(|| unnamed(&table.names()))?,
     };
     *context = table.reach(context, row, Route::Any)?;
     Ok(())

@@ -26,6 +26,7 @@ mod server;
 mod service;
 mod session;
 mod status;
+mod target;
 mod tls;
 mod ui;
 mod var;
@@ -71,7 +72,8 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     let (as_json, given) = (cli.global.json, given_secrets::of(&matches));
     crate::console::never_repeat(&given);
     let names_region = matches.value_source("region") == Some(ValueSource::CommandLine);
-    let outcome = given_secrets::check(&matches).and_then(|()| execute(cli, names_region, out, &mut detail));
+    let choice = target::Choice::of(&matches);
+    let outcome = given_secrets::check(&matches).and_then(|()| execute(cli, names_region, &choice, out, &mut detail));
     match outcome.and_then(|exit| Ok(out.flush().map(|()| exit)?)) {
         Ok(exit) => exit,
         Err(failure) => {
@@ -125,11 +127,18 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
 }
 
 /// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
-fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
+fn execute(
+    mut cli: Cli,
+    names_region: bool,
+    choice: &target::Choice,
+    out: &mut dyn Write,
+    detail: &mut Option<String>,
+) -> Result<Exit, Failure> {
     check_profile_is_file(&cli.command)?;
     let mut context = Context {
         interactive: None,
         has_profile: false,
+        enrolment_dir: None,
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
             Command::Tls(_) => Settings::new(args::DEFAULT_ADDRESS),
@@ -157,9 +166,11 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
     }
     let is_bench = matches!(cli.command, Command::Bench(_));
     context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
+    let selected = target::select(&mut context, &mut cli.command, choice);
     let mut watched = long_commands::Output::new(&context, &cli.command, out);
     let out: &mut dyn Write = &mut watched;
     let outcome = match cli.command {
+        _ if selected.is_err() => selected.map(|()| Exit::Done),
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),

@@ -116,6 +116,7 @@ fn connect(profile: ProfileInUse, context: &mut Context) -> Result<(), Failure> 
     let Access { addresses, region, token, tls, .. } = profile.access();
     (context.settings.address, context.settings.tls) = (addresses.join(","), Some(tls));
     (context.region, context.token, context.has_profile) = (region, token, true);
+    context.enrolment_dir = profile.enrolment_dir();
     *IN_USE.lock().unwrap_or_else(PoisonError::into_inner) = Some(profile);
     Ok(())
 }

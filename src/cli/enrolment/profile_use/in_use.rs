@@ -3,6 +3,7 @@
 //! **Invariant:** no mutex that [`ProfileInUse::access`] needs is held during a call or a write to disk, since the
 //! renewal of a lock must not wait for either.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -127,6 +128,10 @@ impl ProfileInUse {
         held.is_revoked.then(|| held.revocation())
     }
 
+    pub(super) fn enrolment_dir(&self) -> Option<PathBuf> {
+        self.held().profile.enrolment_dir.clone()
+    }
+
     pub(super) fn forget(&self, address: &str) {
         let mut held = self.held();
         held.profile.forget(address);
@@ -231,17 +236,8 @@ impl ProfileInUse {
         lock(&self.0.times).tried_at = Instant::now();
         let before = self.held().clone();
         let (mut credentials, servers) = (before.profile.credentials.clone(), before.candidates());
-        let mut from = |first: usize| {
-            let client = EnrolmentClient::trusting(&credentials, servers.get(first..).unwrap_or_default())?;
-            client.renew(&mut credentials, RenewRequest::default()).map(drop)
-        };
-        let mut result = from(0);
-        // A revoked server refuses everybody, which says nothing about the others.
-        for first in 1..servers.len() {
-            if result.as_ref().is_err_and(|error| error.kind == RenewalErrorKind::Refused) {
-                result = from(first);
-            }
-        }
+        let result =
+            EnrolmentClient::trusting(&credentials, &servers)?.renew(&mut credentials, RenewRequest::default());
         let mut held = self.held();
         if let Err(error) = result {
             held.is_revoked |= error.kind == RenewalErrorKind::NotEnrolled && held.replacements == before.replacements;

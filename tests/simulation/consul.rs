@@ -34,3 +34,10 @@ fn each_checker_catches_its_mutant() {
         assert!((0..20).any(is_caught), "{mutant:?}");
     }
 }
+
+// A server with a full disk forwards stale reads to a leader that cannot commit, and so is not ready.
+#[test]
+fn a_leader_that_is_not_ready_answers_forwarded_stale_reads() {
+    let report = World::new(Options::with_consul(1_798_606_303_015)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+}

@@ -32,23 +32,26 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
             *from <= operation.invoked && to.is_none_or(|to| to >= operation.returned)
         };
         let is_leaders = last_contact.is_zero() && !life.led.iter().any(led_throughout);
-        let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(life) };
-        let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
-        let applied = applied.map(|(index, _)| *index).max();
-        // A process that has applied nothing yet serves the state recovered from its disk.
-        let most = applied.filter(|_| !was_replaced).unwrap_or(u64::MAX);
-        let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
-        let spans = meet(&replay.spans(*path, |version| version.seen == expected), &[(0, most)]);
-        if spans.is_empty() {
-            violations.push(format!("nothing like it was ever there up to {most}: {operation:?}"));
-        } else if let Err(why) = check_index(replay, *index, seen.map(|seen| seen.modify_index), &spans) {
-            violations.push(format!("{why}: {operation:?}"));
-        }
-        if began_before && !had_contact(case, operation, life, *last_contact) {
-            violations.push(format!("it had not heard its leader {last_contact:?} before: {operation:?}"));
+        let violations_by = |answerer: &ProcessRecord| {
+            let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(answerer) };
+            let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
+            let applied = applied.map(|(index, _)| *index).max();
+            // A process that has applied nothing yet serves the state recovered from its disk.
+            let most = applied.filter(|_| !was_replaced).unwrap_or(u64::MAX);
+            let mut found = Vec::from_iter(check_value(replay, *path, (*index, *seen), most).err());
+            if began_before && !had_contact(case, operation, answerer, *last_contact) {
+                found.push(format!("it had not heard its leader {last_contact:?} before"));
+            }
+            found
+        };
+        let as_own = violations_by(life);
+        let is_forwarded =
+            !as_own.is_empty() && presumed_leaders(case, operation, life).any(|other| violations_by(other).is_empty());
+        if !is_forwarded {
+            violations.extend(as_own.iter().map(|why| format!("{why}: {operation:?}")));
         }
         if began_before {
-            let own = (!is_leaders).then_some((operation.returned, *index));
+            let own = (!is_leaders && !is_forwarded).then_some((operation.returned, *index));
             replies.entry((operation.life, *path)).or_default().extend(own);
             let before = replies.get(&(operation.life, *path)).map_or(&[][..], Vec::as_slice);
             if before.iter().any(|(at, before)| *at < operation.invoked && before > index) {
@@ -56,6 +59,31 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
             }
         }
     }
+}
+
+/// Checks that a reply's index and variable were current at some index up to `most`.
+fn check_value(replay: &Replay, path: usize, (index, seen): (u64, Option<SeenVar>), most: u64) -> Result<(), String> {
+    let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
+    let spans = meet(&replay.spans(path, |version| version.seen == expected), &[(0, most)]);
+    if spans.is_empty() {
+        return Err(format!("nothing like it was ever there up to {most}"));
+    }
+    check_index(replay, index, seen.map(|seen| seen.modify_index), &spans)
+}
+
+/// Returns the processes to which `life` may have forwarded a read. One that is elected but not ready, or that has
+/// been deposed, answers from its own state and with its own last contact, as a follower does.
+fn presumed_leaders<'a>(
+    case: &Case<'a>,
+    operation: &Operation,
+    life: &ProcessRecord,
+) -> impl Iterator<Item = &'a ProcessRecord> {
+    let (invoked, returned) = (operation.invoked, operation.returned);
+    // The answer to a forwarded read is itself a contact with the presumed leader.
+    let has_heard = life.heard.iter().any(|at| (invoked..=returned).contains(at));
+    case.history.lives.iter().filter(move |other| {
+        has_heard && other.ended.is_none_or(|at| at >= invoked) && other.led.iter().any(|(from, _)| *from <= returned)
+    })
 }
 
 /// Returns whether the server heard from its presumed leader, or was the leader, `before` its reply. The reply was made

@@ -79,3 +79,10 @@ fn a_relay_keeps_its_leader_after_noise_on_its_port() {
     let report = World::new(Options::relayed(1_798_200_185_269)).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
 }
+
+// The first copy of a heartbeat that the relay had repeated reaches the next leader, and ends its failover TTL.
+#[test]
+fn a_late_copy_of_a_heartbeat_counts_as_the_first_at_a_new_leader() {
+    let report = World::new(Options::relayed(1_798_607_374_005)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+}

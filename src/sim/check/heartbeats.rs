@@ -11,6 +11,8 @@ use super::{Case, WRITE_SLACK};
 
 /// Allowance for clock drift over the longest wait.
 const SKEW: Duration = Duration::from_millis(30);
+/// Duration of a call below which no server has given up an attempt for lack of an answer.
+const REPEATED_AFTER_MIN: Duration = Duration::from_millis(200);
 
 /// An operation that may have reset a node's heartbeat timer.
 #[derive(Clone, Copy, Debug)]
@@ -70,12 +72,19 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
                 && resets.clone().all(|one| one.to > at || one.from + one.least + GRACE <= at + SKEW)
                 && ends.any(|end| resets.clone().any(|one| (one.from..=one.to).contains(&end)))
         };
+        // A relay or a follower repeats a heartbeat that is not answered in time. The first copy may reach any later
+        // leader, which then grants only what its predecessor may have granted.
+        let may_be_repeated = || {
+            let resets = case.history.operations.iter().filter(|one| one.asked.node() == node).filter_map(reset);
+            at + SKEW >= began + 2 * MIN_TTL + GRACE
+                && resets.into_iter().any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
+        };
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {
                 violations
                     .push(format!("node {node:?} was down at t={at}, heard at t={} for {:?}", last.from, last.least));
             }
-            None if at + SKEW < began + FAILOVER_TTL && !unsure(began) && !may_be_delayed() => {
+            None if at + SKEW < began + FAILOVER_TTL && !unsure(began) && !may_be_delayed() && !may_be_repeated() => {
                 violations.push(format!("node {node:?} was down at t={at}, the leader began at t={began}"));
             }
             _ => {}
@@ -247,6 +256,8 @@ mod tests {
             1,
             "another may have heard it in between"
         );
+        let with_a_break = |down| violations(vec![(at(1), Some(at(9))), (at(10), None)], down);
+        assert_eq!([34, 35].map(with_a_break), [1, 0], "a slow heartbeat may arrive twice");
     }
 
     #[test]

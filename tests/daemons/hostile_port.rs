@@ -345,14 +345,15 @@ fn list_request() -> Vec<u8> {
 // R1.41: what waits for a reader is capped per stream and session.
 #[test]
 fn unread_replies_use_bounded_memory() {
-    let mut daemon = Setup::hostile("").start();
+    // The bounds follow from these settings, whose defaults depend on the machine.
+    let mut daemon = Setup::hostile("[limits]\nmemory = \"1GiB\"\n[rpc]\nhandler_threads = 2").start();
     register_much(&daemon);
     for (what, method, body, streams, max_kib) in [
         ("light", "Node.GetNode", nodes::get_node(1).to_bytes(), 1000u32, 64 * MIB),
-        // And what handlers have made and the loop has not taken.
-        ("heavy", "Node.List", list_request(), 1000, 128 * MIB),
+        ("heavy", "Node.List", list_request(), 1000, 64 * MIB),
     ] {
         let grown = growth_kib(&daemon, || {
+            let (mut writer, mut mark) = (Plain::connect(daemon.rpc), 1);
             let mut peer = Frames::connect(daemon.rpc);
             // At once, so that many are taken before the first is answered.
             let call = [&[1][..], &request(1, method, &body)].concat();
@@ -362,6 +363,12 @@ fn unread_replies_use_bounded_memory() {
             let mut seen = 0u64;
             while let Ok((_, payload)) = peer.next() {
                 seen += payload.len() as u64;
+                // Equal replies are kept once, so a write makes the next lists differ.
+                mark += 1;
+                if mark < 200 {
+                    let changed = nodes::register(2, mark, 9 << 10);
+                    writer.request::<_, nodes::Registered>("Node.Register", &changed).unwrap().unwrap();
+                }
                 // Silence marks the end only once replies have begun: on a busy host the first takes longer.
                 if seen > 0 {
                     peer.stream.set_read_timeout(Some(Duration::from_millis(1500))).unwrap();

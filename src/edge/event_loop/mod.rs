@@ -458,6 +458,7 @@ impl<M: Machine> EventLoop<M> {
     fn handle_message(&mut self, message: InboxMessage) {
         match message {
             InboxMessage::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
+            InboxMessage::Receipt(receipt) => drop(receipt),
             InboxMessage::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
             InboxMessage::SigningKey { fresh: true, result: Err(error), .. } => {
                 log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");

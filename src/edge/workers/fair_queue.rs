@@ -162,6 +162,10 @@ impl FairQueue {
         lock(&self.waiting).count
     }
 
+    pub(in crate::edge) fn is_closed(&self) -> bool {
+        lock(&self.waiting).closed
+    }
+
     /// Drops all queued jobs and wakes all waiting threads.
     pub(in crate::edge) fn close(&self) {
         let mut waiting = lock(&self.waiting);

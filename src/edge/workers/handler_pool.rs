@@ -14,6 +14,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::portions;
 use crate::edge::sys::allocator;
 use crate::server::calls::run::run_job;
@@ -31,6 +32,10 @@ pub const QUEUED_JOBS_MAX: usize = 4096;
 const LARGE_AT_ONCE_MAX: usize = 4;
 /// Time allowed at shutdown for running handlers to finish.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Size of the largest reply that a thread leaves in the inbox without waiting for the event loop, in bytes.
+const UNAWAITED_REPLY_BYTES_MAX: usize = 256 * 1024;
+/// Interval at which a thread that waits for the event loop checks whether the pool has been stopped.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Threads that run jobs.
 #[derive(Debug)]
@@ -118,25 +123,61 @@ impl HandlerPool {
 
 fn work(jobs: &FairQueue, memory: Option<&WorkingMemory>, current_state: &ArcSwap<State>, inbox: &InboxSender) {
     while let Some(job) = jobs.pop() {
-        let run = || run_job(&job, &current_state.load());
-        let outcome = match memory {
+        let is_delivered = match memory {
             Some(memory) => {
                 let bytes = estimate(&job, &current_state.load());
-                memory.run(bytes, portions::LARGE_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes), run)
+                let most_bytes = portions::LARGE_JOBS.of(job.ctx.memory_bytes, job.ctx.taken_bytes);
+                memory.run(bytes, most_bytes, || run_and_deliver(job, jobs, current_state, inbox))
             }
-            None => run(),
+            None => run_and_deliver(job, jobs, current_state, inbox),
         };
-        jobs.done(address_of(&job));
-        let id = job.id;
-        if matches!(outcome, JobOutcome::Unpacked(_)) {
-            // The restore goes on to copy the state, which must take the place of the archive.
-            drop(job);
-            allocator::trim_now();
-        }
-        if !inbox.tell(InboxMessage::Ran { job: id, outcome: Box::new(outcome) }) {
+        if !is_delivered {
             return;
         }
     }
+}
+
+/// Runs a job and sends its outcome to the event loop. Returns `false` if the loop has ended.
+///
+/// The loop's budget counts a reply only once the loop has it. Until then a large reply counts as its job's working
+/// memory, so the job does not end before that.
+fn run_and_deliver(job: Job, jobs: &FairQueue, current_state: &ArcSwap<State>, inbox: &InboxSender) -> bool {
+    let outcome = run_job(&job, &current_state.load());
+    let (id, address) = (job.id, address_of(&job));
+    drop(job);
+    if matches!(outcome, JobOutcome::Unpacked(_)) {
+        // The restore goes on to copy the state, which must take the place of the archive.
+        allocator::trim_now();
+    }
+    let is_large = reply_bytes(&outcome) > UNAWAITED_REPLY_BYTES_MAX;
+    let is_delivered =
+        inbox.tell(InboxMessage::Ran { job: id, outcome: Box::new(outcome) }) && (!is_large || await_loop(jobs, inbox));
+    // Only now, or one client's replies could occupy every thread.
+    jobs.done(address);
+    is_delivered
+}
+
+fn reply_bytes(outcome: &JobOutcome) -> usize {
+    match outcome {
+        JobOutcome::Call(Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) => body.len(),
+        JobOutcome::Shown(response) => response.body.len(),
+        _ => 0,
+    }
+}
+
+/// Waits until the event loop has handled this thread's messages. Returns `false` if the loop has ended.
+fn await_loop(jobs: &FairQueue, inbox: &InboxSender) -> bool {
+    let (receipt, dropped) = crossbeam_channel::bounded(0);
+    if !inbox.tell(InboxMessage::Receipt(receipt)) {
+        return false;
+    }
+    // A loop that ends leaves its unread messages in the channel.
+    while dropped.recv_timeout(STOP_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        if jobs.is_closed() {
+            return false;
+        }
+    }
+    true
 }
 
 #[cfg(test)]
@@ -144,7 +185,6 @@ mod tests {
     use super::*;
     use std::sync::Mutex;
 
-    use crate::api::outcome::{Outcome, Reply, ReplyResult};
     use crate::api::tests::World;
     use crate::api::{Access, Caller, Ctx, Method, Request, Weight};
     use crate::base::id::CallId;
@@ -277,6 +317,29 @@ mod tests {
         assert!(pool.run(job(101, &WAITS)).is_none());
         assert_eq!(receive(&messages), (101, answer()));
         assert!(pool.stop());
+    }
+
+    #[test]
+    fn large_replies_do_not_pile_up_while_the_loop_is_behind() {
+        static LIST: Method = method("Test.List", |_, _, _| {
+            Outcome::Reply(Reply::of(ReplyResult::Body(vec![0; UNAWAITED_REPLY_BYTES_MAX + 1].into())))
+        });
+        let poll = mio::Poll::new().unwrap();
+        let (inbox, messages) = InboxSender::new(Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap()));
+        let pool = HandlerPool::start(1, 8, &Arc::new(ArcSwap::from_pointee(State::default())), &inbox).unwrap();
+        (0..4).for_each(|id| assert!(pool.run(job(id, &LIST)).is_none()));
+        let next = || messages.recv_timeout(Duration::from_secs(60)).unwrap();
+        for id in 0..2 {
+            assert!(matches!(next(), InboxMessage::Ran { job, .. } if job == CallId(id)));
+            let receipt = next();
+            assert!(matches!(receipt, InboxMessage::Receipt(_)), "another reply was built");
+            // Another client is served meanwhile, and the first one's jobs stay in the queue.
+            assert!(pool.run(job_of("10.0.0.2:1", 9, &PANICS)).is_none());
+            assert!(matches!(next(), InboxMessage::Ran { job: CallId(9), .. }));
+            assert_eq!(pool.queued() as u64, 3 - id);
+        }
+        assert!(matches!(next(), InboxMessage::Ran { job: CallId(2), .. }));
+        assert!(pool.stop(), "a thread that waits for the loop ends with the pool");
     }
 
     #[test]

@@ -65,6 +65,8 @@ pub enum InboxMessage {
         /// Outcome of the job.
         outcome: Box<JobOutcome>,
     },
+    /// Nothing to handle. Dropping this shows its sender that the loop has handled its earlier messages.
+    Receipt(Sender<()>),
     /// A signing key was loaded or generated, or that failed.
     SigningKey {
         /// ID of the requested key.

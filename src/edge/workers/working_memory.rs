@@ -1,6 +1,7 @@
 //! Limits the memory of the large jobs that run at once to their share of `limits.memory`, or to that of one job.
 //!
-//! A job waits only for running jobs, which never block, and jobs begin in the order in which they were taken.
+//! A job waits only for running jobs, which wait only for the event loop to take their replies. Jobs begin in the order
+//! in which they were taken.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 

@@ -99,11 +99,16 @@ func TestStreamsRunSideBySide(t *testing.T) {
 	d := start(t, "")
 	session := d.session(t, byteV2)
 	slow := stream(t, session)
-	parked := make(chan error, 1)
-	began := time.Now()
+	var before meta
+	if err := call(slow, "Node.List", query{Region: "global"}, &before); err != nil {
+		t.Fatal(err)
+	}
+	// A write ends this query, not its time limit, so the pings may take as long as the machine needs.
+	answered := make(chan error, 1)
 	go func() {
-		parked <- call(slow, "Node.List", query{Region: "global", MinQueryIndex: 1 << 40, MaxQueryTime: 2 * time.Second}, &meta{})
+		answered <- call(slow, "Node.List", query{Region: "global", MinQueryIndex: before.Index, MaxQueryTime: 10 * time.Minute}, &meta{})
 	}()
+	eventually(t, 20*time.Second, "the query parks", func() bool { return parked(d) == 1 })
 	var all sync.WaitGroup
 	failures := make(chan error, 64)
 	for range 64 {
@@ -119,16 +124,24 @@ func TestStreamsRunSideBySide(t *testing.T) {
 			}
 		}()
 	}
-	all.Wait()
+	within(t, 2*time.Minute, "the pings", func() error { all.Wait(); return nil })
 	select {
 	case err := <-failures:
 		t.Fatal(err)
-	case err := <-parked:
-		t.Fatalf("the blocking query ended after %v: %v", time.Since(began), err)
+	case err := <-answered:
+		t.Fatalf("the blocking query ended before any change: %v", err)
 	default:
 	}
-	within(t, 5*time.Second, "the blocking query", func() error { return <-parked })
-	if took := time.Since(began); took < 2*time.Second {
+	if err := call(stream(t, session), "Node.Register", register{aNode(idA, secretA), "global"}, &nodeUpdate{}); err != nil {
+		t.Fatal(err)
+	}
+	within(t, 20*time.Second, "the blocking query", func() error { return <-answered })
+
+	began, wait := time.Now(), 500*time.Millisecond
+	within(t, 20*time.Second, "a query that no change ends", func() error {
+		return call(slow, "Node.List", query{Region: "global", MinQueryIndex: 1 << 40, MaxQueryTime: wait}, &meta{})
+	})
+	if took := time.Since(began); took < wait {
 		t.Fatalf("it ended after %v", took)
 	}
 }

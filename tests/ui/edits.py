@@ -37,8 +37,9 @@ def namespace_in_address(page, server):
     server.open(page, '/ui/variables/var/planted@x%3By')
     page.see('In the namespace x;y')
     assert 'From a shell' not in page.text()
-    server.api('DELETE', '/v1/var/planted?namespace=x%3By')
     server.open(page, '/ui/variables/var/both/db@missing')
+    # A page that still showed this variable would get a 404 for it.
+    server.api('DELETE', '/v1/var/planted?namespace=x%3By')
     page.see('The namespace missing has no variable of this name.')
     # A link of an earlier version names no namespace.
     server.open(page, '/ui/variables/var/both/db')

@@ -33,7 +33,7 @@ class Server:
         with open(config, 'w', encoding='utf-8') as file:
             file.write(f'[acl]\nenabled = {str(acl).lower()}\n')
             # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
-            file.write('[heartbeat]\nmin_ttl = "10m"\n')
+            file.write('[heartbeat]\nmin_ttl = "1h"\n')
             if consul:
                 file.write('[listen]\nconsul = "127.0.0.1:0"\n')
             if member:

@@ -83,7 +83,7 @@ def expect(page: Browser, word: str, states: set[str], text: str, forbidden: str
         return shown if is_settled and said == word and text in shown else ''
 
     try:
-        shown = eventually('a state', look, 30)
+        shown = eventually('a state', look)
     except AssertionError:
         raise AssertionError(f'not {word}, {states}, {text!r}, but {page.run(PANELS)}: {page.text()}') from None
     claim = forbidden and re.search(forbidden, re.sub(r'\tHealthy\t', '', shown), re.MULTILINE)

@@ -240,7 +240,7 @@ fn a_released_server_is_not_added_to_a_cluster_whose_data_it_cannot_read() {
     eventually("the conversion", || (0..3).any(is_converted).then_some(()));
     let leader = cluster.until_leader();
     let late = cluster.more();
-    run(&mut cluster, late, Some(&released::latest()));
+    run(&mut cluster, late, Some(&released::before_secret_digests()));
     cluster.daemon(leader).log.until("a server is not added until it is upgraded to this version: name=s4");
     assert_eq!(cluster.peers(leader).len(), 3);
     cluster.kill(late);

@@ -1,4 +1,4 @@
-//! A cluster of the released version is upgraded under load, and then no backup contains a secret that still works.
+//! A cluster of a release that stores secrets is upgraded under load, and then no backup contains one that still works.
 
 use std::fs;
 
@@ -65,7 +65,7 @@ fn saved_state(cluster: &Cluster) -> Vec<u8> {
 
 /// Returns the secrets from before the upgrade, and those from after it.
 fn upgrade(cluster: &mut Cluster) -> [Vec<Vec<u8>>; 2] {
-    let program = released::latest();
+    let program = released::before_secret_digests();
     cluster.servers.iter_mut().for_each(|host| host.setup = host.setup.clone().program(Some(&program)));
     cluster.bootstrap();
     let old = Client::new(&cluster.servers[0], "secrets/old");

@@ -27,7 +27,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-66", 66),
     ("command-67", 67),
     ("command-73", 73),
-    ("command-80", 80),
+    ("4222412", 80),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -12,7 +12,12 @@ use super::{TIMEOUT, eventually, within};
 
 /// The program, in an environment that holds nothing of the test's own.
 pub fn program() -> Command {
-    let mut command = Command::new(super::built("holdfast", env!("CARGO_BIN_EXE_holdfast")));
+    program_at(&super::built("holdfast", env!("CARGO_BIN_EXE_holdfast")))
+}
+
+/// Like [`program`], for another build.
+pub fn program_at(path: &Path) -> Command {
+    let mut command = Command::new(path);
     for name in
         ["HOLDFAST_TOKEN", "HOLDFAST_LOCK_ID", "HOLDFAST_LOCK_PATH", "HOLDFAST_LOCK_NAMESPACE", "HOLDFAST_PROFILE"]
     {

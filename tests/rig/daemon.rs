@@ -190,7 +190,12 @@ impl Setup {
 
 /// The program under test, in an environment that holds nothing of the test's own.
 pub fn program() -> Command {
-    plain(Command::new(super::built("holdfastd", env!("CARGO_BIN_EXE_holdfastd"))))
+    program_at(&super::built("holdfastd", env!("CARGO_BIN_EXE_holdfastd")))
+}
+
+/// Like [`program`], for another build.
+pub fn program_at(path: &Path) -> Command {
+    plain(Command::new(path))
 }
 
 fn plain(mut command: Command) -> Command {

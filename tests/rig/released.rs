@@ -4,7 +4,7 @@ use std::env;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Returns the program of the latest release, or the one that `HOLDFASTD_PREVIOUS` names.
+/// Returns the program of the latest release, or the one that `HOLDFASTD_PREVIOUS` names. Its `holdfast` is beside it.
 pub fn latest() -> PathBuf {
     let commit = include_str!("../released/commit").trim();
     env::var_os("HOLDFASTD_PREVIOUS").map_or_else(|| build(commit), PathBuf::from)
@@ -12,6 +12,12 @@ pub fn latest() -> PathBuf {
 
 /// Returns the last release that lacks the calendar's correction and has the first PostgreSQL schema.
 pub fn before_calendar_correction() -> PathBuf {
+    build("9a46b5d")
+}
+
+/// Returns a release that stores secrets instead of their digests. a584293 is the last one, but it would be one more
+/// build; `tests/data_dirs` has its files.
+pub fn before_secret_digests() -> PathBuf {
     build("9a46b5d")
 }
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::rig::{Daemon, Setup};
@@ -55,11 +56,19 @@ impl FakeClock {
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .spawn()
     }
+}
 
-    /// Removes the files that the library would leave behind after a kill. It has them open once the daemon listens.
-    pub fn unlink_shared_memory(daemon: &Daemon) {
-        for name in ["faketime_shm", "sem.faketime_sem"] {
-            let _ = fs::remove_file(format!("/dev/shm/{name}_{}", daemon.child.id()));
-        }
+/// Makes a command run at the real time plus `seconds`.
+pub fn run_ahead(command: &mut Command, seconds: i64) -> &mut Command {
+    command
+        .env("LD_PRELOAD", library())
+        .env("FAKETIME", format!("{seconds:+}"))
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+}
+
+/// Removes the files that the library would leave behind after a kill. It has them open once the daemon listens.
+pub fn unlink_shared_memory(pid: u32) {
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        let _ = fs::remove_file(format!("/dev/shm/{name}_{pid}"));
     }
 }

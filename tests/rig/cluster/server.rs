@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::clock::FakeClock;
+use super::clock::{FakeClock, unlink_shared_memory};
 use super::network::LinkProxy;
 use crate::rig::{Daemon, Setup, http, own_address, require};
 
@@ -164,7 +164,7 @@ impl Server {
         daemon.take_ports();
         self.ports.http = daemon.http;
         if self.clock.is_some() {
-            FakeClock::unlink_shared_memory(daemon);
+            unlink_shared_memory(daemon.child.id());
         }
     }
 

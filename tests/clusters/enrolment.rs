@@ -2,6 +2,7 @@
 
 mod fleet;
 mod rebuilds;
+mod releases;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -4,6 +4,7 @@ mod fleet;
 mod one_server;
 mod profiles;
 mod rebuilds;
+mod releases;
 mod repairs;
 mod revocations;
 

@@ -55,13 +55,18 @@ pub(crate) fn events(
     }
     let selects_here = selectors.iter().any(|selector| selector.is_prefix && !selector.key.is_empty());
     namespace::warn_if_unknown(context, &args.namespace);
+    let may_resume = context.settings.tls.is_some() || global.token_file.is_some();
     let is_from_now = args.index < 0 || means_from_now(args.index);
-    let mut next_index = is_from_now.then(|| index_after_now(context)).flatten();
+    let mut next_index = (is_from_now && may_resume).then(|| index_after_now(context)).flatten();
+    let mut has_opened = false;
     let mut index = args.index;
     let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
         let request = EventStreamRequest { topics: topics.clone(), index, query: connection.scope().query() };
         let mut stream = connection.client().stream("Event.Stream", &request)?;
         attempt.opened_at = Some(Instant::now());
+        if std::mem::replace(&mut has_opened, true) && is_from_now && next_index.is_none() {
+            log_line("warning: the stream has begun anew, so events from the time in between are missing");
+        }
         loop {
             index = next_index.unwrap_or(index);
             let message = stream.next(EVENTS_SILENCE_MAX)?.ok_or_else(|| ended(context))?;
@@ -91,7 +96,7 @@ fn index_after(document: &[u8]) -> Option<i64> {
 
 /// Returns the index at which a stream of new events continues if it is lost before its first one.
 fn index_after_now(context: &Context) -> Option<i64> {
-    let request = context.has_profile.then(|| GenericRequest { query: context.query() })?;
+    let request = GenericRequest { query: context.query() };
     let stats: RaftStatsResponse = context.client().call("Status.RaftStats", &request).ok()?;
     i64::try_from(stats.last_index).ok().map(|last| last.saturating_add(1))
 }

@@ -403,7 +403,7 @@ impl Machine {
 }
 
 /// Whether the package's server is enrolled. Every user can tell.
-pub(super) fn has_enrolled_server() -> bool {
+pub(in crate::cli) fn has_enrolled_server() -> bool {
     Path::new(SERVER_ENROLMENT).join(RECORD).exists()
 }
 

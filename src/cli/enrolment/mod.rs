@@ -19,6 +19,8 @@ use crate::cli::Failure;
 use crate::server::io::{RenewalError, RenewalErrorKind};
 use crate::state::enrolment::LIFETIMES;
 
+pub(super) use self::machine::has_enrolled_server;
+
 /// The warning about a cluster of two servers.
 pub(super) const TWO_SERVERS: &str = "\
 warning: two servers survive no failure, since both are needed for a majority; unless a third is starting, join one \

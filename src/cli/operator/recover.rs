@@ -11,6 +11,7 @@ use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::daemon::recover;
 use crate::edge::daemon::recover::{Dropped, Plan};
+use crate::edge::storage::files::SERVER_ID_FILE;
 use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::sys::service_file::as_owner;
 
@@ -20,7 +21,9 @@ use crate::edge::sys::service_file::as_owner;
 /// Fails if the folder is in use, is damaged, or is not a server's data folder.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
     // The owner controls the contents, and could make root write through a link.
-    OwnerGuard::new(data_dir).restore();
+    if data_dir.join(SERVER_ID_FILE).exists() {
+        OwnerGuard::new(data_dir).restore();
+    }
     let plan = as_owner(data_dir, || recover::plan(data_dir)).map_err(Failure::Other)?;
     let mut report = to_json(&plan);
     if !context.json {

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use crate::cli::enrolment::has_enrolled_server;
 use crate::cli::{Context, config_source};
 use crate::edge::storage::files::read_server_id;
 use crate::wire::body::status::ServerRow;
@@ -12,8 +13,13 @@ use super::table::{Table, single};
 const PACKAGED_CONFIG: &str = "/etc/holdfast/holdfastd.toml";
 const PACKAGED_DATA: &str = "/var/lib/holdfast";
 
+/// Whether this machine has an enrolled server, which need not be a member.
+pub(super) fn has_server(context: &Context) -> bool {
+    has_made_profile(context) || has_enrolled_server()
+}
+
 /// Whether the profile was made on a server whose files are on this machine.
-pub(super) fn has_made_profile(context: &Context) -> bool {
+fn has_made_profile(context: &Context) -> bool {
     context.enrolment_dir.as_deref().is_some_and(Path::exists)
 }
 

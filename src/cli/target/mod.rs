@@ -181,7 +181,7 @@ fn for_changing(context: &mut Context, named: Option<&str>) -> Result<(), Failur
     let is_given = |row: &&ServerRow| context.has_profile || context.settings.addresses().contains(&&*row.address);
     let only = || {
         let is_complete = has_one_address || table.leader().is_some();
-        table.only().filter(|_| context.has_profile && is_complete && !local::has_made_profile(context))
+        table.only().filter(|_| context.has_profile && is_complete && !local::has_server(context))
     };
     let row = match named {
         Some(named) => table.find(named)?,

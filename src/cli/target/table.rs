@@ -121,7 +121,9 @@ impl Table {
         let is_unique = self.rows().iter().filter(|other| other.name == row.name).count() == 1;
         let mut addresses = context.settings.addresses();
         addresses.retain(|one| route == Route::Any && is_unique && self.rows().iter().all(|row| row.address != *one));
-        addresses.insert(0, &row.address);
+        // A command without any advertised address is probably behind NAT.
+        let at = if addresses.len() == context.settings.addresses().len() { addresses.len() } else { 0 };
+        addresses.insert(at, &row.address);
         let limit = context.settings.timeout / u32::try_from(addresses.len()).unwrap_or(u32::MAX);
         let mut causes = Vec::new();
         for address in addresses {

@@ -17,7 +17,8 @@ use super::service_user::{USERS, id_of, of_owner};
 /// The users that the package creates.
 const PACKAGED_USERS: [&str; 2] = ["holdfast", "holdfast-relay"];
 
-/// Opens a regular file for reading. Root follows a link only to a file that the directory's owner may read.
+/// Opens a regular file for reading. Root follows a link only to a file that the owners of the link and of its directory
+/// may read.
 ///
 /// # Errors
 /// Any I/O error, or the file is not regular, or the link is refused.
@@ -25,8 +26,10 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     match open_regular(path) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
             let real = fs::canonicalize(path)?;
-            if geteuid().is_root() && !of_owner(&fs::metadata(folder_of(path))?).may_read(&real) {
-                let text = "it is a link to a file that the directory's owner may not read";
+            // The directory may itself be a link, to one of root's in which everybody can make links.
+            let owners = [fs::metadata(folder_of(path))?, fs::symlink_metadata(path)?];
+            if geteuid().is_root() && !owners.iter().all(|owner| of_owner(owner).may_read(&real)) {
+                let text = "it is a link to a file that the link's or the directory's owner may not read";
                 return Err(io::Error::new(ErrorKind::InvalidInput, text));
             }
             // Opening a device can have effects.

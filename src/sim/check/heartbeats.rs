@@ -72,12 +72,13 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
                 && resets.clone().all(|one| one.to > at || one.from + one.least + GRACE <= at + SKEW)
                 && ends.any(|end| resets.clone().any(|one| (one.from..=one.to).contains(&end)))
         };
-        // A relay or a follower repeats a heartbeat that is not answered in time. The first copy may reach any later
-        // leader, which then grants only what its predecessor may have granted.
+        // A relay or a follower repeats a heartbeat that is not answered in time. A fault may hold the first copy
+        // back until a later leader has begun, which then grants only what its predecessor may have granted.
+        let is_held_back = |one: &Reset| case.history.troubles.iter().any(|(from, to)| *from <= one.to && *to >= began);
         let may_be_repeated = || {
             let resets = case.history.operations.iter().filter(|one| one.asked.node() == node).filter_map(reset);
             at + SKEW >= began + 2 * MIN_TTL + GRACE
-                && resets.into_iter().any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
+                && resets.filter(is_held_back).any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
         };
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {
@@ -242,6 +243,7 @@ mod tests {
                 operations: vec![beat, expiry],
                 lives: vec![ProcessRecord { led, ..ProcessRecord::default() }],
                 reigns,
+                troubles: vec![(at(5), at(11))],
                 is_cluster: true,
                 ..History::default()
             };

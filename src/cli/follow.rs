@@ -18,8 +18,8 @@ use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
-use crate::wire::body::query::GenericRequest;
-use crate::wire::body::status::RaftStatsResponse;
+use crate::wire::body::status::ServersRequest;
+use crate::wire::enrolment::EnrolledServers;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -55,9 +55,8 @@ pub(crate) fn events(
     }
     let selects_here = selectors.iter().any(|selector| selector.is_prefix && !selector.key.is_empty());
     namespace::warn_if_unknown(context, &args.namespace);
-    let may_resume = context.settings.tls.is_some() || global.token_file.is_some();
     let is_from_now = args.index < 0 || means_from_now(args.index);
-    let mut next_index = (is_from_now && may_resume).then(|| index_after_now(context)).flatten();
+    let mut next_index = (is_from_now && context.settings.tls.is_some()).then(|| index_after_now(context)).flatten();
     let mut has_opened = false;
     let mut index = args.index;
     let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
@@ -96,9 +95,9 @@ fn index_after(document: &[u8]) -> Option<i64> {
 
 /// Returns the index at which a stream of new events continues if it is lost before its first one.
 fn index_after_now(context: &Context) -> Option<i64> {
-    let request = GenericRequest { query: context.query() };
-    let stats: RaftStatsResponse = context.client().call("Status.RaftStats", &request).ok()?;
-    i64::try_from(stats.last_index).ok().map(|last| last.saturating_add(1))
+    let request = ServersRequest { known: 0, query: context.query() };
+    let reply: EnrolledServers = context.client().call("Holdfast.Servers", &request).ok()?;
+    i64::try_from(reply.index).ok().filter(|last| *last > 0).map(|last| last.saturating_add(1))
 }
 
 /// Returns the ID of the node that `text` names. Candidates go to standard error, since the output is the stream.

@@ -80,6 +80,8 @@ wire_structs! {
         node_id: String = "NodeID",
         /// Whether the leader has answered, so that the reply is current and the certificate is recorded.
         is_from_leader: bool = "FromLeader",
+        /// ID of the join token with which a server has enrolled.
+        join_token: String = "JoinToken",
         /// The IDs of the members, for a server.
         member_ids: Vec<String> = "MemberIDs",
         /// Whether the server has looked for the request's join token, which version 0.1.1 does not.
@@ -203,6 +205,8 @@ wire_structs! {
         voters: Vec<String> = "Voters",
         /// ID of the server about which a [`HolderRequest`] has asked; empty for none.
         holder: String = "Holder",
+        /// The API index that the server has reached; 0 from version 0.1.1.
+        index: u64 = "Index",
         ..table: ServersResponse,
     }
 }

@@ -80,6 +80,7 @@ impl<'a> SigningAuthority<'a> {
             authorities: self.authorities.trusted(order.now),
             generation: self.authorities.generation,
             node_id: if row.role == EnrolledRole::Agent { row.machine_id.clone() } else { String::new() },
+            join_token: if is_server { row.join_token.clone() } else { String::new() },
             ..IssuedCertificate::default()
         };
         Ok((issued, validity.ends))

@@ -105,11 +105,12 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
         (new.machine_id, new.node_digest) = (args.node_id.clone(), digest_of(&args.node_secret).to_string());
     }
     state.check_new_key(&new, now).map_err(|why| coded(409, why))?;
-    let replaces = names::claim(&new, sponsor_of(&args.sponsorship.0, &new.id).as_deref(), state, ctx)?;
+    let former_key = sponsor_of(&args.sponsorship.0, &new.id);
+    let replaces = names::claim(&new, former_key.as_deref(), state, ctx)?;
     let policies = join_token.map_or_else(|| args.policies.clone(), |token| vec![token.policy.clone()]);
     let token = (role != EnrolledRole::Server).then(|| acl_token(&args, role, policies, state, ctx)).transpose()?;
     new.accessor_id = token.as_ref().map(|token| token.accessor_id.clone()).unwrap_or_default();
-    propose_enrolment(new, token, replaces, state, ctx)
+    propose_enrolment(new, token, (replaces, former_key), state, ctx)
 }
 
 /// Returns a join token if it can be used at the time `now`. `None` stands for an unknown one.
@@ -121,11 +122,13 @@ fn usable(token: Option<&JoinTokenRecord>, now: i64) -> Result<&JoinTokenRecord,
 fn propose_enrolment(
     new: Enrolment,
     token: Option<AclToken>,
-    replaces: Vec<String>,
+    (replaces, former_key): (Vec<String>, Option<String>),
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
-    let is_other_machine = |id: &&String| state.enrolment(id).is_some_and(|row| !row.has_node_of(&new));
+    let is_other_machine = |id: &&String| {
+        Some(*id) != former_key.as_ref() && state.enrolment(id).is_some_and(|row| !row.has_node_of(&new))
+    };
     let mut replaced: Vec<String> = replaces.iter().filter(is_other_machine).cloned().collect();
     let (enrolment, token) = (Box::new(new), token.map(Box::new));
     let command = if ctx.supports_unique_names {

@@ -67,6 +67,8 @@ fn check_server(
 
 fn check_agent(new: &Enrolment, holders: &[&Enrolment], state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let is_live = |row: &Enrolment| state.is_live_agent(row, ctx.wall.unix_nanos());
+    let has_run =
+        |row: &Enrolment| state.node(&row.machine_id).is_some_and(|node| node.status_updated_at >= row.enrolled_at);
     for holder in holders {
         // The secret of its node shows that the caller is the holder's machine, or a copy of it.
         if holder.has_node_of(new) {
@@ -75,7 +77,7 @@ fn check_agent(new: &Enrolment, holders: &[&Enrolment], state: &State, ctx: &Ctx
             }
         } else if holder.join_token != new.join_token {
             return Err(taken(409, holder, "has joined with another token"));
-        } else if holder.is_recent(ctx.wall.unix_seconds()) && state.node(&holder.machine_id).is_none() {
+        } else if holder.is_recent(ctx.wall.unix_seconds()) && !has_run(holder) {
             return Err(taken(409, holder, "has just joined"));
         } else if state.has_mass_silence() {
             return Err(taken(TOO_EARLY, holder, "cannot be replaced while many agents are silent"));

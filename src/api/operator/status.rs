@@ -182,8 +182,9 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
     let asked = text_at(request.body, &["Enrolment"]).filter(|start| !start.is_empty());
     let row = asked.and_then(|start| state.enrolments_from(start).next().filter(|row| row.id.starts_with(start)));
-    let holder = row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone());
-    Ok(body(&EnrolledServers { generation, voters, holder: holder.unwrap_or_default(), table: reply }))
+    let holder =
+        row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone()).unwrap_or_default();
+    Ok(body(&EnrolledServers { generation, voters, holder, index: state.api_index().0, table: reply }))
 }
 
 /// Region.List: a bare list of names.

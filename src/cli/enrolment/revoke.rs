@@ -20,7 +20,7 @@ use crate::wire::enrolment::{
     RevokeRequest,
 };
 use crate::wire::entry::enrolment::EnrolledRole;
-use crate::wire::msgpack::Raw;
+use crate::wire::msgpack::{Msg, Raw};
 
 use super::{admin, profile_use, wait_for};
 
@@ -65,15 +65,18 @@ impl Wanted<'_> {
             && (self.name == server.name || self.name == format!("{}.{region}", server.name))
     }
 
-    /// Returns the enrolments with this name or ID. Revoked ones count only if there is no other.
-    fn select<'a>(&self, all: &'a [EnrolmentStub]) -> Result<Vec<&'a EnrolmentStub>, Failure> {
+    /// Returns the enrolments with this name or ID, and those of the machines in `running_as`. Revoked ones count only
+    /// if there is no other.
+    fn select<'a>(&self, all: &'a [EnrolmentStub], running_as: &[&String]) -> Result<Vec<&'a EnrolmentStub>, Failure> {
         let rows = || all.iter().filter(|row| self.allows(row.role));
         // A holder chooses its name, which must not hide another's ID.
         if let Some(row) = rows().find(|row| row.id == self.name) {
             return Ok(vec![row]);
         }
         let has_id = |row: &&EnrolmentStub| self.id_start().is_some_and(|start| row.id.starts_with(start));
-        let mut found: Vec<_> = rows().filter(|row| row.name == self.name || has_id(row)).collect();
+        let mut found: Vec<_> = rows()
+            .filter(|row| row.name == self.name || has_id(row) || running_as.contains(&&row.machine_id))
+            .collect();
         if found.iter().any(|row| !row.is_revoked) {
             found.retain(|row| !row.is_revoked);
         }
@@ -99,16 +102,13 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     let named: Vec<&ServerRow> = table.servers.iter().filter(is_named).collect();
     named.iter().for_each(|server| avoid(context, server, &table.servers));
 
-    let all = list(context)?;
-    let mut rows = wanted.select(&all)?;
-    if rows.is_empty() {
-        // A machine's configuration may give it another name than it was enrolled under.
-        let node =
-            wanted.allows(EnrolledRole::Agent).then(|| resolve(context, &mut io::sink(), wanted.name, Purpose::Remove));
-        let node_id = node.and_then(Result::ok).filter(|node| node.name == wanted.name).map(|node| node.id);
-        let ids: Vec<&String> = named.iter().map(|server| &server.id).chain(&node_id).collect();
-        rows = all.iter().filter(|row| ids.contains(&&row.machine_id)).collect();
-    }
+    let all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
+    // A machine's configuration may give it another name than it was enrolled under.
+    let node =
+        wanted.allows(EnrolledRole::Agent).then(|| resolve(context, &mut io::sink(), wanted.name, Purpose::Read));
+    let node_id = node.and_then(Result::ok).filter(|node| node.name == wanted.name).map(|node| node.id);
+    let running_as: Vec<&String> = named.iter().map(|server| &server.id).chain(&node_id).collect();
+    let mut rows = wanted.select(&all, &running_as)?;
     if rows.is_empty() {
         return Err(Failure::Other("there is no such enrolment; see \"holdfast enrolment list\"".to_owned()));
     }
@@ -116,9 +116,9 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     let servers: Vec<&ServerRow> = table.servers.iter().filter(is_revoked).collect();
     servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &table.servers));
     // The caller can revoke nothing after its own profile.
-    let own = admin::read::<WhoAmIResponse>(context, "ACL.WhoAmI")?.identity.and_then(|it| it.acl_token);
+    let own = read::<WhoAmIResponse>(context, "ACL.WhoAmI")?.identity.and_then(|it| it.acl_token);
     rows.sort_by_key(|row| own.as_ref().is_some_and(|token| token.accessor_id == row.accessor_id));
-    let tokens = admin::read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList");
+    let tokens = read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList");
 
     let mut index = 0;
     for row in &rows {
@@ -162,10 +162,9 @@ fn avoid(context: &mut Context, server: &ServerRow, all: &[ServerRow]) {
     }
 }
 
-/// Lists the enrolments without the leader's seeing the call, since it may be the server that is being revoked.
-fn list(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
-    let request = ConsistentRequest { is_consistent: true, query: context.query() };
-    Ok(context.client().call::<_, EnrolmentListResponse>("Holdfast.EnrolmentList", &request)?.enrolments)
+/// Makes a read that the leader does not see, since it may be the server that is being revoked.
+fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
+    Ok(context.client().call(method, &ConsistentRequest { is_consistent: true, query: context.query() })?)
 }
 
 /// Removes a server from the members if necessary, and revokes an enrolment. Returns the index of that.

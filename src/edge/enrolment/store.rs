@@ -42,6 +42,9 @@ pub(crate) struct Record {
     /// The node to which an agent's certificate is bound.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) node_id: String,
+    /// ID of the join token with which a server has enrolled.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) join_token: String,
     /// Whether `servers` has an agent's fixed addresses, which the advertised ones never replace.
     #[serde(rename = "fixed_servers", skip_serializing_if = "Not::not")]
     pub(crate) has_fixed_servers: bool,
@@ -146,6 +149,9 @@ impl Credentials {
         inspect_first(&issued.chain).and(inspect_first(&issued.authorities))?;
         (self.chain, self.authorities) = (issued.chain, issued.authorities);
         (self.record.generation, self.record.node_id) = (issued.generation, issued.node_id);
+        if !issued.join_token.is_empty() {
+            self.record.join_token = issued.join_token;
+        }
         self.record.is_refused &= !issued.is_from_leader;
         if !issued.servers.is_empty() && !self.record.has_fixed_servers {
             self.record.servers = issued.servers;

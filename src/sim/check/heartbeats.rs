@@ -78,7 +78,9 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
         let may_be_repeated = || {
             let resets = case.history.operations.iter().filter(|one| one.asked.node() == node).filter_map(reset);
             at + SKEW >= began + 2 * MIN_TTL + GRACE
-                && resets.filter(is_held_back).any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
+                && resets
+                    .filter(is_held_back)
+                    .any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
         };
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {

@@ -84,7 +84,10 @@ fn presumed_leaders<'a>(
     // A server forwards stale reads only while it lacks disk space or a key, and health reports both.
     let has_reason = life.unwell.iter().any(|(from, to)| *from <= returned && to.is_none_or(|to| to >= invoked));
     case.history.lives.iter().filter(move |other| {
-        has_heard && has_reason && other.ended.is_none_or(|at| at >= invoked) && other.led.iter().any(|(from, _)| *from <= returned)
+        has_heard
+            && has_reason
+            && other.ended.is_none_or(|at| at >= invoked)
+            && other.led.iter().any(|(from, _)| *from <= returned)
     })
 }
 

@@ -108,7 +108,7 @@ impl State {
         if row.machine_id != node_id {
             return Err(format!(
                 "the certificate is bound to node {}; if this machine is a copy of that one, run \"holdfast join\" with \
-                 a new token",
+                 a join token and another --name",
                 row.machine_id
             ));
         }

@@ -64,6 +64,10 @@ fn a_new_token_leads_to_a_cluster_that_was_rebuilt_at_another_address() {
     let (rebuilt, mut new) = (Fleet::default(), Machine::new("hf1"));
     let ran = new.holdfast(&rebuilt, &["init", "--restore", &snapshot, "--keyring", &key_ring]);
     assert!(ran.err.contains("replaces the snapshot's hf1"), "{ran:?}");
+    // While the rebuilt server is away, its token must not start an old one.
+    let token = serde_json::from_str::<Value>(&ran.out).unwrap()["server_tokens"][0].take();
+    let early = hf2.holdfast(&rebuilt, &["join", "--wait", "0s", token.as_str().unwrap()]);
+    assert!(early.failed(3).contains("leave the token out"));
     new.start();
     rebuilt.until_voters(1);
 

@@ -33,12 +33,16 @@ impl Join<'_> {
         if !machine.is_server
             && machine.as_user(|| identity::of_this_machine(&machine.data_dir))?.0 != stored.record.node_id
         {
-            let is_copy = "this machine is a copy of an enrolled one; give it a join token of its own";
+            let is_copy = "this machine is a copy of an enrolled one; give it a join token and another --name, or \
+                           revoke the original first";
             return if has_token { Ok(None) } else { Err(Failure::Usage(is_copy.to_owned())) };
         }
         let mut expected = stored.clone();
         expected.record.servers = machine.servers_after_move(&stored.record.servers, &self.plan, &self.args.peer);
-        let (may_be_needed, is_stopped) = (self.may_be_needed(&expected), machine.is_server && !machine.is_running());
+        // Another token may be that of a rebuilt cluster, beside which the old servers must not start.
+        let has_own_token = self.token.as_ref().is_none_or(|token| token.id() == stored.record.join_token);
+        let is_stopped = machine.is_server && has_own_token && !machine.is_running();
+        let may_be_needed = self.may_be_needed(&expected, is_stopped);
         let renewal = self.retry(|| match self.renew(&expected) {
             Ok((held, issued)) if issued.is_from_leader => Ok((held, issued)),
             // The other servers may be waiting for this one. Their list of servers may be out of date.
@@ -49,9 +53,18 @@ impl Join<'_> {
         });
         let (mut held, issued) = match renewal {
             Err(error) if error.kind == Kind::NotEnrolled && !machine.is_server && has_token => return Ok(None),
+            Err(error)
+                if matches!(error.kind, Kind::Unreachable | Kind::Failed) && machine.is_server && !has_own_token =>
+            {
+                let remedy = "to start this server with the data that it has, leave the token out";
+                return Err(explained(
+                    &RenewalError { text: format!("{} ({remedy})", error.text), ..error },
+                    JOIN_ANEW,
+                ));
+            }
             result => result.map_err(|error| explained(&error, JOIN_ANEW))?,
         };
-        if !(issued.has_made_token || self.trusts_token(&held) || self.trusts_token(stored)) {
+        if !(has_own_token || issued.has_made_token || self.trusts_token(&held) || self.trusts_token(stored)) {
             return Err(self.foreign_token(&issued));
         }
         if issued.is_from_leader && machine.is_server && machine.has_cluster() && !self.args.machine.reset {
@@ -62,12 +75,12 @@ impl Join<'_> {
     }
 
     /// Whether this is a server without which there may be no leader to ask, so that it must be started first.
-    fn may_be_needed(&self, expected: &Credentials) -> bool {
+    fn may_be_needed(&self, expected: &Credentials, is_stopped: bool) -> bool {
         let Join { machine, plan, args, .. } = self;
         let is_alone = expected.record.servers == plan.advertised[..1];
-        let is_stopped = !machine.is_running() && (machine.has_unit() || is_alone);
         let has_data = machine.is_server && machine.has_cluster() && !args.machine.reset;
-        has_data && (machine.is_moved(plan) || !args.peer.is_empty() || is_stopped)
+        has_data
+            && (machine.is_moved(plan) || !args.peer.is_empty() || (is_stopped && (machine.has_unit() || is_alone)))
     }
 
     /// Renews an enrolment at its own servers and, unless their leader lists the join token, at those of the token, which

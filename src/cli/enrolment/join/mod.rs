@@ -147,14 +147,20 @@ impl Join<'_> {
 
     /// Brings an enrolled machine in line with `current`, and stops a process that needs a restart for that. Returns
     /// whether anything has changed.
-    fn repair(&self, stored: &Credentials, current: &Credentials) -> Result<bool, Failure> {
-        let (Join { machine, plan, args, .. }, record) = (self, &current.record);
+    fn repair(&mut self, stored: &Credentials, current: &Credentials) -> Result<bool, Failure> {
+        let record = &current.record;
         if self.renames(stored) {
             let name = output::clean(&stored.record.name);
             return Err(Failure::Other(format!(
                 "this machine is enrolled as {name}; to enrol it as another, give a token and add --reset"
             )));
         }
+        if !self.machine.is_configured() {
+            // A running agent's own ports have counted as taken.
+            self.machine.stop()?;
+            self.plan = self.machine.plan(&self.args.machine, &record.region)?;
+        }
+        let Join { machine, plan, args, .. } = &*self;
         if machine.is_server && args.machine.reset {
             quorum::check_joined(machine, current, plan)?;
             machine.clear_data(plan, true)?;
@@ -162,7 +168,9 @@ impl Join<'_> {
             return machine.install(current, None).map(|()| true);
         }
         let has_new_token = !machine.is_server && self.repair_acl_token(current)?;
-        let is_redirected = record.has_fixed_servers != stored.record.has_fixed_servers
+        // The process may still reach the cluster that a rebuilt one has replaced.
+        let is_redirected = record.servers.iter().all(|address| !stored.record.servers.contains(address))
+            || record.has_fixed_servers != stored.record.has_fixed_servers
             || (record.has_fixed_servers && record.servers != stored.record.servers);
         let is_outdated = (record, &current.authorities) != (&stored.record, &stored.authorities)
             || (current.chain != stored.chain && stored.validity().is_due(clock::wall().unix_seconds(), 0));

@@ -224,4 +224,19 @@ fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
     let fixed = create(&fleet, hf1.dir(), "behind-nat", &["--fixed-address", &tunnel]);
     assert_eq!(servers_after_use(&fixed, stored(&fixed)), json!([tunnel]));
     assert_eq!(stored(&fixed)["format"], 1);
+
+    // A server that has been removed answers too, but is no way to the cluster.
+    let hf2 = fleet.join("hf2", &fleet.server_tokens[0]);
+    let id = until("the second server", || {
+        let member = fleet.enrolments().into_iter().find(|row| row["name"] == "hf2" && row["status"] == "running");
+        member.map(|row| row["machine_id"].clone()).ok_or_else(String::new)
+    });
+    fleet.ok(&["operator", "raft", "remove-peer", id.as_str().unwrap()]);
+    let (mut fields, both) = (stored(&file), json!([hf2.rpc.to_string(), advertised]));
+    (fields["servers"], fields["advertised"]) = (both.clone(), both);
+    fs::write(&file, fields.to_string()).unwrap();
+    until("the address to be dropped", || {
+        let ran = run(with(&fleet, &file, &["var", "list"]));
+        require(stored(&file)["servers"] == json!([advertised]), (ran, stored(&file)["servers"].clone()))
+    });
 }

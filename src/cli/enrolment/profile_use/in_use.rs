@@ -14,7 +14,8 @@ use crate::client::{self, Client, Settings, TlsSettings};
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::sys::clock;
 use crate::server::io::{RenewalError, RenewalErrorKind};
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::relay::ProcessHealth;
 use crate::wire::body::status::ServersRequest;
 use crate::wire::enrolment::{EnrolledServers, RenewRequest};
 
@@ -76,6 +77,17 @@ struct Listing {
     client: Client,
     /// The value of [`Held::replacements`] for the key that has asked.
     replacements: u64,
+}
+
+impl Listing {
+    /// Whether a server has answered that is not in its own list. One that has been removed may still know the leader,
+    /// and its address must not be taken for a tunnel's.
+    fn is_from_former_member(&self) -> bool {
+        let rows = &self.reply.table.servers;
+        let is_other = |own: ProcessHealth| own.relay.is_none() && rows.iter().all(|row| row.name != own.health.name);
+        rows.iter().all(|row| row.address != self.client.address())
+            && self.client.call("Holdfast.Health", &GenericRequest::default()).is_ok_and(is_other)
+    }
 }
 
 /// Returns the members' addresses, unless the server knows no leader. Such a server may have been removed long ago.
@@ -199,12 +211,17 @@ impl ProfileInUse {
     /// Takes up a server's reply, renews the certificate if it is due or of an old CA, and stores the profile.
     fn take(&self, listing: &Listing) {
         let (before, members) = (self.held().clone(), members(&listing.reply));
-        let mut answering = vec![listing.client.address().to_owned()];
+        let mut answering = Vec::new();
+        if members.is_none() || !listing.is_from_former_member() {
+            answering.push(listing.client.address().to_owned());
+        }
         // The result is stored, so that each address is probed only once.
         if let Some(members) = members.as_ref().filter(|_| before.own_file().is_some()) {
             let agrees = |address: &String| {
                 let other = self.ask(&before, address, self.0.settings.timeout.min(PROBE_WAIT));
-                other.is_ok_and(|other| self::members(&other.reply).as_ref() == Some(members))
+                other.is_ok_and(|other| {
+                    self::members(&other.reply).as_ref() == Some(members) && !other.is_from_former_member()
+                })
             };
             let unknown = before.profile.of_unknown_origin(members).into_iter();
             answering.extend(unknown.filter(|address| address != listing.client.address()).filter(agrees));
@@ -297,11 +314,16 @@ impl ProfileInUse {
         });
     }
 
-    /// Takes up each change at the server of `listing`, until that fails, it loses the leader, or the profile is
-    /// replaced. Returns whether it knew the leader at first.
+    /// Takes up each change at the server of `listing`, until that fails, it loses the leader, or the profile no
+    /// longer has that key and address. Returns whether it knew the leader at first.
     fn await_changes(&self, mut listing: Listing) -> bool {
         let knew_leader = members(&listing.reply).is_some();
-        while members(&listing.reply).is_some() && self.held().replacements == listing.replacements {
+        let is_in_use = |listing: &Listing| {
+            let held = self.held();
+            held.replacements == listing.replacements
+                && held.addresses().iter().any(|one| one == listing.client.address())
+        };
+        while members(&listing.reply).is_some() && is_in_use(&listing) {
             thread::sleep(QUERY_PAUSE);
             let max_query_time = i64::try_from(CHANGE_WAIT.as_nanos()).unwrap_or(i64::MAX);
             let query = QueryOptions { max_query_time, ..QueryOptions::default() };

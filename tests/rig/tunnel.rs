@@ -14,11 +14,16 @@ pub struct Tunnel {
 
 impl Tunnel {
     pub fn to(server: SocketAddr) -> Tunnel {
-        let listener = TcpListener::bind((server.ip(), 0)).unwrap();
+        Tunnel::balancing(vec![server])
+    }
+
+    /// Passes connections to these servers in turn, and closes one whose server refuses it.
+    pub fn balancing(servers: Vec<SocketAddr>) -> Tunnel {
+        let listener = TcpListener::bind((servers[0].ip(), 0)).unwrap();
         let tunnel = Tunnel { address: listener.local_addr().unwrap(), open: Arc::new(Mutex::new(Some(Vec::new()))) };
         let open = Arc::clone(&tunnel.open);
         thread::spawn(move || {
-            for near in listener.incoming().flatten() {
+            for (near, server) in listener.incoming().flatten().zip(servers.iter().cycle()) {
                 let mut open = open.lock().unwrap();
                 let Some(open) = open.as_mut() else { return };
                 let Ok(far) = TcpStream::connect(server) else { continue };

@@ -61,6 +61,8 @@ fn server_addresses(ctx: &Ctx) -> Vec<String> {
     let members = ctx.servers.iter().filter(|server| server.is_member && !server.rpc_addr.is_empty());
     let mut addresses: Vec<String> = members.map(|server| server.rpc_addr.clone()).collect();
     addresses.sort();
+    // A server that has lost its data is a member twice for a while.
+    addresses.dedup();
     addresses
 }
 
@@ -193,7 +195,9 @@ fn acl_token(
         return Err(coded(400, format_args!("a profile is an administrator's, or has 1 to {POLICIES_MAX} policies")));
     }
     if let Some(name) = policies.iter().find(|name| state.policy(name).is_none()) {
-        return Err(coded(400, format_args!("there is no policy {name:?}")));
+        let remedy =
+            if role == EnrolledRole::Agent { "; \"holdfast join-token --agent\" creates it again" } else { "" };
+        return Err(coded(400, format_args!("there is no policy {name:?}{remedy}")));
     }
     Ok(AclToken {
         accessor_id: secret_uuid(ctx, 0),

@@ -93,6 +93,8 @@ const LOST_DATA: &str = "this machine is enrolled in a cluster but has none of i
                          the server, and it rejoins the others. If they are lost too, rebuild with --restore; to begin an \
                          unrelated cluster, use --reset";
 
+const NO_MEMBER: &str = "this server has been removed from its cluster, or revoked. To add it again, run \"holdfast join \
+                         --reset\" with a new token from \"holdfast join-token --server\"";
 /// Number of servers that a cluster should have, and from which a repeated `init` makes no tokens for more.
 const SERVERS_WANTED: usize = 3;
 
@@ -139,14 +141,19 @@ fn repeat(
     };
     profile_use::adopt(profile, &file, context)?;
     await_leader(context, machine)?;
+    let (mut servers, id) = (admin::enrolments(context)?, held.id().map_err(Failure::Other)?);
+    servers.retain(|row| row.role == Server && !row.is_revoked);
+    // The profile may have reached the other servers.
+    if !servers.iter().any(|row| row.id == id && (row.is_member || row.machine_id.is_empty())) {
+        return Err(Failure::Other(NO_MEMBER.to_owned()));
+    }
     let request = |role| JoinTokenRequest {
         role,
         is_reusable: role == Agent,
         ttl_secs: JOIN_TOKEN_SECS,
         ..JoinTokenRequest::default()
     };
-    let servers = admin::enrolments(context)?.into_iter().filter(|row| row.role == Server && !row.is_revoked);
-    let roles: &[_] = if servers.count() < SERVERS_WANTED { &[Server, Server, Agent] } else { &[Agent] };
+    let roles: &[_] = if servers.len() < SERVERS_WANTED { &[Server, Server, Agent] } else { &[Agent] };
     let tokens = roles.iter().map(|role| admin::make_join_token(context, request(*role), &[]));
     let tokens: Vec<JoinToken> = tokens.collect::<Result<_, _>>()?;
     print(context, out, (head, has_changed), (machine, plan, &file), None, &tokens)

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, output};
-use crate::client::{Client, Settings};
+use crate::client::{self, Client, Settings};
 use crate::console::log_line;
 use crate::state::enrolment::JoinTokenStatus;
 use crate::wire::body::acl::WhoAmIResponse;
@@ -15,6 +15,7 @@ use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::RaftPeerByIdRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServerRow;
+use crate::wire::class::CHANGE_IN_PROGRESS;
 use crate::wire::enrolment::{
     ConsistentRequest, EnrolledServers, EnrolmentListResponse, EnrolmentStub, HolderRequest, JoinTokenListResponse,
     RevokeRequest,
@@ -171,7 +172,10 @@ fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
 fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
     if row.is_member {
         let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
-        context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
+        let remove = || context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request);
+        // The server that replaces this one may just be getting its vote.
+        let is_busy = |error: &client::Error| error.answer().is_some_and(|text| text.ends_with(CHANGE_IN_PROGRESS));
+        wait_for(|| Some(remove()).filter(|result| !result.as_ref().is_err_and(is_busy))).unwrap_or_else(remove)?;
         wait_for(|| {
             admin::enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))
         });

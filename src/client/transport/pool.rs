@@ -16,6 +16,12 @@ use crate::client::{Settings, Speech};
 use crate::mux::liveness::DeadReason;
 use crate::wire::first_byte::FirstByte;
 
+/// Number of times in a row that an address is dialled if its peer closes the connection when TLS begins.
+const DIALS_MAX: usize = 5;
+/// The errors by which that shows.
+const CLOSED: [io::ErrorKind; 3] =
+    [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
+
 /// Limits on how many connections the client keeps, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolLimits {
@@ -102,7 +108,10 @@ impl Pool {
             let born = Instant::now();
             // The slot is reserved. Dropping the lease frees it if dialling fails.
             let mut lease = PooledLink { pool: self, at, link: None, born, is_used: false };
-            match self.dial(address, self.settings.speech.first_byte(), born + left / others) {
+            let dial = || self.dial(address, self.settings.speech.first_byte(), born + left / others);
+            // A load balancer closes the connection if the server that it has chosen is dead.
+            let is_closed = |result: &io::Result<_>| result.as_ref().is_err_and(|cause| CLOSED.contains(&cause.kind()));
+            match (1..DIALS_MAX).fold(dial(), |result, _| if is_closed(&result) { dial() } else { result }) {
                 Ok(channel) => {
                     add(&self.counters.open);
                     lease.link = Some(match self.settings.speech {

@@ -129,7 +129,9 @@ fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
     let (_, state) = recovered.snapshot.unwrap_or_default();
     let mut warnings = std::mem::take(&mut dir.warnings);
     if !members.voters.contains(&replica) {
-        warnings.push("this server has no vote in the group as its log knows it: another may know more".to_owned());
+        let text = "this server has no vote in the group as its log knows it: another may know more. If it was removed, \
+                    recovering it undoes all later revocations, its own included";
+        warnings.push(text.to_owned());
     }
     let dropped = dropped(&members, replica, &state);
     if !dropped.is_empty() && index_raise(&state, replica, 0).is_none() {

@@ -59,6 +59,7 @@ impl Server {
                 servers: if self.settings.has_fixed_servers() { Vec::new() } else { relay.discovery.addresses() },
                 has_leader,
                 is_cut_off,
+                serves_state: false,
             }
         } else {
             let has_leader = self.reaches_leader(now);
@@ -68,9 +69,11 @@ impl Server {
                 servers: members.map(|server| server.rpc_addr.clone()).collect(),
                 has_leader,
                 is_cut_off: !has_leader,
+                serves_state: self.peers.is_member(self.settings.replica.0),
             }
         };
         view.servers.sort();
+        view.servers.dedup();
         view
     }
 

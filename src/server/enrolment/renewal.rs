@@ -35,6 +35,8 @@ pub(in crate::server) struct ClusterView {
     pub(in crate::server) has_leader: bool,
     /// Whether a server reaches no leader, or an agent no server.
     pub(in crate::server) is_cut_off: bool,
+    /// Whether this is a server that answers stale reads from its own state.
+    pub(in crate::server) serves_state: bool,
 }
 
 /// The source of a new certificate.
@@ -57,6 +59,8 @@ pub(in crate::server) struct Renewer {
     is_recorded: bool,
     /// Whether a leader has refused the key, and none has accepted it since.
     pub(in crate::server) is_refused: bool,
+    /// Whether this process has made an attempt.
+    has_asked: bool,
     is_in_flight: bool,
     backoff: Backoff,
     /// Earliest time of the next attempt.
@@ -77,6 +81,7 @@ impl Renewer {
             rng: Rng::from_seed(!seed),
             jitter: seed,
             is_recorded: false,
+            has_asked: false,
             is_in_flight: false,
             backoff: Backoff::default(),
             retry_at: Instant::ZERO,
@@ -111,7 +116,9 @@ impl Renewer {
         let (validity, seconds) = (self.held.validity, wall.unix_seconds());
         let is_due = validity.is_due(seconds, self.jitter);
         let left = if is_due { 0 } else { (validity.renewal_time(self.jitter) - seconds).unsigned_abs() };
-        let check_in = (self.is_refused || (!self.is_recorded && view.has_leader)).then_some(now);
+        // A server that was revoked while it was down finds no leader, and must not wait to learn why.
+        let may_be_revoked = self.is_refused || (view.serves_state && !self.has_asked);
+        let check_in = (may_be_revoked || (!self.is_recorded && view.has_leader)).then_some(now);
         let due_at = now + Duration::from_secs(left).min(SLEEP_MAX);
         let wanted_at = self.planned.into_iter().flatten().chain(check_in).fold(due_at, Instant::min);
         if wanted_at > now {
@@ -123,7 +130,7 @@ impl Renewer {
             self.next = Some(start_at);
             return None;
         }
-        self.is_in_flight = true;
+        (self.is_in_flight, self.has_asked) = (true, true);
         // A state that is older than the certificate has a CA that may no longer be trusted.
         let can_sign = self.is_server && view.generation >= self.held.generation;
         Some(if can_sign && (is_due || has_new_authority) { Source::OwnState } else { Source::Servers })
@@ -193,7 +200,7 @@ mod tests {
     }
 
     fn calm() -> ClusterView {
-        ClusterView { generation: 5, servers: vec!["a:1".into()], has_leader: true, is_cut_off: false }
+        ClusterView { generation: 5, servers: vec!["a:1".into()], has_leader: true, ..ClusterView::default() }
     }
 
     fn at(seconds: i64) -> Instant {
@@ -258,6 +265,14 @@ mod tests {
         let mut renewer = checked_in(1, false);
         renewer.on_renewed(at(1), wall(1), held(DAY, 5), true);
         assert_eq!(renewer.condition().unwrap().name, "certificate_clock");
+    }
+
+    #[test]
+    fn a_server_with_data_asks_at_its_start_although_it_has_no_leader() {
+        for (serves_state, at) in [(true, 0), (false, 5)] {
+            let alone = ClusterView { has_leader: false, is_cut_off: true, serves_state, ..calm() };
+            assert_eq!(attempt(&mut Renewer::new(held(0, 5), 0, true), 0, &alone), (at, Source::Servers));
+        }
     }
 
     #[test]

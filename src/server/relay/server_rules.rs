@@ -232,7 +232,7 @@ impl ServerRules {
     }
 
     /// Returns the condition that follows from the relay's region or token, if any.
-    pub(in crate::server) fn condition(&self, forwarding: &Forwarding) -> Option<Condition> {
+    pub(in crate::server) fn condition(&self, forwarding: &Forwarding, is_enrolled: bool) -> Option<Condition> {
         if let Some(regions) = &self.other_regions {
             let cause = match regions.as_slice() {
                 [] => "the servers are of another region".to_owned(),
@@ -242,7 +242,11 @@ impl ServerRules {
             let remedy = "set region in the relay's configuration to that of the servers, and restart the relay";
             return Some(Condition::unavailable("wrong_region", cause, remedy));
         }
-        let give_token = "put a valid token into relay.token_file and reload the relay";
+        let give_token = if is_enrolled {
+            "run \"holdfast join\" with a valid join token, and restart an agent that was set up with --dir"
+        } else {
+            "put a valid token into relay.token_file and reload the relay"
+        };
         let (why, remedy) = match self.acls {
             // Nomad servers have no sessions, so the token is of no use there.
             _ if forwarding.fronts_nomad() => return None,

@@ -1,17 +1,15 @@
 //! Profiles as jobs use them: in a variable, behind a tunnel, and in commands that outlive servers and the profile.
 
 use std::fs;
-use std::io;
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::fleet::{Fleet, Machine};
 use crate::rig::cli::{self, Follow, Ran};
+use crate::rig::tunnel::Tunnel;
 use crate::rig::{Value, daemon, json, require, until};
 
 fn create(fleet: &Fleet, dir: &Path, name: &str, options: &[&str]) -> PathBuf {
@@ -184,25 +182,13 @@ fn running_commands_follow_new_servers_and_a_new_profile_and_report_a_revoked_on
     exec.out.until("is back");
 }
 
-/// Forwards connections to a server, and returns the address that it listens on.
-fn tunnel_to(server: &Machine) -> String {
-    let (listener, to): (_, SocketAddr) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.rpc);
-    let address = listener.local_addr().unwrap().to_string();
-    thread::spawn(move || {
-        for near in listener.incoming().flatten() {
-            let Ok(far) = TcpStream::connect(to) else { return };
-            for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
-                thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
-            }
-        }
-    });
-    address
-}
-
 #[test]
 fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
     let (fleet, hf1) = Fleet::init(&[]);
-    let (tunnel, advertised) = (tunnel_to(&hf1), hf1.rpc.to_string());
+    // Nothing listens at the second address.
+    let balancer = Tunnel::balancing(vec![hf1.rpc, Machine::new("dead").rpc]);
+    let plain = Tunnel::to(hf1.rpc);
+    let (tunnel, advertised) = (plain.address.to_string(), hf1.rpc.to_string());
     let file = create(&fleet, hf1.dir(), "laptop", &[]);
     let servers_after_use = |file: &Path, mut fields: Value| {
         // An older CA makes the command renew the certificate, which comes with the advertised addresses too.
@@ -224,6 +210,10 @@ fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
     let fixed = create(&fleet, hf1.dir(), "behind-nat", &["--fixed-address", &tunnel]);
     assert_eq!(servers_after_use(&fixed, stored(&fixed)), json!([tunnel]));
     assert_eq!(stored(&fixed)["format"], 1);
+    let balanced = create(&fleet, hf1.dir(), "balanced", &["--fixed-address", &balancer.address.to_string()]);
+    for _ in 0..2 {
+        run(with(&fleet, &balanced, &["var", "lock", "job", "--", "true"])).ok();
+    }
 
     // A server that has been removed answers too, but is no way to the cluster.
     let hf2 = fleet.join("hf2", &fleet.server_tokens[0]);

@@ -22,10 +22,11 @@ fn only_a_valid_join_token_replaces_a_deleted_acl_token() {
     assert!(web.holdfast(&fleet, &["join"]).failed(1).contains("ACL token has been deleted"));
     assert!(web.holdfast(&fleet, &["join", &used]).failed(1).contains("has been used"));
 
-    web.kill();
     let narrow = fleet.token(&["--agent", "--service", "web"]);
-    let changes = [(); 2].map(|()| web.holdfast(&fleet, &["join", &narrow]));
-    assert!(changes[0].err.contains("it has a new one"), "{changes:?}");
+    let first = web.holdfast(&fleet, &["join", &narrow]);
+    assert!(first.err.contains("it has a new one") && first.out.contains("\"restart\": true"), "{first:?}");
+    web.kill();
+    let changes = [first, web.holdfast(&fleet, &["join", &narrow])];
     web.start();
     // The registration from before was made with the deleted token.
     web.until_found("web");

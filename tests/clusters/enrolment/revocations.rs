@@ -46,6 +46,7 @@ fn a_revoked_server_gets_no_call_and_serves_only_its_health() {
     hf1.log().until("serves only health and metrics");
     assert!(read(&hf1).err.contains("revoked"), "{:?}", read(&hf1));
     until("the end of the stream", || require(!events.err.lines().is_empty(), ()));
+    assert!(hf1.holdfast(&fleet, &["init"]).failed(1).contains("has been removed from its cluster"));
     fleet.ok(&["enrolment", "revoke", "server:hf2"]);
     fleet.ok(&["var", "put", "--force", "after-the-leader", "k=v"]);
     // A restart does not make it forget, even if nobody is left to remind it.

@@ -8,6 +8,7 @@ use crate::client::{self, Client, Settings};
 use crate::edge::enrolment::store::Credentials;
 use crate::server::io::RenewalError;
 use crate::wire::body::acl::{AclPolicySetRequest, AclPolicySetResponse, AclToken, WhoAmIResponse};
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServersRequest;
@@ -45,6 +46,14 @@ impl Join<'_> {
     /// Whether the process runs and reaches a leader, in which case it keeps its enrolment current by itself.
     pub(super) fn is_connected(&self, held: &Credentials) -> bool {
         if self.machine.is_server { self.own_table(held).is_some() } else { self.has_ready_node(held) }
+    }
+
+    /// Whether the process reaches a leader and, if it is an agent, has a token that the servers accept.
+    pub(super) fn is_healthy(&self, held: &Credentials) -> bool {
+        let health =
+            || self.own_process(held)?.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default()).ok();
+        let has_token = || health().is_some_and(|health| health.conditions.iter().all(|one| one.name != "no_session"));
+        self.is_connected(held) && (self.machine.is_server || has_token())
     }
 
     fn has_ready_node(&self, held: &Credentials) -> bool {

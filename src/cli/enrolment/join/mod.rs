@@ -75,7 +75,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     if is_server && held.record.servers.iter().filter(|address| **address != join.plan.advertised[0]).count() == 1 {
         log_line(TWO_SERVERS);
     }
-    print(context, out, &join, has_changed, command.as_deref())
+    // Without a unit, a process that runs has not taken up the new files, or those of an earlier run.
+    let needs_restart = command.is_some() && join.machine.is_running() && (has_changed || !join.is_healthy(&held));
+    print(context, out, &join, (has_changed, needs_restart), command.as_deref())
 }
 
 fn needs_token() -> Failure {
@@ -195,11 +197,10 @@ impl Join<'_> {
     fn repair_acl_token(&self, held: &Credentials) -> Result<bool, Failure> {
         let (machine, old) = (&self.machine, self.machine.acl_token()?);
         let Err(fault) = self.check_acl_token(held, &old)? else { return Ok(false) };
-        let failed = |why: &dyn std::fmt::Display| Failure::Other(format!("{fault}, and it gets no other: {why}"));
-        let token = self
-            .token
-            .as_ref()
-            .ok_or_else(|| failed(&"that needs a valid token from \"holdfast join-token --agent\""))?;
+        let failed =
+            |why: &dyn std::fmt::Display| Failure::Other(format!("{fault}, and no new ACL token can be issued: {why}"));
+        let token =
+            self.token.as_ref().ok_or_else(|| failed(&"give a valid token from \"holdfast join-token --agent\""))?;
         let new = self.request_acl_token(held, token).map_err(|failure| match failure {
             Failure::Other(why) => failed(&why),
             failure => failure,
@@ -232,7 +233,7 @@ fn print(
     context: &Context,
     out: &mut dyn Write,
     Join { machine, plan, .. }: &Join<'_>,
-    has_changed: bool,
+    (has_changed, needs_restart): (bool, bool),
     command: Option<&str>,
 ) -> Result<Exit, Failure> {
     let is_server = machine.is_server;
@@ -244,7 +245,7 @@ fn print(
     if context.json {
         let mut value = json!({
             "name": plan.name, "role": role, "config": machine.config_file.to_string_lossy(), "start": command,
-            "changed": has_changed,
+            "changed": has_changed, "restart": needs_restart,
         });
         pairs.into_iter().for_each(|(name, address)| value[name.to_lowercase()] = address.into());
         return context.print(out, &value, "");
@@ -256,8 +257,10 @@ fn print(
     if is_server {
         writeln!(out, "\nFor commands on this machine, \"holdfast profile admin\" makes a profile.")?;
     }
-    if let Some(command) = command.filter(|_| has_changed || !machine.is_running()) {
-        writeln!(out, "\nStart it, or restart it if it runs, with:\n\n  {command}")?;
+    if let Some(command) = command.filter(|_| needs_restart || !machine.is_running()) {
+        let what =
+            if needs_restart { "The running process must be restarted. Stop it, and start it" } else { "Start it" };
+        writeln!(out, "\n{what} with:\n\n  {command}")?;
     }
     Ok(Exit::Done)
 }

@@ -95,6 +95,7 @@ impl Listing {
 fn members(reply: &EnrolledServers) -> Option<Vec<String>> {
     let mut members: Vec<String> = reply.table.servers.iter().map(|server| server.address.clone()).collect();
     members.sort();
+    members.dedup();
     (!reply.table.leader.is_empty() && !members.is_empty()).then_some(members)
 }
 

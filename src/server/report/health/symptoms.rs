@@ -124,7 +124,8 @@ impl Observations {
         }
         certain.extend(subjects.peers.identity_conditions());
         certain.extend(super::database::condition(cx.leader));
-        certain.extend(subjects.relay.and_then(|relay| relay.server_rules.condition(subjects.forwarding)));
+        let is_enrolled = cx.settings.enrolment.is_some();
+        certain.extend(subjects.relay.and_then(|relay| relay.server_rules.condition(subjects.forwarding, is_enrolled)));
         // Each of the above explains why there is no leader to be reached.
         let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
         let mut symptoms = Vec::new();
